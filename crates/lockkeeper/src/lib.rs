@@ -30,8 +30,9 @@
 //! # Ok(()) }
 //! ```
 //!
-//! **In an HTTP handler, use [`Mutex::carry`] instead of a guard.** A client that disconnects cancels the handler,
-//! which would release the lock while the database is still committing.
+//! **In an HTTP handler, use [`Mutex::carry`] instead of a guard.** A client that disconnects cancels the handler. That
+//! would drop the guard and release the lock, perhaps while the database is still committing. `carry` runs the work in
+//! a task of its own, which keeps the lock until the work ends.
 //!
 //! # Where to start
 //!
@@ -143,5 +144,6 @@ pub use object::*;
 pub use service::hold::{HoldState, Unlocked};
 pub use service::waiting::Polling;
 
+// The entry point of the unit tests' binary, which the test kit provides.
 #[cfg(test)]
 use lockkeeper_testkit::lanes::main;

@@ -109,11 +109,12 @@ impl Clock for SystemClock {
     #[cfg(not(unix))]
     fn now(&self) -> Duration {
         static ORIGIN: std::sync::LazyLock<std::time::Instant> = std::sync::LazyLock::new(std::time::Instant::now);
-        // Like the time since boot, the result is never zero.
+        // Add a second, so that every reading is later than `Moment::ZERO`, as the time since boot is on Unix.
         ORIGIN.elapsed() + Duration::from_secs(1)
     }
 
-    /// `Instant` stops during suspend on Linux and macOS. On macOS, `CLOCK_MONOTONIC` does not.
+    /// `Instant` stops during suspend on Linux and macOS. Linux's `CLOCK_BOOTTIME` and macOS's `CLOCK_MONOTONIC` keep
+    /// running.
     #[cfg(unix)]
     fn now(&self) -> Duration {
         #[cfg(any(target_os = "linux", target_os = "android"))]

@@ -60,7 +60,8 @@ impl ObjectKind {
         }
     }
 
-    /// The name used in messages. Records on the server also identify the kind by it.
+    /// The name used in messages. It is also stored on the server, for example at the start of the record of a
+    /// semaphore on etcd.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Mutex => "mutex",

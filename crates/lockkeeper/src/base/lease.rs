@@ -10,16 +10,17 @@ use std::time::Duration;
 
 use crate::error::{Error, InvalidInput};
 
-/// The shortest lease accepted, before the rule on drift and margin is applied.
+/// The lower bound for every lease. A lease must also be more than twice the sum of its drift allowance and its margin.
 const MIN_LEASE: Duration = Duration::from_millis(10);
 
-/// The default margin of all leases up to 200 ms.
+/// The smallest default margin. It applies to all leases up to 200 ms.
 const MIN_DEFAULT_MARGIN: Duration = Duration::from_millis(20);
 
 /// The longest lease accepted. It bounds how long a crashed holder can block a name.
 pub(crate) const MAX_LEASE: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The default lease. Calls that hold nothing derive their timeouts from it.
+/// The default lease. A request's timeout is capped at a fraction of its lease, and calls that hold nothing use this
+/// lease for that cap.
 pub(crate) const DEFAULT_LEASE: Duration = Duration::from_secs(30);
 
 /// How long a hold lives on the server unless it is renewed.
@@ -151,9 +152,10 @@ fn default_margin(lease: Duration) -> Duration {
     (lease / 10).clamp(MIN_DEFAULT_MARGIN, Duration::from_secs(1))
 }
 
-/// The shortest lease in whole milliseconds that is more than twice its drift allowance plus `margin`.
+/// The shortest lease in whole milliseconds that is more than twice the sum of its drift allowance and `margin`.
 fn shortest_lease(margin: Duration) -> Duration {
-    // This solves `lease > 2 * (lease / 100 + constant)` for the lease.
+    // Solving `lease > 2 * (lease / 100 + constant)` gives `lease > constant * 200 / 98`. The added microsecond makes
+    // the result exceed that bound even if the bound is a whole number of milliseconds.
     let constant = drift(Duration::ZERO).saturating_add(margin);
     let too_short = constant.saturating_mul(200) / 98;
     Duration::from_millis(whole_milliseconds(too_short.saturating_add(Duration::from_micros(1)))).max(MIN_LEASE)

@@ -15,7 +15,8 @@ pub(crate) mod token;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Locks a mutex, ignoring poison: guards must still be released while a panic unwinds.
+/// Locks a `std` mutex, even if a panic has poisoned it. A distributed lock must still be released while a panic
+/// unwinds.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

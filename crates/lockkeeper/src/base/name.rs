@@ -29,10 +29,11 @@ pub(crate) const MARK_SUFFIX: &str = ":lockkeeper_mark";
 
 /// The advice in the error for an invalid name.
 ///
-/// A changed name is a different lock. If one client kept the old name, it and the others could hold at the same time.
+/// A corrected name is a different lock. If one client kept the old spelling, that client and the others could hold
+/// their locks at the same time.
 const RENAME: &str = "correct it in all clients alike, because another spelling is another lock";
 
-/// What a keeper puts before each name on the server. It is empty by default.
+/// What a keeper puts before each name on the server, as set by the URL's `prefix`. It is empty by default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Prefix(String);
 
@@ -61,8 +62,9 @@ impl Prefix {
 
     /// Validates a name, and puts it under this prefix.
     ///
-    /// The braces of the prefix and of the name are checked separately. That is enough, because the first hash tag of
-    /// the whole key lies within one of the two.
+    /// The braces of the prefix and of the name are checked separately. That is enough, because a cluster uses only the
+    /// first *hash tag* of a key, the text in its first pair of braces. Neither part has an unclosed first brace, so
+    /// that tag lies within one of the two.
     pub(crate) fn name(&self, text: &str) -> Result<Name, Error> {
         check_name(text)?;
         let name = Name::from_parts(&self.0, text);
@@ -78,8 +80,9 @@ impl Prefix {
 
 /// A validated object name, with the prefix of its keeper.
 ///
-/// Helper keys contain the name in braces (Redisson's rule), so a cluster puts them in the name's slot. A name whose
-/// own braces would break this is rejected on every deployment, because the service may later move to a cluster.
+/// Helper keys contain the name in braces (Redisson's rule), so a cluster puts them in the name's slot. A name with its
+/// own hash tag gets no further braces. A name whose own braces would break this is rejected on every deployment,
+/// because the service may later move to a cluster.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Name {
     stored: Arc<str>,
@@ -121,7 +124,7 @@ impl Name {
         &self.stored
     }
 
-    /// `start:{stored}`, or `start:stored` if the stored name has its own hash tag.
+    /// Builds a helper key or a channel: `start:{stored}`, or `start:stored` if the stored name has its own hash tag.
     pub(crate) fn prefixed(&self, start: &str) -> String {
         // Each new handle builds several keys, and `format!` would take four times as long.
         if self.has_tag() {
@@ -131,7 +134,7 @@ impl Name {
         }
     }
 
-    /// `{stored}:suffix`, or `stored:suffix` if the stored name has its own hash tag.
+    /// Builds a helper key: `{stored}:suffix`, or `stored:suffix` if the stored name has its own hash tag.
     pub(crate) fn suffixed(&self, suffix: &str) -> String {
         if self.has_tag() {
             format!("{}:{suffix}", self.stored)
@@ -173,10 +176,13 @@ pub(crate) fn check_unreserved(key: &str) -> Result<(), Error> {
     else {
         return Ok(());
     };
+    // The names `{a}` and `a` would both have the queue `redisson_lock_queue:{a}`.
     if before.is_empty() && after.is_empty() {
         let why = format!("{key:?} would share the queue and other helper keys of the name {tag:?}; {RENAME}");
         return Err(Error::invalid(InvalidInput::Name, why));
     }
+    // Two of Redisson's helper keys have no reserved start: `{name}:timeout` of a semaphore, and `{name}:<owner
+    // id>:rwlock_timeout:<number>` of a reader.
     let without_number = after.trim_end_matches(|letter: char| letter.is_ascii_digit());
     if after.ends_with(":timeout") || without_number.ends_with(":rwlock_timeout:") {
         let why = format!("{key:?} is reserved, because after braces, :timeout and :rwlock_timeout:N end helper keys");

@@ -4,7 +4,7 @@
 //! are compatible with Redisson's:
 //!
 //! - A lock's id is `uuid:number`. The UUID belongs to the keeper, and the number is new for each acquisition.
-//! - A writer of a read-write lock appends `:write` to that.
+//! - A writer of a read-write lock appends `:write` to that. A waiter of a fair mutex may append a TTL.
 //! - A semaphore's permit has an id of 32 hexadecimal digits. A hold of several permits concatenates their ids.
 //!
 //! Each id also contains the keeper's [`ProcessId`], with which an inspection finds the description of the holder.
@@ -17,7 +17,7 @@ use crc::{CRC_32_ISO_HDLC, Crc};
 use super::process::ProcessId;
 use super::{lock, random};
 
-/// An owner id, `uuid:number`. It identifies one acquisition on the server.
+/// An owner id, such as `uuid:number`. It identifies one acquisition on the server.
 ///
 /// The id is enough to release the lock, so `Debug` and `Display` show only a short hash of it.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -51,7 +51,8 @@ impl Owner {
         self.0.split(':').next().unwrap_or_default()
     }
 
-    /// Appends `ttl_ms` to the id, for a waiter of a fair mutex that accepts a remote hand-off with this TTL.
+    /// Appends `ttl_ms` to the id, for a waiter of a fair mutex that accepts a remote hand-off. The release script then
+    /// grants it the lock with this TTL.
     ///
     /// The queue has Redisson's format, which stores only owner ids. So the TTL has to be a part of the id.
     pub(crate) fn accepting_handoff(&self, ttl_ms: u64) -> Self {
@@ -70,7 +71,7 @@ impl Owner {
     }
 }
 
-/// Whether `text` is a writer's owner id. In a Redisson transaction, more follows the suffix.
+/// Whether `text` is a writer's owner id. Within one of its transactions, Redisson appends more text after `:write`.
 pub(crate) fn is_writing(text: &str) -> bool {
     text.ends_with(WRITER_SUFFIX) || text.contains(":write:")
 }
@@ -89,9 +90,11 @@ pub(crate) fn has_owner_shape(text: &str) -> bool {
 pub(crate) fn process_of(text: &str) -> Option<ProcessId> {
     let mut parts = text.split(':');
     let id = match (parts.next()?, parts.next()) {
+        // Permit ids have no colon. The second half of the first one is `PERMIT_MARK` and the id of the keeper.
         (permits, None) if permits.len().is_multiple_of(PERMIT_DIGITS) => permits
             .get(PERMIT_DIGITS / 2..PERMIT_DIGITS)?
             .strip_prefix(PERMIT_MARK)?,
+        // Lockkeeper's numbers have 19 digits (see `OwnerSource::next`). The id of the keeper ends the UUID.
         (uuid, Some(number)) if number.len() == 19 && has_owner_shape(text) => uuid.rsplit('-').next()?,
         _ => return None,
     };
@@ -106,9 +109,12 @@ pub(crate) fn is_own_id(text: &str) -> bool {
 /// The longest string value that is taken for a plain lock, in bytes. Longer values are unrelated data.
 pub(crate) const MAX_PLAIN_BYTES: usize = 128;
 
-/// Whether a string value could be a lock in the plain layout.
+/// Whether a string value could be a lock in the plain layout, and not the application's data.
+///
+/// An owner id always counts. Other libraries store other values, which count only if the key expires.
 pub(crate) fn may_be_plain(text: &str, has_expiry: bool) -> bool {
-    // rslock stores 20 random bytes, of which some may be whitespace.
+    // rslock stores 20 random bytes, of which some may be whitespace. Decoded as UTF-8, they give at most 20
+    // characters, almost always with a replacement character among them.
     let is_random = text.chars().nth(20).is_none() && text.contains(char::REPLACEMENT_CHARACTER);
     let is_word = text.len() <= MAX_PLAIN_BYTES && !text.contains(char::is_whitespace);
     has_owner_shape(text) || (has_expiry && (is_word || is_random))
@@ -121,8 +127,8 @@ impl fmt::Display for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The hash must be the same in every process and version, so that operators can match logs with listings.
         static HASH: Crc<u32> = Crc::<u32>::new(&CRC_32_ISO_HDLC);
-        // The server lists each permit of a hold separately. Hashing only the first makes the hash match one of those
-        // entries.
+        // An id without a colon consists of permit ids. An inspection lists each of those separately, so hashing only
+        // the first makes the hash match one of the listed holders.
         let permit = self.permits().next().filter(|_| !self.0.contains(':'));
         write!(f, "{:08x}", HASH.checksum(permit.unwrap_or(&self.0).as_bytes()))
     }
@@ -137,7 +143,8 @@ impl fmt::Debug for Owner {
 /// The length of a permit id: 16 bytes in hexadecimal.
 pub(crate) const PERMIT_DIGITS: usize = 32;
 
-/// Stands between the random half of a permit id and the process id, and marks the permit as Lockkeeper's.
+/// Marks a permit as Lockkeeper's. A permit id has 16 random digits, then this text, then the 12 digits of the
+/// `ProcessId`.
 ///
 /// Redisson's permit ids are entirely random.
 const PERMIT_MARK: &str = "6c6b";
@@ -183,8 +190,8 @@ impl OwnerSource {
 
     /// A new owner id. Its number is random, because a counter would repeat in a cloned process or VM.
     pub(crate) fn next(&self) -> Owner {
-        // Setting the highest of the 63 bits gives every number 19 digits. That distinguishes Lockkeeper's waiters from
-        // Redisson's in a shared queue.
+        // The number has 63 bits, and setting the highest of them gives it 19 digits. Redisson's number is a thread id,
+        // which is far shorter. So the length distinguishes the two libraries' waiters in a shared queue.
         let number = u64::from_le_bytes(random::bytes()) >> 1 | 1 << 62;
         let id = [&self.current().uuid, ":", itoa::Buffer::new().format(number)].concat();
         Owner(id.into())
@@ -226,6 +233,7 @@ impl ProcessIdentity {
     }
 }
 
+/// Formats random bytes as a UUID, after setting the bits for its version (4) and its variant.
 fn uuid_version_4(mut bytes: [u8; 16]) -> String {
     bytes[6] = (bytes[6] & 0x0f) | 0x40;
     bytes[8] = (bytes[8] & 0x3f) | 0x80;

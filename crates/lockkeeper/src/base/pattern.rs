@@ -10,7 +10,7 @@ use super::name::{MAX_NAME_BYTES, Prefix};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pattern {
     glob: String,
-    /// Whether a scan also wants the strings that other programs have written.
+    /// Whether a listing also includes string keys that may be other libraries' locks. It does not affect matching.
     pub(crate) includes_foreign: bool,
 }
 
@@ -47,7 +47,8 @@ impl Pattern {
     /// Whether `text` matches. Like the server, this compares bytes and not characters.
     pub(crate) fn matches(&self, text: &str) -> bool {
         let (mut pattern, mut text) = (self.glob.as_bytes(), text.as_bytes());
-        // The backtracking point: after a mismatch, the last star consumes one more byte.
+        // The backtracking point: the pattern after the last star, and the text that this star has not consumed. After
+        // a mismatch, the star consumes one more byte, and matching resumes from there.
         let mut star: Option<(&[u8], &[u8])> = None;
         loop {
             if let [b'*', rest @ ..] = pattern {
@@ -85,7 +86,8 @@ fn match_byte(pattern: &[u8], byte: Option<u8>) -> Option<&[u8]> {
     }
 }
 
-/// Returns whether the class contains `byte`, and the rest of the pattern. An unclosed class ends with the pattern.
+/// Returns whether a class such as `[a-z]` contains `byte`, and the rest of the pattern. `class` starts after the `[`.
+/// Without a `]`, the class extends to the end of the pattern.
 fn in_class(class: &[u8], byte: u8) -> (bool, &[u8]) {
     let (negated, mut rest) = match class {
         [b'^', rest @ ..] => (true, rest),

@@ -1,7 +1,7 @@
 //! Describes the process that holds a lock, for inspections and error messages.
 //!
-//! [`Process`] is the description: host, pid and program. [`ProcessId`] is the part of each owner id under which that
-//! description is stored on the server.
+//! [`Process`] is the description: host, pid and program. [`ProcessId`] is a random id of the keeper, and not the pid.
+//! Each owner id contains it, and the server stores the description under it.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -79,6 +79,7 @@ pub(crate) struct ProcessId(pub(super) [u8; 6]);
 impl ProcessId {
     /// Parses twelve hexadecimal digits.
     pub(crate) fn parse(text: &str) -> Option<Self> {
+        // Twelve digits fill the last six of the eight bytes.
         let [_, _, bytes @ ..] = u64::from_str_radix(text, 16).ok()?.to_be_bytes();
         (text.len() == 12).then_some(Self(bytes))
     }

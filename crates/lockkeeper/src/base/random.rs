@@ -45,11 +45,14 @@ pub(crate) mod seeded {
     #[derive(Debug)]
     #[must_use = "the thread is seeded only while this exists"]
     pub struct Seeded {
+        /// Whether the thread was seeded before, and the state of `fastrand` then. Dropping this value restores both.
         previous: (bool, u64),
+        /// Keeps the value from being sent to another thread.
         on_one_thread: PhantomData<*const ()>,
     }
 
-    /// Makes all randomness on this thread follow `seed`: `fastrand`, owner ids, hash maps and a server's start time.
+    /// Makes all randomness on this thread follow `seed`: `fastrand`, owner ids, hash maps and the time at which a
+    /// simulated server's clock starts.
     pub fn seed(seed: u64) -> Seeded {
         let previous = (IS_SEEDED.replace(true), fastrand::get_seed());
         fastrand::seed(seed);

@@ -34,6 +34,8 @@ pub(crate) fn run_on<T: Send + 'static>(
 pub(crate) fn join_all<'a, T: Send + 'a>(
     futures: impl IntoIterator<Item: Future<Output = T> + Send + 'a>,
 ) -> BoxFuture<'a, Vec<T>> {
+    // `maybe_done` stores the result inside its future, and itself yields `()`. So `run_all` needs no type parameter,
+    // and is compiled only once.
     let mut futures = Vec::from_iter(futures.into_iter().map(|future| maybe_done(future.boxed())));
     Box::pin(async move {
         run_all(futures.iter_mut().map(|future| future.boxed()).collect()).await;

@@ -17,10 +17,10 @@ use std::time::Duration;
 use super::clock::Moment;
 use super::lease::whole_milliseconds;
 
-/// The default of `response-timeout`, and its maximum.
+/// The default and the maximum of the URL's `response-timeout`: how long a request waits for its reply at first.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The default of `unreachable_after`: the silence after which a call without a wait timeout gives up.
+/// The default of the setting `unreachable_after`: the silence after which a call without a wait timeout gives up.
 pub(crate) const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 
 /// The shortest silence that counts as a problem of the server. A healthy server can be silent for less than this.
@@ -35,12 +35,14 @@ pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest [`hedge_delay`]. Replies are often this late on a busy machine.
 const MIN_HEDGE_DELAY: Duration = Duration::from_millis(20);
 
-/// The longest time for which an operation is retried. The server stores its result for twice as long.
+/// The longest time for which an operation is retried. The server stores the operation's result for twice as long, so
+/// that every retry finds it and does not run the operation again.
 pub(crate) const RETRY_WINDOW: Duration = Duration::from_secs(30);
 
 /// The longest timeout of one request.
 ///
-/// An outage looks like a slow server, so timeouts grow during it. Still longer ones would delay the recovery.
+/// An outage looks like a slow server, so timeouts grow during it. Without this cap, a request that was lost at the end
+/// of an outage would be retried only much later.
 pub(crate) const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The factor by which a request's timeout exceeds the time that the previous request waited.
@@ -51,7 +53,8 @@ const GROWTH: u32 = 4;
 
 /// A request's timeout grows to at most the lease divided by this number, so that several renewals fit into a lease.
 ///
-/// A server that replies within a tenth of the lease must not cause the loss of a hold. An eighth leaves some room.
+/// A server that replies within a tenth of the lease must not cause the loss of a hold. A timeout of an eighth of the
+/// lease is somewhat longer than that.
 const TIMEOUTS_PER_LEASE: u32 = 8;
 
 /// How many round trips it may take to connect and to log in.
@@ -106,7 +109,7 @@ impl RetryDeadline {
 ///
 /// A client cannot tell a lost request from a slow one. A short fixed timeout would detect a lost request quickly, but
 /// no request to a slow server would ever succeed. So a request gets four times as long as the previous one waited, up
-/// to an eighth of the lease.
+/// to an eighth of the lease or 15 seconds. It never gets less than the configured timeout.
 ///
 /// The value is that previous wait in milliseconds, whether it ended with a reply or with a timeout.
 #[derive(Debug, Default)]
@@ -141,9 +144,10 @@ impl ReplyPace {
 
     /// Like [`timeout`](Self::timeout), for a wait whose expiry closes the connection.
     ///
-    /// That is costly, so it starts at twice the `configured` timeout, if the lease allows.
+    /// Reconnecting is costly, so this timeout starts at twice the `configured` one, if the lease allows.
     #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
     pub(crate) fn silence_timeout(&self, configured: Duration, lease: Duration) -> Duration {
+        // `timeout_after` multiplies by four, so half of `configured` gives twice `configured`.
         self.timeout(timeout_after(configured / 2, configured, lease), lease)
     }
 }
@@ -190,7 +194,7 @@ impl Backoff {
         Self::between(Duration::from_secs(1), Duration::from_secs(30))
     }
 
-    /// Returns a random pause between half and all of the current step, then doubles the step.
+    /// Returns a random pause between half and all of the current maximum, then doubles that maximum up to the cap.
     pub(crate) fn next(&mut self) -> Duration {
         let pause = self.next.mul_f64(0.5 + fastrand::f64() / 2.0);
         self.next = (self.next * 2).min(self.max);

@@ -9,9 +9,9 @@ use crate::error::{Error, InvalidInput};
 /// The tokens of a name strictly increase from grant to grant, across all processes. Store the highest token seen with
 /// your data, and reject any write with a lower token.
 ///
-/// On Redis, tokens are based on the server's time in microseconds, so they keep increasing even if the counter is
-/// lost. PostgreSQL uses its clock too. On etcd and ZooKeeper they follow the numbers of transactions, and are usually
-/// far lower.
+/// On Redis, tokens are based on the server's time in microseconds, so they keep increasing after a data loss, which
+/// would restart a counter. PostgreSQL uses its clock too. On etcd and ZooKeeper they follow the numbers of
+/// transactions, and are usually far lower.
 ///
 /// SQL databases have signed integers, so bind `i64::from(token)`. `Token::try_from` turns a stored `u64` or `i64` back
 /// into a token, and fails with [`Error::Invalid`] unless the number is positive and below 2^53. With the feature
@@ -61,7 +61,7 @@ impl From<Token> for u64 {
 
 impl From<Token> for i64 {
     fn from(token: Token) -> Self {
-        // Only the inspection of a corrupt key can exceed the range.
+        // A token is too large for an `i64` only if an inspection has read it from a corrupt key.
         Self::try_from(token.0).unwrap_or(Self::MAX)
     }
 }

@@ -88,7 +88,8 @@ impl CredentialsSource {
         })
     }
 
-    /// Calls the function, and cancels it after `timeout` or when this future is dropped. All errors are transient.
+    /// Calls the function, and cancels it after `timeout` or when this future is dropped. Every failure is reported as
+    /// a transient error, so connecting may be retried.
     pub(crate) async fn fetch(&self, server: &str, timeout: Duration) -> Result<Credentials, StepError> {
         let result = time::timeout(timeout, self.call(server.to_owned())).await;
         let result = result.unwrap_or_else(|_| Err(format!("timed out after {timeout:?}")));
@@ -99,12 +100,15 @@ impl CredentialsSource {
         Ok(credentials)
     }
 
-    /// The user names in the latest credentials. A server may quote them in an error, from which they must be removed.
+    /// The user names in the latest credentials. A server may quote them in an error reply, and the client removes them
+    /// before it reports that error.
     pub(crate) fn users(&self) -> Vec<String> {
         lock(&self.state).users.values().cloned().collect()
     }
 
-    /// Runs the function on its thread, and waits for the result. An error completes "the credentials function ...".
+    /// Runs the function on its thread, and waits for the result.
+    ///
+    /// An error is the end of a sentence, such as "panicked", before which `fetch` puts "the credentials function".
     async fn call(&self, server: String) -> Result<Credentials, String> {
         let queue = self.queue().map_err(|error| format!("could not be started: {error}"))?;
         let function = Arc::clone(&self.function);

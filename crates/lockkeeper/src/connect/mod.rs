@@ -5,8 +5,8 @@
 //! configured.
 //!
 //! The stores' client libraries only speak their protocols on the streams that this module opens. If they connected by
-//! themselves, they would wait for an address that accepts connections but is frozen. They would also install a
-//! cryptography provider for the whole process.
+//! themselves, they would wait for an address that accepts connections but is frozen. They would also install a default
+//! cryptography provider of rustls, which affects all other users of TLS in the process.
 
 pub(crate) mod credentials;
 mod options;
@@ -98,6 +98,8 @@ async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
 
 /// Enables keepalive and `TCP_NODELAY`. The system's defaults miss a dead peer for minutes and delay small requests.
 fn configure(stream: &TcpStream) -> io::Result<()> {
+    // Where the system allows it, a dead peer is noticed after four seconds: one idle second, and three unanswered
+    // probes. The user timeout below applies the same time to data that the peer does not acknowledge.
     let keepalive = TcpKeepalive::new()
         .with_time(Duration::from_secs(1))
         .with_interval(Duration::from_secs(1));

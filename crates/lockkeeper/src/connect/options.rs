@@ -22,7 +22,7 @@ const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct ConnectOptions {
     /// The user and password of the URL or the builder.
     pub(crate) login: Login,
-    /// Overrides `login` for each new connection.
+    /// The user's *credentials function*, if there is one. It is called for each new connection, and overrides `login`.
     pub(crate) credentials: Option<Arc<CredentialsSource>>,
     /// Whether connecting without a password or a client certificate is an error.
     require_auth: bool,
@@ -31,7 +31,7 @@ pub(crate) struct ConnectOptions {
     pub(crate) response_timeout: Duration,
     /// The timeout of one attempt to connect. Before that attempt, a credentials function gets the same time again.
     pub(crate) connect_timeout: Duration,
-    /// The program name that other clients see for this holder.
+    /// The program name that other clients see when they inspect a lock of this keeper.
     pub(crate) client_name: String,
 }
 

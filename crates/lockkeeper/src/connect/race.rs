@@ -1,8 +1,8 @@
 //! Tries several candidates, such as hosts or connections, and takes the first that succeeds.
 //!
 //! A client cannot tell a dead connection from a slow server. If it gave up a silent attempt to make another, it might
-//! never reach a slow server. If it only waited, a dead one would use up its time. So it starts the next attempt, keeps
-//! the first one running, and takes the first success.
+//! never reach a slow server. If it only waited, a dead connection would use up the whole timeout. So it starts the
+//! next attempt, keeps the first one running, and takes the first success.
 //!
 //! All stores search their hosts in this way. Redis and etcd also use it to replace a silent connection.
 
@@ -45,8 +45,8 @@ impl Race {
     /// Runs the race. `attempt` starts an attempt for a candidate's number. The first success cancels all other
     /// attempts.
     ///
-    /// # Errors
-    /// At the timeout, or once all candidates have failed. The cause is `None` if all were silent.
+    /// # Errors At the timeout, or once all candidates have failed. The error is `None` if no attempt has failed, so
+    /// that all were silent.
     pub(crate) async fn run<'a, T>(
         self,
         candidates: usize,
@@ -56,8 +56,9 @@ impl Race {
         let mut running = FuturesUnordered::new();
         let mut errors = vec![None; candidates];
         // When each candidate is tried next, counted from `began`. The list has the candidates that have started, and
-        // then the next one to start.
+        // then the next one to start. Once all have started, that last element is unused. `Duration::MAX` means never.
         let mut due = vec![Duration::ZERO];
+        // Go on while some candidate has never failed. `next` is the candidate that is due first.
         while errors.contains(&None)
             && began.elapsed() < self.timeout
             && let Some(next) = (0..candidates.min(due.len())).min_by_key(|&candidate| due[candidate])
@@ -67,6 +68,7 @@ impl Race {
             if due[next] <= now {
                 running.push(attempt(next).map(move |result| (next, result)));
                 due[next] = now.saturating_add(self.retry_after.max(MIN_POLL_PAUSE));
+                // If this was the candidate's first attempt, schedule the following candidate.
                 due.extend((next == unstarted).then_some(now + self.stagger));
                 continue;
             }
@@ -79,6 +81,7 @@ impl Race {
                     due[unstarted] = Duration::ZERO;
                     errors[failed] = Some(error);
                 }
+                // No attempt has ended. The next round starts the one that is due, or ends the race at its timeout.
                 Ok(None) | Err(_) => {}
             }
         }

@@ -14,7 +14,11 @@ use crate::engine::{Cause, StepError};
 
 /// A [`Race`] between the hosts, and within each host a race between its addresses.
 ///
-/// Each attempt on a host resolves its name again. `stagger`, `retry_after` and `timeout` are as in [`Race`].
+/// Each attempt on a host resolves its name again.
+///
+/// In a race, the next candidate starts when the one before it has failed, or has been silent for `stagger`. Earlier
+/// attempts keep running, and the first success wins. A silent host gets another attempt after `retry_after`, and
+/// `timeout` ends the whole search.
 pub(crate) struct HostSearch<'a> {
     pub(crate) hosts: &'a [(String, u16)],
     /// The address of the previous connection. It is tried last, because it has probably just failed.
@@ -55,6 +59,7 @@ impl<'a> HostSearch<'a> {
         // The first error that is not transient, such as a wrong password. It is kept here because a host's race does
         // not end while one of its addresses is silent. The search would then report only a timeout.
         let refusal = OnceLock::new();
+        // Begin after the previous host and wrap around, so that this host comes last.
         let first = self.previous.map_or(self.first, |previous| previous.index + 1);
         let host = |number| {
             self.search_host((first + number) % self.hosts.len(), &attempt, &refusal)
@@ -76,6 +81,7 @@ impl<'a> HostSearch<'a> {
         let mut sockets = resolve(host, *port).await.map_err(unresolved)?;
         let previous = self.previous.map(|previous| previous.socket);
         if let Some(position) = sockets.iter().position(|socket| Some(*socket) == previous) {
+            // Move the previous address to the end.
             sockets.rotate_left(position + 1);
         }
         let address = |number: usize| HostAddress {

@@ -16,6 +16,7 @@ fn edit_distance(from: &str, to: &str) -> usize {
         distances[0] += 1;
         for (index, wanted) in to.bytes().enumerate() {
             let replaced = before[index] + usize::from(read != wanted);
+            // Take the cheapest of replacing the byte (free if it is equal), removing it, and inserting `wanted`.
             distances[index + 1] = replaced.min(before[index + 1] + 1).min(distances[index] + 1);
         }
     }

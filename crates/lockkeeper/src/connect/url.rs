@@ -34,7 +34,7 @@ const SECRET_PARAMETERS: [&str; 2] = ["password", "sentinel-login"];
 pub(crate) struct ServerUrl<'a> {
     /// The scheme, in lower case.
     pub(crate) scheme: String,
-    /// The logins and hosts.
+    /// The *authority*: the logins and hosts, between `://` and the path. A *login* is a user with a password.
     authority: &'a str,
     /// The path. It is empty, or starts with a slash.
     pub(crate) path: &'a str,
@@ -58,6 +58,7 @@ impl<'a> ServerUrl<'a> {
         let scheme = scheme_of(url)?;
         let (_, rest) = url.trim().split_once("://").unwrap_or_default();
         let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
+        // With `#insecure`, the `redis` crate skips the check of the certificate.
         if fragment == "insecure" {
             return Err(invalid(
                 "certificates are always verified; trust your own certificate authority with tls-ca=FILE",
@@ -70,7 +71,8 @@ impl<'a> ServerUrl<'a> {
         let (authority, path) = split_authority(rest);
         // If no valid hosts precede the `?`, it may be inside a password. An error must then not quote what follows it.
         let mut hosts = authority.split(',').filter_map(|host| host.rsplit('@').next());
-        let is_query = hosts.all(|host| host.is_empty() || host_and_port(host, 1).is_some());
+        let any_port = 1;
+        let is_query = hosts.all(|host| host.is_empty() || host_and_port(host, any_port).is_some());
         Ok(Self {
             scheme,
             authority,
@@ -104,6 +106,7 @@ impl<'a> ServerUrl<'a> {
     /// Returns at least one host with its port.
     pub(crate) fn hosts(&self, default_port: u16) -> Result<Vec<(String, u16)>, Error> {
         let (_, hosts) = self.login_and_hosts();
+        // In `etcd://http://a`, the host appears to be `http:`, and the path `//a`.
         if self.path.starts_with("//") && hosts.ends_with(':') {
             return Err(invalid("a server is host:port, without http:// or https://"));
         }
@@ -130,7 +133,8 @@ fn split_authority(rest: &str) -> (&str, &str) {
     rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()))
 }
 
-/// Splits an authority at its commas if the hosts have logins of their own.
+/// Splits an authority at its commas if the hosts have logins of their own. That is the case if it has several `@`, and
+/// a comma between any two of them.
 fn parts_by_login(authority: &str) -> Vec<&str> {
     let (parts, logins) = (authority.split(','), |part: &str| part.matches('@').count());
     if logins(authority) < 2 || parts.clone().any(|part| logins(part) > 1) {
@@ -150,6 +154,7 @@ pub(crate) fn without_passwords(url: &str) -> String {
     };
     let (authority, rest) = split_authority(rest);
     let form = scheme.to_ascii_lowercase();
+    // Only in a quorum or a cluster can each host have its own login.
     let parts = if form.ends_with("quorum") || form.ends_with("cluster") {
         parts_by_login(authority)
     } else {
@@ -230,7 +235,8 @@ impl UrlParameters {
         let mut parameters = Self(Vec::new());
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {
             if name == "protocol" {
-                // URLs that are shared with the `redis` crate have it. Lockkeeper always uses RESP3.
+                // URLs that are shared with the `redis` crate may have this parameter. It is ignored, because
+                // Lockkeeper always uses RESP3.
                 continue;
             }
             if name == "prefix" && !known.contains(&"prefix") {
@@ -241,6 +247,8 @@ impl UrlParameters {
             }
             let Some(&name) = known.iter().find(|known| **known == name) else {
                 let is_name = !value.is_empty() && name.chars().all(|c| c.is_ascii_alphabetic() || "-_".contains(c));
+                // The unknown name may be a piece of a password: of the URL's own if an `@` is in the query, or of
+                // `sentinel-login` if that has an unescaped `&`.
                 let follows_login = query.contains('@') || parameters.get("sentinel-login").is_some();
                 let quoted = (may_quote && is_name && !follows_login).then(|| format!(" \"{name}\""));
                 let advice = match nearest(&name, &known) {
@@ -301,7 +309,8 @@ pub(crate) fn scheme_of(url: &str) -> Result<String, Error> {
     ))
 }
 
-/// Returns the nodes in `quorum:URL URL URL`, or `None` for any other form.
+/// A quorum is written as `quorum://a,b,c`, or with a whole URL for each node, as `quorum:URL URL URL`. This returns
+/// the URLs of the second form, and `None` for any other URL.
 pub(crate) fn quorum_urls(url: &str) -> Option<&str> {
     url.trim().strip_prefix("quorum:").filter(|urls| !urls.starts_with('/'))
 }

@@ -1,7 +1,10 @@
 //! The doctor for Kubernetes, which checks what the service account may do with the Leases of its namespace.
 //!
-//! The trials hold no real election. That would create a Lease, which an account with only the permissions for
-//! elections could not delete afterwards. Instead they send each kind of request separately, and the write as a dry
+//! The *doctor* diagnoses a deployment for an operator. Its *trials* really use the server, and its *findings* report
+//! each problem with a remedy.
+//!
+//! Here the trials hold no real election. That would create a Lease, which an account with only the permissions for
+//! elections could not delete afterwards. So the trials send each kind of request separately, and the write as a dry
 //! run.
 
 use std::time::Duration;
@@ -17,6 +20,7 @@ use crate::engine::{Cause, StepError};
 use crate::error::{Error, Refusal};
 use crate::keeper::KeeperBuilder;
 
+/// What Lockkeeper promises on Kubernetes. The id is that of its row in the table of `guide/failover.md`.
 const GUARANTEE: Guarantee = Guarantee {
     id: "P14",
     deployment: "Kubernetes, for elections only",
@@ -24,7 +28,7 @@ const GUARANTEE: Guarantee = Guarantee {
     breaks: "deleting the Lease, removing its holder, or restoring the cluster's etcd from a backup",
 };
 
-/// Diagnoses the namespace. The trials use the Lease `name`, and do not change it.
+/// Diagnoses the namespace. The trials use the Lease `name`, and do not change it. Without a name there are no trials.
 pub(super) async fn diagnose(builder: KeeperBuilder, url: &str, name: Option<&str>) -> Result<Diagnosis, Error> {
     let name = name.map(Name::new).transpose()?;
     name.as_ref().map_or(Ok(()), check_name)?;
@@ -44,6 +48,7 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str, name: Option<&st
             ..Diagnosis::new(server, version, Some(GUARANTEE), out)
         })
     };
+    // Send the requests from the keeper's thread. `run_on` fails only if that thread has stopped.
     let diagnosis = run_on(keeper.core.executor.handle(), diagnosing).await;
     let diagnosis = diagnosis.map_err(|_| Error::Closed)?;
     diagnosis.map_err(|error: StepError| error.into_nameless_error("connecting"))
@@ -62,10 +67,11 @@ async fn run_trials(api: &ApiClient, name: &str, timeout: Duration, out: &mut Fi
         read_and_write.await,
     );
     let watch = trial("watch", "started a watch", api.watch(name, options()).await.map(drop));
+    let first_page = "";
     let list = trial(
         "list",
         "listed the Leases",
-        api.list_held("", options()).await.map(drop),
+        api.list_held(first_page, options()).await.map(drop),
     );
     match election.verdict {
         Verdict::Works => {}

@@ -29,7 +29,8 @@ use crate::connect::url::store_of;
 use crate::error::Error;
 use crate::keeper::{KeeperBuilder, StoreUrl};
 
-/// How many names the trials use. That is enough to reach several shards behind one address.
+/// How many names the trials use. If the address is that of a proxy in front of several shards, this many names are
+/// likely to reach more than one shard.
 const TRIAL_NAMES: usize = 8;
 
 impl KeeperBuilder {
@@ -85,6 +86,7 @@ fn diagnose<'a>(
         if let Some(name) = name {
             let start = format!("{}:doctor-{}", Name::new(name)?.as_str(), ProcessId::random());
             names.extend((0..TRIAL_NAMES).map(|number| format!("{start}:{number}")));
+            // The suffix may have made the names too long.
             Name::new(&names[0])?;
         }
         let (mut diagnoses, allows_trials) = match store_of(url.reveal())? {
@@ -92,6 +94,7 @@ fn diagnose<'a>(
             "redis" => on_redis(&builder, &url, names.first()).await,
             #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
             "etcd" | "postgres" | "zookeeper" => session::diagnose(builder.clone(), url.reveal()).await,
+            // This is never reached, because `StoreUrl::parse` has rejected a store whose cargo feature is missing.
             _ => Err::<SettingsReport, _>(Error::Closed),
         }?;
         if allows_trials && !names.is_empty() {
@@ -117,5 +120,6 @@ async fn on_redis(builder: &KeeperBuilder, url: &StoreUrl, name: Option<&String>
         let checked = tokio::spawn(masters.check_commands(name)).await;
         diagnoses[0].add(checked.map_err(|_| Error::Closed)?);
     }
-    Ok((diagnoses, true))
+    let allows_trials = true;
+    Ok((diagnoses, allows_trials))
 }

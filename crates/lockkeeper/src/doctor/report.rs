@@ -1,11 +1,14 @@
 //! The public types of the doctor's results, and the list in which the checks collect their findings.
 //!
+//! The doctor reads a deployment's settings, and then runs *trials*, in which it really uses a mutex, for example. The
+//! result is a [`Diagnosis`] for each server.
+//!
 //! A check reports a problem with `out.add(severity, id, found).why(..).remedy(..)`, where `out` is a [`Findings`].
 
 use std::cmp::Reverse;
 use std::fmt;
 
-/// The diagnosis of one server, or of a quorum, cluster or ensemble as a whole.
+/// The diagnosis of one server, or of a deployment with several servers as a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Diagnosis {
@@ -59,7 +62,8 @@ impl Diagnosis {
     }
 }
 
-/// The diagnoses of the settings, and whether the trials may run.
+/// The diagnoses of the settings, and whether the trials may run. On PostgreSQL they may not if the schema is not ready
+/// for use.
 pub(super) type SettingsReport = (Vec<Diagnosis>, bool);
 
 /// The result of trying one object or mechanism on a deployment.

@@ -2,6 +2,9 @@
 //!
 //! Two keepers act as two processes. The trial `mutex` checks that they exclude each other. The trial `signal` checks
 //! that a release by one keeper wakes the other.
+//!
+//! Each trial ends with a verdict. One that does not work also adds a *finding* to the doctor's report: the problem,
+//! its consequence (`why`) and its `remedy`.
 
 use std::time::Duration;
 
@@ -21,7 +24,10 @@ type TrialResult = Result<(Verdict, String), Error>;
 /// Runs the trials under names that no other client uses, and adds a finding for each trial that does not work.
 pub(super) async fn run(builder: KeeperBuilder, url: &StoreUrl, names: &[String], out: &mut Findings) -> Vec<Trial> {
     let timeout = url.round_trip_timeout;
+    // These keepers store no process record. They give up on a silent server after one connection attempt and one reply
+    // would have timed out.
     let builder = builder.record_process(false).unreachable_after(timeout);
+    // `reveal` returns the URL with its password.
     let connect = || builder.clone().connect(url.reveal());
     let (first, second) = match try_join(connect(), connect()).await {
         Ok(keepers) => keepers,
@@ -68,6 +74,7 @@ async fn excludes(first: &Keeper, second: &Keeper, name: &str) -> Result<bool, E
 async fn signal(first: &Keeper, second: &Keeper, name: &str, timeout: Duration) -> TrialResult {
     let guard = first.mutex(name).try_lock().await?;
     let mutex = second.mutex(name);
+    // Subscribe to the releases of the mutex. The handle's wait queue is needed only for its target.
     let subscription = second.core.engine.subscribe(&mutex.queue.get()?.target, &Topic::CHANGE);
     let channel = subscription.channel();
     if time::timeout(timeout, channel.becomes_live()).await.is_err() {
@@ -76,11 +83,13 @@ async fn signal(first: &Keeper, second: &Keeper, name: &str, timeout: Duration) 
             format!("the server confirmed no subscription in {timeout:?}"),
         ));
     }
-    // The confirmation of the subscription also counts as a signal, and must not be mistaken for that of the release.
-    // This extra round trip lets it arrive before the count is read.
+    // A channel counts its signals, and the trial waits for that count to change. But the confirmation of the
+    // subscription raises the count too, and must not be mistaken for the release. The `extend` serves only as a delay
+    // of one round trip, so that the confirmation is counted first.
     guard.extend(DEFAULT_LEASE).await?;
     let seen = channel.count();
     guard.unlock().await?;
+    // The count also changes if the subscription breaks, so check that it is still live.
     if time::timeout(timeout, channel.changed(seen)).await.is_err() || !channel.is_live() {
         return Ok((Verdict::Slow, "the subscription delivered no signal".to_owned()));
     }

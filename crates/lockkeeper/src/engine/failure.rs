@@ -30,13 +30,17 @@ pub(crate) struct StepError {
 pub(crate) enum Cause {
     /// No connection, or a broken one.
     Unreachable(String),
-    /// The request timed out. The fields are what the client waited for, and how long the server has been silent.
+    /// The request timed out. The fields are a description of what the client waited for, and how long the server has
+    /// been silent.
     ///
     /// The server is not necessarily down. It may only be slow.
     NoReply(String, Duration),
-    /// The request missed its use-by time, so it had no effect.
+    /// The request arrived after its use-by, the server time after which it must not run. So it had no effect.
     ///
-    /// The server's reply corrects the engine's estimate of the server's clock, so the step can be retried immediately.
+    /// The engine computes a use-by from its estimate of the server's clock, which may have been wrong. This reply
+    /// corrects that estimate, so the step can be retried immediately.
+    ///
+    /// An engine also reports this cause if it is too late to send the request, as after a suspend of the machine.
     Late,
     /// The owner id is being released, so the engine did not send this acquire. A new owner id may succeed.
     Revoked,
@@ -59,7 +63,10 @@ pub(crate) enum Cause {
     ///
     /// The quorum engine handles this cause itself, so the services never see it.
     Quarantined { left: Duration },
-    /// The store cannot use the name or the lease. For example, the margin may be too long for the session's timeout.
+    /// The store cannot use the name or the lease.
+    ///
+    /// For example, the session's timeout may be too short for the *margin*: the time that a holder keeps in reserve
+    /// between its deadline and the expiry.
     Invalid(Box<Error>),
     /// The hold that the step should upgrade or downgrade does not exist.
     NotHeld,
@@ -79,7 +86,8 @@ impl Cause {
 pub(crate) struct NoQuorum {
     pub(crate) needed: usize,
     pub(crate) nodes: Vec<(String, NodeOutcome)>,
-    /// The longest silence of a node, if the silent nodes could still have completed a majority.
+    /// How long the slowest node has been silent. It is set only if the silent nodes could still have completed a
+    /// majority, so that the failure counts as a timeout.
     pub(crate) silence: Option<Duration>,
 }
 
@@ -145,7 +153,8 @@ impl StepError {
     /// before a deadline have little time, so they may time out even on a healthy server. Such a timeout must not hide
     /// a real cause, such as a failover.
     ///
-    /// If either request may have taken effect, the merged error says so.
+    /// If both errors are such short timeouts, the later one is kept. If either request may have taken effect, the
+    /// merged error says so.
     pub(crate) fn follow_with(&mut self, later: Self) {
         if later.effect == Effect::Possible {
             self.effect = Effect::Possible;

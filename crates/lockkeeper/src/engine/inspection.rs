@@ -1,7 +1,7 @@
 //! The result of inspecting a name: which kind of object it is, who holds it, and who waits for it.
 //!
 //! An engine builds an [`Inspection`] as the reply to the step `Inspect`. Users get it from `Keeper::inspect` and from
-//! scans, and the services use it to name the holder in the message of a timeout.
+//! scans of all names, and the services use it to name the holder in the message of a timeout.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -24,11 +24,12 @@ pub struct Inspection {
     pub name: String,
     /// The kind of object. `None` if nothing is stored for the name.
     ///
-    /// A fair mutex without waiters, Redisson's fenced mutex and a running job are all reported as a mutex. The kind
-    /// is [`ObjectKind::Job`] if the name has only a [`mark`](Self::mark).
+    /// A fair mutex without waiters, Redisson's fenced lock (`RFencedLock`) and a running job are all reported as a
+    /// mutex. The kind is [`ObjectKind::Job`] if the name has only a [`mark`](Self::mark).
     ///
     /// Semaphores and latches are both stored as integers. Their kind is known if Lockkeeper set them within the last
-    /// day, or if leased permits are held. Otherwise the kind is [`ObjectKind::Number`].
+    /// day, because it records the kind for that long, or if leased permits are held. Otherwise the kind is
+    /// [`ObjectKind::Number`].
     pub kind: Option<ObjectKind>,
     /// The layout of a lock. `None` on the stores with sessions.
     pub layout: Option<Layout>,
@@ -47,16 +48,16 @@ pub struct Inspection {
     /// and otherwise the first waiter of each process.
     ///
     /// A waiter has only its `owner`, its `process`, and as `time_left` the time until its entry expires unless it is
-    /// refreshed. A fair mutex refreshes only the front of its queue, so a live waiter further back may show zero. Only
-    /// the first 256 processes are described.
+    /// refreshed. A fair mutex refreshes only the front of its queue, so a live waiter further back may show zero. The
+    /// `process` is looked up only for the first 256 distinct processes.
     pub waiting: Vec<Holder>,
     /// The [candidate string](crate::Election::candidate) of an election's leader.
     pub candidate: Option<String>,
     pub(crate) counts: Counts,
     /// The last fencing token reserved for the exclusive holder. For an election with a leader, the current term.
     ///
-    /// A free name has one only if Redisson's fenced mutex has used it. PostgreSQL and ZooKeeper have one only for a
-    /// mutex or an election, and etcd only for an election.
+    /// A free name has a token only if Redisson's fenced lock has used it. PostgreSQL and ZooKeeper report a token only
+    /// for a mutex or an election, and etcd only for an election.
     pub token: Option<Token>,
     /// What each node of a quorum has stored for the name.
     ///
@@ -124,7 +125,7 @@ pub struct Holder {
     /// The time since the grant, by the server's clock.
     ///
     /// It is `None` for readers, for the holders of other libraries, and on etcd and ZooKeeper. Redis derives it from
-    /// the fencing token, so there it is also `None` for permits.
+    /// the fencing token, which follows the server's clock. Permits have no token, so there it is also `None` for them.
     pub held_for: Option<Duration>,
 }
 
@@ -228,6 +229,8 @@ impl Inspection {
     }
 
     /// Adds the mark of a job. Every store keeps the mark apart from the job's lock, so it is read separately.
+    ///
+    /// `mark` is a Unix time in milliseconds, or a negative number if the name has no mark.
     pub(crate) fn with_mark(self, mark: i64) -> Self {
         let mark = mark_time(mark);
         let kind = self.kind.or(mark.map(|_| ObjectKind::Job));
@@ -236,6 +239,7 @@ impl Inspection {
 
     /// The holders that [`held_by`](Self::held_by) names.
     pub(crate) fn named_holders(&mut self) -> &mut [Holder] {
+        // The first chunk has the first `MAX_NAMED_HOLDERS` holders, or all if there are fewer.
         self.holders.chunks_mut(MAX_NAMED_HOLDERS).next().unwrap_or_default()
     }
 }
@@ -263,7 +267,7 @@ impl Holder {
         }
     }
 
-    /// A waiter whose entry lasts as long as its process is connected.
+    /// A waiter without a `time_left`, because its entry lasts as long as its process is connected.
     pub(crate) fn queued(owner: &Owner) -> Self {
         Self::new(owner.as_str().to_owned(), None)
     }
@@ -276,6 +280,7 @@ impl Holder {
     #[doc(hidden)]
     #[must_use]
     pub fn owner_hash(&self) -> String {
+        // An `Owner` is displayed as its hash.
         Owner::from_text(&self.owner).to_string()
     }
 }

@@ -19,7 +19,10 @@ pub(crate) struct Acquire {
     pub(crate) from: Option<Owner>,
     /// The lease in milliseconds.
     pub(crate) lease: u64,
-    /// The milliseconds that were added to the caller's fixed lease to cover local hand-offs. `lease` includes them.
+    /// The milliseconds that were added to a fixed lease, which is one that is never renewed. `lease` includes them.
+    ///
+    /// A caller that gets the lock by a local hand-off expects a full lease, but no request extends the key for it. So
+    /// the acquire asks for the hand-off budget in addition.
     #[cfg_attr(
         not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
         expect(dead_code, reason = "no engine has sessions")
@@ -35,19 +38,21 @@ pub(crate) struct Acquire {
     pub(crate) total_permits: Option<u32>,
     /// Set if the caller will wait when the object is busy. Some objects then record the waiter on the server.
     pub(crate) waiting: Option<Waiting>,
-    /// Whether the caller respects the turns of other waiters.
+    /// Whether the caller lets other waiters go first.
     ///
     /// The server sometimes keeps a free mutex or permit for others, as during a yield or a priority (see
-    /// `ARCHITECTURE.md`). A caller that yields gets a busy reply during that time.
+    /// `ARCHITECTURE.md`). If this is set, the caller gets a busy reply during that time.
     pub(crate) yields: bool,
     /// For how many milliseconds after a busy reply the server should assume that this caller polls for the mutex.
     ///
-    /// No signal wakes a caller that polls. So during that time, releases occasionally leave the mutex free for it.
+    /// No signal wakes a caller that polls. So during that time, releases occasionally leave the mutex free for it. 0
+    /// if the caller does not poll.
     pub(crate) polls_for: u64,
     /// Set if the caller's process has long been losing the race for an object that has no queue on the server.
     pub(crate) starving: Option<Starving>,
     /// The candidate's description, which observers of an election see.
     pub(crate) candidate: Option<Arc<str>>,
+    /// The record of the requests that were sent for this owner id. The engine adds each request before it sends it.
     pub(crate) requests: Arc<InFlightRequests>,
 }
 
@@ -104,13 +109,15 @@ pub(crate) struct Starving {
     /// A random number that identifies the process. It is the same in all attempts of one wait.
     pub(crate) id: u32,
     /// How long the process claims to have found the object busy, in milliseconds. The longest wait gets the priority.
+    ///
+    /// After a long wait the process claims a random time, so that the priority also moves to other processes.
     pub(crate) waited: u64,
 }
 
 /// An entry in the server's queue for a mutex. It tells the release script how to grant the lock to this waiter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct QueueEntry {
-    /// The TTL of the handed-off lock until its first renewal, in milliseconds.
+    /// The provisional lease: the TTL of the handed-off lock until its first renewal, in milliseconds.
     pub(crate) life: u64,
     /// How many tokens to reserve.
     pub(crate) block: u32,
@@ -172,13 +179,14 @@ pub(crate) struct ForceRelease(pub(crate) Arc<Target>);
 pub(crate) struct Renew {
     pub(crate) target: Arc<Target>,
     pub(crate) owner: Owner,
-    /// The new TTL in milliseconds. If more time is left already, the server keeps that.
+    /// The new TTL in milliseconds. If more time is left already, the server keeps that, up to `longest`.
     pub(crate) lease: u64,
-    /// The longest TTL that was ever requested for this hold, in milliseconds.
+    /// The longest TTL that was ever requested for this hold, in milliseconds. It can exceed `lease` after an `extend`.
     ///
-    /// The key can have more time left only if the server's clock has stepped back. The renewal then cuts the TTL to
-    /// this.
+    /// The key can have more time left than this only if the server's clock has stepped back. The renewal then cuts the
+    /// TTL to this value, so that a crashed holder's lock does not stay for too long.
     pub(crate) longest: u64,
+    /// The same record of sent requests as in the hold's [`Acquire`].
     pub(crate) requests: Arc<InFlightRequests>,
 }
 
@@ -197,9 +205,12 @@ pub(crate) enum Acquired {
         block: u32,
         /// When the lease began.
         ///
-        /// The servers know only the session. So the engine enforces the lease itself, and restarts it with each reply.
+        /// The servers expire only whole sessions, and know nothing of a hold's lease. So the engine times the lease
+        /// itself. Each time it reports the grant, it starts the lease again.
         since: Moment,
+        /// Until when the session is certain to last.
         session: Arc<SessionProof>,
+        /// Tells the holder if its entry is removed from the store, as by a forced release.
         removal: Arc<RemovalNotice>,
     },
     /// Held by another owner.
@@ -208,6 +219,8 @@ pub(crate) enum Acquired {
 
 impl Acquired {
     /// The grant of a read hold or of permits. They do not exclude other holders, so they have no token.
+    ///
+    /// The token 0 stands for none.
     pub(crate) const WITHOUT_TOKEN: Self = Self::granted(0, 1);
 
     pub(crate) const fn granted(first_token: u64, block: u32) -> Self {
@@ -220,7 +233,8 @@ impl Acquired {
 pub(crate) struct Busy {
     /// The milliseconds left of the current hold; `None` if the key has no expiry.
     pub(crate) time_left: Option<u64>,
-    /// A waiter must retry within this many milliseconds, even without a signal. `None` if `time_left` is enough.
+    /// A waiter must retry within this many milliseconds, even without a signal. With `None`, only `time_left` says
+    /// when to retry.
     pub(crate) retry_after: Option<u64>,
     /// Whether the object is a semaphore whose number of permits is not set.
     pub(crate) is_unset: bool,

@@ -5,10 +5,7 @@
 //! delivers signals. Retrying, waiting, clean-up and guards belong to the services, so they are the same for every
 //! store.
 //!
-//! Two terms recur here and in the services:
-//!
-//! - A *target* is the object that a step is about: its kind and its name ([`Target`]).
-//! - A *stamp* is a number that says when the store ran a step. On Redis it is the server's time ([`Answer::stamp`]).
+//! A *stamp* is a number that says when the store ran a step. On Redis it is the server's time ([`Answer::stamp`]).
 
 mod failure;
 mod inspection;
@@ -77,8 +74,8 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// Starts to open the session that a hold with this lease needs. `None` if there is nothing worth waiting for.
     ///
-    /// Opening a session takes several requests, but a call such as `try_lock` has time for only one. Such a call
-    /// therefore waits for this future first, with a longer timeout. Steps must also work without this call.
+    /// Opening a session takes several requests, but the timeout of a call such as `try_lock` allows for only one. Such
+    /// a call therefore waits for this future first, with a longer timeout. Steps must also work without this call.
     fn prepare(&self, _lease: Duration) -> Option<BoxFuture<'static, Result<(), StepError>>> {
         None
     }
@@ -102,11 +99,14 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
     /// `timeout` applies to each read. A read on the background connection may miss the latest changes of other
     /// clients. The signals of those changes arrive later, so a subscriber can read again.
     fn peek<'a>(&'a self, connection_kind: ConnectionKind, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
+        // By default, inspect each name with a step of its own, so each batch has one name.
         peek_in_batches(names, 1, move |batch| async move {
             let answer = self
                 .perform(connection_kind, Inspect(batch[0].clone()).into(), timeout)
                 .await?;
             let found = answer.of::<Inspect>()?.reply;
+            // The outer `Option` is `None` if the mutex is free. The inner one is `None` if its hold has no known
+            // expiry.
             let time_left = found.holders.first().map(|holder| holder.time_left);
             Ok(vec![
                 time_left.map(|left| Occupied::until(left.map(whole_milliseconds))),
@@ -114,9 +114,9 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
         })
     }
 
-    /// Stores the description of this process, or looks up those of others, within `timeout`.
+    /// Stores the process record of this keeper, or looks up those of others, within `timeout`.
     ///
-    /// An engine that stores the description with each hold can keep this default. Its inspections set
+    /// An engine that stores the host, program and pid with each hold can keep this default. Its inspections set
     /// [`Holder::process`] directly.
     fn processes(&self, _request: ProcessRequest, _timeout: Duration) -> ProcessFuture<'_> {
         Box::pin(async { Ok(ProcessList::default()) })
@@ -145,8 +145,8 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
     /// When a server last replied to a request that was made for a caller.
     ///
     /// The services use this time to distinguish a slow server from an unreachable one. With `None`, they use the time
-    /// at which the last step returned. That would be wrong for an engine with sessions, which completes some steps
-    /// without a request, and needs several requests for others.
+    /// at which the last step returned. An engine with sessions must override this method, because its steps do not
+    /// match the replies. It completes some steps without a request, and needs several requests for others.
     fn last_reply(&self) -> Option<Moment> {
         None
     }
@@ -163,12 +163,14 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Notifies one waiter when a connection breaks, if a restart of that server could lose holds.
+    /// Wakes the renewal task when a connection breaks, so that it checks at once whether the holds still exist.
+    ///
+    /// `None` if a restart of a server cannot lose holds.
     fn disconnections(&self) -> Option<&Notify> {
         None
     }
 
-    /// Counts round trips to the servers, or steps of the embedded engine.
+    /// Counts round trips to the servers. The embedded engine has no server, and counts its steps.
     fn round_trips(&self) -> u64;
 }
 
@@ -267,12 +269,15 @@ impl Step {
         let Self::Operate(Operation { action, .. }) = self else {
             return false;
         };
+        // `is_change` covers only the actions whose result is stored. An arrival at a barrier is recognised by its
+        // participant's record instead.
         action.is_change() || matches!(action, Action::Barrier(BarrierAction::Arrive { .. }))
     }
 
     /// The lease that the step requests or renews. [`Duration::MAX`] if it has none.
     ///
-    /// The timeout of a request grows only up to a fraction of this lease, so that several retries fit into it.
+    /// On a slow server, the services lengthen the timeout of a request. They cap it at a fraction of this lease, so
+    /// that several retries still fit into the lease.
     pub(crate) fn lease(&self) -> Duration {
         let lease = match self {
             Self::Acquire(step) => Some(Duration::from_millis(step.lease)),

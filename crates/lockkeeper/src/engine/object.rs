@@ -27,16 +27,18 @@ pub(crate) static PLAIN_MUTEX: ObjectSpec = ObjectSpec {
     server_queue: ServerQueue::None,
     ..MUTEX
 };
+/// The mutex that shares its fencing tokens with Redisson's `RFencedLock`. It has no local hand-off.
 pub(crate) static FENCED_MUTEX: ObjectSpec = ObjectSpec {
     local_callers: LocalCallers::OneHold,
     ..ObjectSpec::new(ObjectKind::RedissonFencedMutex)
 };
+/// The mutex that serves its callers in arrival order, also across processes.
 pub(crate) static FAIR_MUTEX: ObjectSpec = ObjectSpec {
     local_callers: LocalCallers::Apart,
     server_queue: ServerQueue::InOrder,
     ..ObjectSpec::new(ObjectKind::FairMutex)
 };
-/// The mark of a job. The job's lock is an ordinary mutex of the same name.
+/// The mark of a job, which records its last successful period. The job's lock is an ordinary mutex of the same name.
 pub(crate) static JOB: ObjectSpec = ObjectSpec::new(ObjectKind::Job);
 /// The read side of a read-write lock.
 pub(crate) static READER: ObjectSpec = ObjectSpec {
@@ -102,15 +104,16 @@ pub enum Layout {
 /// The format of an object's owner ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OwnerIds {
+    /// An ordinary owner id. This has nothing to do with the plain layout.
     Plain,
-    /// With Redisson's suffix for a writer.
+    /// An ordinary owner id with `:write` appended, as Redisson marks a writer.
     Writer,
     /// One id per permit, concatenated.
     Permits,
 }
 
 impl OwnerIds {
-    /// Creates an owner id of this form that was never used before.
+    /// Creates an owner id of this form that was never used before. Only `Permits` uses the number of `permits`.
     pub(crate) fn next(self, source: &OwnerSource, permits: u32) -> Owner {
         match self {
             Self::Plain => source.next(),
@@ -169,8 +172,9 @@ impl ObjectSpec {
 
     /// Whether the object's grants expire by themselves.
     ///
-    /// The permits of a counting semaphore do not. The client can undo such a grant only while the server still stores
-    /// the idempotency key of its acquire.
+    /// The permits of a counting semaphore do not. They have no owner either, so only the idempotency key of an acquire
+    /// shows that it was granted. The client can therefore undo such a grant only while the server still stores that
+    /// key.
     pub(crate) fn is_leased(&self) -> bool {
         self.kind != ObjectKind::CountingSemaphore
     }
@@ -231,9 +235,11 @@ pub(crate) struct Support {
     /// Whether a release may grant the object to a queued waiter, and inform that waiter by a
     /// [`Notice`](super::Notice).
     ///
-    /// That is impossible if other servers must confirm each grant, such as replicas or the nodes of a quorum.
+    /// Such a remote hand-off is impossible if other servers must confirm each grant, such as replicas or the nodes of
+    /// a quorum.
     pub(crate) hands_off_remotely: bool,
-    /// Holds of one group are renewed in one step. Separate steps keep a slow shard from delaying the others.
+    /// Holds with the same number here are renewed in one step. Separate steps keep a slow shard from delaying the
+    /// others.
     pub(crate) renewal_group: u16,
 }
 
@@ -296,7 +302,9 @@ impl Target {
         self.support.server_queue == ServerQueue::Session
     }
 
-    /// Whether a waiter that gives up must remove its entry from the server.
+    /// Whether each waiter has an entry or an intent on the server, which it must remove if it gives up.
+    ///
+    /// This does not cover the entries for remote hand-offs, of which a process has only one.
     pub(crate) fn keeps_entries(&self) -> bool {
         self.support.server_queue == ServerQueue::Intents || self.wakes_each_waiter()
     }

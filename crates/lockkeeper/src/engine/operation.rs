@@ -16,16 +16,22 @@ use crate::base::timeouts::RETRY_WINDOW;
 /// It is twice as long as the client retries, so no retry can arrive after the server has forgotten the result.
 pub(crate) const IDEMPOTENCY_TTL: u64 = 2 * RETRY_WINDOW.as_secs() * 1_000;
 
-/// The reply to [`Action::AwaitLatch`], instead of a count, if the latch was opened.
+/// The reply to [`Action::AwaitLatch`], instead of a count, if the latch was *opened*: counted down to zero.
+///
+/// While its count is positive, a latch is *closed*.
 pub(crate) const LATCH_OPENED: i64 = 0;
 
 /// Like [`LATCH_OPENED`], if the latch was removed.
 pub(crate) const LATCH_REMOVED: i64 = -1;
 
-/// Like [`LATCH_OPENED`], if the latch is gone, but no step of Lockkeeper has ended it.
+/// Like [`LATCH_OPENED`], if the latch is gone, and the store has no record of why.
+///
+/// For example, another library such as Redisson has opened or removed it.
 pub(crate) const LATCH_GONE: i64 = -2;
 
-/// Replaces the mark in the reply to [`Action::ReadMark`] if the job has none. It is lower than every mark.
+/// The reply to [`Action::ReadMark`] if the job has no mark. It is lower than every mark.
+///
+/// A job's *mark* is the start of the latest period whose run has succeeded.
 pub(crate) const NO_MARK: i64 = -1;
 
 /// The upper bound of a job's mark, which is a Unix time in milliseconds. The bound is in the year 5138.
@@ -48,15 +54,17 @@ pub(crate) enum Action {
     Count,
     /// Returns the count and TTL of a latch, or how it ended (such as [`LATCH_OPENED`]) after `since`.
     ///
-    /// `since` is the version at which the waiter saw the latch closed, or 0. It lets the waiter notice that the latch
-    /// has opened, even if the latch has been set again since.
+    /// `since` says when the waiter last saw the latch closed, and is 0 in its first request. The value comes from the
+    /// previous reply (`version` in [`Outcome::Latch`]). It lets the waiter notice that the latch has opened, even if
+    /// the latch has been set again since.
     AwaitLatch { since: u64 },
     /// Deletes a latch whatever its count. Returns 1 if it existed, else 0.
     RemoveLatch,
     /// Makes one node of a quorum adopt the fencing token that was chosen for a hold. Returns that token.
     ///
-    /// The idempotency key is the owner id, which must hold the lock. `granted_at` is the time of the server that chose
-    /// the token, in microseconds.
+    /// Each node grants with a token of its own, but the hold needs one token that the nodes agree on. The idempotency
+    /// key is the owner id, which must hold the lock. `granted_at` is the time of the server that chose the token, in
+    /// microseconds.
     RaiseToken { token: u64, granted_at: u64 },
     /// An operation on a barrier.
     Barrier(BarrierAction),
@@ -64,8 +72,8 @@ pub(crate) enum Action {
     TrySetPermits { permits: u64, life: Option<u64> },
     /// Sets the total of a semaphore with leased permits, including the held ones.
     SetPermits(u64),
-    /// Adds or removes permits. With `if_there`, a missing semaphore stays missing and the result is 0. Otherwise it is
-    /// 1.
+    /// Adds or removes permits. Returns 1, except that with `if_there` a missing semaphore stays missing, and the
+    /// result is 0.
     AddPermits { permits: i64, if_there: bool },
     /// Removes all available permits. Returns their number.
     DrainPermits,
@@ -75,7 +83,8 @@ pub(crate) enum Action {
     RemovePermits,
     /// Returns the mark of a job, or [`NO_MARK`].
     ///
-    /// A caller that `holds_lock` runs the job if the mark is too low, so its read must include every confirmed write.
+    /// A caller that `holds_lock` runs the job if the mark is before the current period. A stale read would run the job
+    /// twice, so that read must include every confirmed write.
     ReadMark { holds_lock: bool },
     /// Raises the mark of a job to `start`, and lets it expire after `ttl_ms`. A higher mark stays. Returns 0.
     ///
@@ -84,7 +93,7 @@ pub(crate) enum Action {
 }
 
 impl Action {
-    /// Whether the action only reads the object's state. Each such call has an idempotency key of its own.
+    /// Whether the action only reads the object's state.
     pub(crate) const fn is_query(self) -> bool {
         matches!(
             self,
@@ -112,6 +121,7 @@ impl Action {
     /// Whether a retry would change the state again, so that the result must be stored.
     pub(crate) const fn is_change(self) -> bool {
         match self {
+            // Raising a value to the same number twice changes nothing.
             Self::RaiseToken { .. } | Self::RaiseMark { .. } => false,
             // The server records each participant under its idempotency key, so it recognises that participant's
             // retries.
@@ -152,7 +162,8 @@ pub(crate) enum Outcome {
     Latch {
         count: i64,
         time_left: Option<u64>,
-        /// The value for `since` in the waiter's next request. With `None`, the waiter uses the stamp of the reply.
+        /// The value for `since` in the waiter's next request. With `None`, the waiter uses the reply's `stamp`, which
+        /// says when the store ran the step.
         version: Option<u64>,
     },
     /// For a participant of a barrier.
@@ -165,7 +176,8 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
-    /// The state of a barrier's participant.
+    /// The state of a barrier's participant. Call it only on the outcome of a participant's action, because any other
+    /// outcome gives `Left`.
     pub(crate) const fn participant_state(&self) -> ParticipantState {
         match self {
             Self::ParticipantState(state) => *state,
@@ -173,7 +185,7 @@ impl Outcome {
         }
     }
 
-    /// The number that most actions return.
+    /// The number that most actions return. The outcomes of a barrier have none, and give 0.
     pub(crate) const fn number(&self) -> i64 {
         match self {
             Self::Number(number) | Self::Latch { count: number, .. } => *number,
@@ -216,7 +228,7 @@ pub(crate) enum ParticipantState {
     Opened(BarrierSeat),
     /// The round is broken, or no longer on record.
     Broken,
-    /// This step broke the round.
+    /// The participant has left with this step, which broke the round.
     Left,
     /// The barrier was set up for this number of participants, which differs from the caller's.
     OtherParties(u64),

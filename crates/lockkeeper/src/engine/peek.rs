@@ -24,15 +24,18 @@ pub(crate) type Peeks<'a> = BoxStream<'a, (usize, Result<Option<Occupied>, StepE
 /// A mutex that is not free.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Occupied {
+    /// When the mutex may be free, in the form of a busy reply to an acquire.
     pub(crate) busy: Busy,
-    /// A number that changes whenever the mutex gets a new holder.
+    /// A number that changes whenever the mutex gets a new holder. By comparing two peeks, the caller can tell one long
+    /// hold from a series of short ones.
     ///
-    /// `None` if the engine signals nothing but releases. The reader can then count those signals instead.
+    /// `None` if the engine's signals for a mutex are all releases. The caller then counts those signals to detect a
+    /// new holder.
     pub(crate) turn: Option<u64>,
 }
 
 impl Occupied {
-    /// A mutex whose hold has `time_left` milliseconds left.
+    /// A mutex whose hold has `time_left` milliseconds left. `None` if no expiry is known.
     pub(crate) fn until(time_left: Option<u64>) -> Self {
         let busy = Busy::until(time_left);
         Self { busy, turn: None }
@@ -62,6 +65,7 @@ fn peek_boxed<'a>(names: &'a [Name], size: usize, read: Box<BatchRead<'a>>) -> P
         read(&names[indices.clone()]).map(move |found| {
             stream::iter(indices.map(move |index| match &found {
                 Ok(found) => (index, Ok(found[index - start])),
+                // Each name of the batch gets the error. A peek only reads, so its failure has no effect.
                 Err(error) => (index, Err(StepError::none(error.cause.clone()))),
             }))
         })

@@ -15,7 +15,7 @@ use crate::base::random::HashMap;
 /// A request about processes. It affects no object.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ProcessRequest {
-    /// Stores the record of this process for the given time.
+    /// Stores the record of this process, with this TTL.
     Record(Duration),
     /// Reads the record of one process, which may have ended.
     Read(ProcessId),
@@ -38,6 +38,8 @@ pub(crate) struct ProcessList {
 pub(crate) struct ProcessRecord {
     pub(crate) process: Process,
     /// Whether [`ProcessRequest::ListConnected`] can recognise the connections of this process.
+    ///
+    /// On Redis it does so by their names in `CLIENT LIST`. So this is false if the server refused `CLIENT SETNAME`.
     pub(crate) is_listable: bool,
 }
 

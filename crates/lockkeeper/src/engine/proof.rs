@@ -41,7 +41,7 @@ impl SessionProof {
         }
     }
 
-    /// The moment from which the timeout counts. It only rises.
+    /// The moment from which the timeout counts. It only moves forward.
     pub(crate) fn since(&self) -> Moment {
         Moment::from_nanos(self.since.load(Ordering::Acquire))
     }
@@ -55,8 +55,9 @@ impl SessionProof {
 
     /// Makes [`confirm`](Self::confirm) ignore all later heartbeats.
     ///
-    /// The engine stops maintaining a session whose proof has run out, so a late reply must not revive the proof. Both
-    /// methods are called on the keeper's thread, so they cannot race.
+    /// When [`time_left`](Self::time_left) reaches zero, the engine stops looking after the session's entries. So the
+    /// late reply to a heartbeat must not make that session look usable again. `abandon` and `confirm` are both called
+    /// on the keeper's thread, so they cannot race.
     pub(crate) fn abandon(&self) {
         self.is_abandoned.store(true, Ordering::Release);
     }
@@ -75,6 +76,7 @@ impl SessionProof {
         if self.is_gone() {
             Duration::ZERO
         } else {
+            // The time from `now` until the earliest moment at which the session can expire.
             self.since().plus(self.timeout).since(now)
         }
     }

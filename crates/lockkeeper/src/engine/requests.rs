@@ -4,8 +4,11 @@
 //! clean up. The acquire may only be delayed, run after that release, and create a lock that no caller uses. So the
 //! client must know whether any request can still run, and until when.
 //!
+//! For that purpose a request can have a *use-by*, after which the server no longer runs it. A use-by is a *stamp*: a
+//! time by the store's own measure, which on Redis is the server's clock.
+//!
 //! The engines record each request in [`InFlightRequests`] before they send it. `service/wait_queue/revocation.rs`
-//! reads that record.
+//! reads that record. [`RenewalRecord`], at the end of this file, serves only error messages.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex};
@@ -24,7 +27,7 @@ use crate::error::Effect;
 pub(crate) struct InFlightRequests {
     /// When the oldest request was sent, in nanoseconds. `u64::MAX` if there is none.
     first_sent: AtomicU64,
-    /// The latest use-by of any request, as a stamp of the store.
+    /// The latest use-by of any request, as a stamp of the store. `u64::MAX` if some request has none.
     last_stamp: AtomicU64,
     /// The number of requests whose replies the client is waiting for.
     in_flight: AtomicU32,
@@ -38,9 +41,11 @@ pub(crate) struct InFlightRequests {
     is_retired: AtomicBool,
     /// The last moment at which the engine may send the current acquire or operation.
     ///
-    /// Suppose that the machine is suspended just before a retry is sent. Tokio's timers stand still meanwhile, so the
-    /// request's timeout does not fire, and the retry would get a fresh use-by much later. By then the server may have
-    /// forgotten the earlier request, and would run the step twice. This moment is on the clock that includes suspend.
+    /// The server recognises a retry only for a limited time. Suppose that the machine is suspended just before a retry
+    /// is sent. Tokio's timers stand still meanwhile, so the request's timeout does not fire. After the suspend, the
+    /// retry would be sent with a fresh use-by. By then the server may have forgotten the earlier request, and would
+    /// run the step twice. To prevent that, the engine checks this moment, on a clock that keeps running during a
+    /// suspend.
     pub(crate) send_by: AtomicMoment,
     /// How long the last request took, which decides the timeout of the next one.
     pub(crate) pace: ReplyPace,
@@ -86,6 +91,7 @@ impl InFlightRequests {
     pub(crate) fn acquiring(&self, now: Moment, last: u64) -> Result<InFlightRequest<'_>, StepError> {
         let request = self.sending_until(now, last);
         if self.is_retired.load(Ordering::SeqCst) {
+            // The request will not be sent, so record it as ended without effect.
             request.refused(Effect::None);
             return Err(StepError::none(Cause::Revoked));
         }
@@ -94,7 +100,9 @@ impl InFlightRequests {
 
     /// Resets [`first_sent`](Self::first_sent) if all requests were answered.
     ///
-    /// A lease counts from `first_sent`, so call this only if none of the requests was granted.
+    /// A hold's deadline counts from `first_sent`, because any request may be the one that was granted. After a long
+    /// wait with only busy replies, that would shorten the hold needlessly. Call this only if none of the requests was
+    /// granted.
     pub(crate) fn forget_answered(&self) {
         if self.open_until() == 0 {
             self.first_sent.store(u64::MAX, Ordering::Release);
@@ -122,10 +130,11 @@ impl InFlightRequests {
     /// first, the new grant would stay on the server.
     pub(crate) fn retire(&self) {
         self.is_retired.store(true, Ordering::SeqCst);
+        // The caller reads `in_flight` next. The fence keeps that read after the store, which `acquiring` relies on.
         fence(Ordering::SeqCst);
     }
 
-    /// Whether the server has, or may still make, a grant that was not reported to the caller.
+    /// Whether the server has made, or may still make, a grant that was not reported to the caller.
     pub(crate) fn is_open(&self) -> bool {
         self.open_until() > 0 || self.to_undo.load(Ordering::Acquire)
     }
@@ -211,7 +220,8 @@ impl RenewalRecord {
         }
     }
 
-    /// Why the last renewal is unconfirmed, if it is.
+    /// Why the last renewal is unconfirmed, if it is. If no error has been recorded yet, the cause is the missing
+    /// reply.
     pub(crate) fn failure(&self, now: Moment) -> Option<StepError> {
         let (since, last) = lock(&self.0).clone()?;
         Some(last.unwrap_or_else(|| StepError::possible(Cause::NoReply("answer".to_owned(), now.since(since)))))

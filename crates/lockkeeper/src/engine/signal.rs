@@ -8,7 +8,8 @@
 //!
 //! - A *message* is something published on the topic, usually a number. A release publishes 0.
 //! - A [`Notice`] is about a remote hand-off. The channel stores it until the dispatcher reads it.
-//! - The subscription has started or stopped working, so the waiter may have missed a message.
+//! - A *change of liveness* says that the subscription has started or stopped working, so the waiter may have missed a
+//!   message.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -36,9 +37,12 @@ pub(crate) struct Channel {
     count: AtomicU64,
     /// The last message, or `NO_NUMBER`.
     last: AtomicI64,
+    /// The number of messages.
     messages: AtomicU64,
+    /// The number of messages that were 0.
     zeros: AtomicU64,
-    /// Like `count`, but without the signals that announce a yield. Queued waiters cannot use a yield.
+    /// Like `count`, but without the signals that announce a yield. A yield leaves the lock free only for clients
+    /// outside the server's queue, so it need not wake the waiters in that queue.
     for_queue: AtomicU64,
     notices: Mutex<VecDeque<Notice>>,
     live: AtomicBool,
@@ -49,6 +53,7 @@ pub(crate) struct Channel {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seen {
     count: u64,
+    /// Whether `count` was read from `Channel::for_queue` instead of `Channel::count`.
     in_queue: bool,
 }
 
@@ -109,7 +114,10 @@ impl Channel {
         self.messages.load(Ordering::Acquire)
     }
 
-    /// Counts the messages that were 0. A waiter can thus detect a 0 even if a later message has replaced it.
+    /// Counts the messages that were 0.
+    ///
+    /// A latch publishes 0 when it opens, and 1 when it is set again. The channel keeps only the last message, so a
+    /// waiter needs this count to notice the 0.
     pub(crate) fn zeros(&self) -> u64 {
         self.zeros.load(Ordering::Acquire)
     }
@@ -130,6 +138,7 @@ impl Channel {
 
     /// Records the start of a yield. It wakes only the waiters without a queue entry, for which the lock was left free.
     pub(crate) fn outside_turn(&self) {
+        // It counts as a release, which is the message 0. Unlike `signal`, this leaves `for_queue` unchanged.
         self.note_message(Some(0));
         self.count.fetch_add(1, Ordering::AcqRel);
         self.changed.notify_waiters();
@@ -207,7 +216,7 @@ impl Topic {
 
 /// A message about a remote hand-off, for a waiter that has an entry in the server's queue.
 ///
-/// It may be lost, because the waiter's next request gets the same information.
+/// A lost notice does no harm, because the waiter's next request gets the same information.
 #[derive(Clone, Debug)]
 #[cfg_attr(test, derive(PartialEq))]
 pub(crate) enum Notice {
@@ -223,12 +232,17 @@ pub(crate) enum Notice {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RemoteGrant {
     pub(crate) first_token: u64,
+    /// How many consecutive fencing tokens were reserved, from `first_token` on.
     pub(crate) block: u32,
     /// The length of the provisional lease.
     pub(crate) life: Duration,
     /// When the provisional lease ends, by the store's clock. Only `outlasts` interprets it.
     pub(crate) ends: u64,
-    /// Computes how long the grant lasts after the waiter's last busy reply, given the stamp of that reply.
+    /// Computes how long the grant lasts after the waiter's last busy reply.
+    ///
+    /// A deadline must count from when a request was sent, but the waiter sent none for this grant. So the deadline is
+    /// derived from the earlier request that found the lock busy. The argument is the *stamp* of that busy reply: the
+    /// store's time when the request ran.
     ///
     /// The function returns `None` if the grant looks stale or forged. A request must then confirm it.
     pub(crate) outlasts: fn(&Self, u64) -> Option<Duration>,
@@ -236,7 +250,7 @@ pub(crate) struct RemoteGrant {
 
 /// The channels in use, with their numbers of subscriptions.
 ///
-/// The table calls the engine's `listener` when the engine must subscribe or unsubscribe.
+/// The table calls the engine's callback, `listener`, when the engine must subscribe or unsubscribe.
 pub(crate) struct SignalTable {
     channels: Mutex<HashMap<Arc<str>, InUse>>,
     listener: Box<dyn Fn(SignalChange) + Send + Sync>,
@@ -262,7 +276,8 @@ impl SignalTable {
         }
     }
 
-    /// A table that runs one task for each channel in use, and aborts it with the last subscription.
+    /// A table that runs one task for each channel in use, on the runtime `keeper`. It aborts that task when the
+    /// channel's last subscription is dropped.
     pub(crate) fn with_tasks(
         keeper: &Handle,
         task: impl Fn(Arc<Channel>) -> BoxFuture<'static, ()> + Send + Sync + 'static,

@@ -17,6 +17,8 @@ pub(crate) fn rounded(time: Duration) -> Duration {
 }
 
 /// The end of a timeout's message, which says why the call had to wait.
+///
+/// `is_unset` means that the object is a semaphore whose number of permits is not set.
 pub(super) fn timeout_cause(was_busy: bool, is_unset: bool, held_by: Option<&str>) -> String {
     match held_by {
         _ if is_unset => format!("it {UNSET}"),
@@ -66,7 +68,9 @@ pub(super) fn with_article(kind: ObjectKind) -> String {
 
 /// Describes the object that a call has found in place of the `wanted` one.
 ///
-/// On Redis a mutex is a hash, and the scripts of the other objects cannot tell it from any other hash.
+/// On Redis a mutex is a hash, and the scripts of the other objects cannot tell it from any other hash. They report
+/// only `Other("hash")`, the key's Redis type, so the text names both possibilities. If a mutex or a job was wanted,
+/// the hash is known not to be a mutex.
 pub(super) fn found_kind(found: ObjectKind, wanted: ObjectKind) -> String {
     match (found, wanted) {
         (_, ObjectKind::Mutex | ObjectKind::FairMutex | ObjectKind::RedissonFencedMutex | ObjectKind::Job) => {
@@ -79,8 +83,9 @@ pub(super) fn found_kind(found: ObjectKind, wanted: ObjectKind) -> String {
 
 /// The advice for a key that holds another kind of object.
 ///
-/// That key may be a lock that another library holds. So the advice is always about sharing it. A caller that moved to
-/// a different name would no longer exclude that library's holders.
+/// That key may be a lock that another library holds. So the advice for a lock is about sharing the key. A caller that
+/// moved to a different name would no longer exclude that library's holders. A job is the exception: there the wrong
+/// data is in the helper key that records its last successful period, the *mark*.
 pub(super) fn kind_advice(found: ObjectKind, wanted: ObjectKind) -> &'static str {
     match (found, wanted) {
         (_, ObjectKind::Job) => {

@@ -8,15 +8,15 @@ use std::fmt;
 pub enum InvalidInput {
     /// An object's name, a list of names, or a pattern.
     Name,
-    /// The prefix of all names.
+    /// The prefix that the keeper puts before all names.
     Prefix,
-    /// A lease, or its margin.
+    /// A lease, or its margin: the time that the holder's work gets to stop after the deadline.
     Lease,
     /// The period of a job, or the time at which it is due.
     Period,
     /// A layout that the object does not support.
     Layout,
-    /// The string that identifies a candidate.
+    /// The string that identifies a candidate in an election.
     Candidate,
     /// The number of a barrier's participants.
     Parties,

@@ -6,7 +6,7 @@ use super::Error;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LossReason {
-    /// The deadline passed: a fixed lease expired, or this process was paused and sent no renewal in time.
+    /// The deadline passed: a lease without renewal expired, or this process was paused and sent no renewal in time.
     #[error("its deadline passed")]
     DeadlinePassed,
     /// The deadline passed because renewals failed. The error is that of the last failed renewal.
@@ -24,7 +24,7 @@ pub enum LossReason {
     /// The keeper was closed.
     #[error("the keeper was closed")]
     KeeperClosed,
-    /// The hold was a term of a [`Candidacy`](crate::Candidacy), which has resigned.
+    /// The hold was the leadership of an election, and its [`Candidacy`](crate::Candidacy) has resigned.
     #[error("the candidate has resigned")]
     Resigned,
 }

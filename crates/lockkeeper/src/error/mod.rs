@@ -1,8 +1,8 @@
 //! The [`Error`] that all public calls return, and the enums in its fields.
 //!
-//! Each variant has one meaning, so that a caller can tell a busy lock from an outage. Each also says whether the call
-//! may have taken effect. Engines report an internal `StepError` instead, which the services convert when a call gives
-//! up.
+//! Each variant has one meaning, so that a caller can tell a busy lock from an outage. [`Error::effect`] says whether
+//! the call may have taken effect. Engines report an internal `StepError` instead, which the services convert when a
+//! call gives up.
 
 mod format;
 mod input;
@@ -68,13 +68,17 @@ pub enum Error {
         was_busy: bool,
         /// Who held the object during the last second of the wait, such as `orders on web-7 (pid 4211) for 31s`.
         ///
-        /// `None` if they are [unknown](crate::guide::observing#who-holds-it), as after a wait of less than 100 ms.
+        /// `None` if the holders are [unknown](crate::guide::observing#who-holds-it), as after a wait of less than 100
+        /// ms.
         held_by: Option<String>,
         /// Whether the object is a semaphore whose [number of permits](crate::Semaphore::permits) is not set.
         is_unset: bool,
     },
 
-    /// A polling wait or an optimistic update used all its attempts, and lost to another client each time.
+    /// The call used all its attempts, and lost to another client each time.
+    ///
+    /// This concerns a wait that polls a limited number of times. It also concerns an optimistic update, which takes no
+    /// lock and starts again if another client has changed the data.
     #[error("\"{name}\" is still busy after {attempts} attempts")]
     #[non_exhaustive]
     AttemptsExhausted {
@@ -212,7 +216,7 @@ pub enum Error {
     #[error("the hold on \"{name}\" was lost: {reason}")]
     #[non_exhaustive]
     Lost {
-        /// The object's name, with control characters escaped. For a multi lock, that of the member that was lost.
+        /// The object's name, with control characters escaped. For a set of locks, the name of the one that was lost.
         name: String,
         /// Why the hold has ended.
         reason: LossReason,
@@ -230,7 +234,7 @@ pub enum Error {
 
     /// The work of a [`Job`](crate::Job) has succeeded, but the server did not confirm its mark while the lock lasted.
     ///
-    /// Another call may therefore run the job again in the same period.
+    /// The mark is the stored record of that success. Another call may therefore run the job again in the same period.
     #[error("the job \"{name}\" has finished, but may run again, because its success could not be recorded: {detail}")]
     #[non_exhaustive]
     Unrecorded {

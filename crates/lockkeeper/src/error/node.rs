@@ -39,7 +39,8 @@ pub enum NodeOutcome {
     Refused(Refusal, String),
     /// The key on this node holds another kind of object.
     WrongKind(ObjectKind),
-    /// The node restarted and may have lost its data, so it is in *quarantine*: its replies do not count for a while.
+    /// The node restarted and may have lost its data, so it is in *quarantine*: its replies do not count until the
+    /// locks that it may have forgotten have expired.
     #[non_exhaustive]
     Restarted {
         /// The time until the node counts towards a majority again.
@@ -66,7 +67,7 @@ impl NodeOutcome {
         }
     }
 
-    /// Whether the node gave no usable reply.
+    /// Whether the node is out of service: it has not replied, or is in quarantine. An error reply is not silence.
     const fn is_silent(&self) -> bool {
         matches!(self, Self::Pending | Self::Unreachable(_) | Self::Restarted { .. })
     }

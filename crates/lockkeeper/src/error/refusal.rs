@@ -7,7 +7,7 @@ use std::fmt;
 
 /// The class of an error reply from the server.
 ///
-/// The codes in brackets are those of Redis. The errors of the other stores get the nearest class.
+/// The codes in parentheses are those of Redis. The errors of the other stores get the nearest class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Refusal {
@@ -32,7 +32,8 @@ pub enum Refusal {
     TooOld,
     /// The server, or a proxy in front of it, lacks something that the request needs, such as a command or RESP3.
     Unsupported,
-    /// The fencing token has reached its limit of 2^53, because another client stored an invalid token.
+    /// The fencing token has reached 2^53, above which Redis' scripts cannot count exactly. Lockkeeper's own tokens
+    /// stay far below that, so another client has stored an invalid one.
     TokenExhausted,
     /// A script is missing and this user may not load it (`NOSCRIPT`). An administrator must load it.
     ScriptMissing,

@@ -1,4 +1,4 @@
-//! Builds a keeper from a URL. These are the steps that all stores share.
+//! Builds a keeper from a URL. This file has the part that all stores share.
 //!
 //! `build` chooses the store by the URL's scheme, and calls that store's function in `redis.rs`, `session.rs` or
 //! `kubernetes.rs`. That function calls `start` to get the keeper's thread, creates its engine, and passes the engine
@@ -24,6 +24,7 @@ use crate::service::executor::Executor;
 impl KeeperBuilder {
     /// Validates the configuration and creates the keeper, without waiting for any server.
     pub(super) fn build(self, url: &str) -> Result<Keeper, Error> {
+        // Most of these functions return a tuple. Its first field is the keeper, and the others are for the doctor.
         match store_of(url)? {
             #[cfg(feature = "redis")]
             "redis" => self.build_on_redis(crate::backend::redis::Deployment::from_url(url)?),
@@ -43,9 +44,11 @@ impl KeeperBuilder {
     pub(super) fn start(&mut self) -> Result<(Executor, Arc<dyn Clock>), Error> {
         self.process = ProcessId::random();
         let clock = self.clock.take().unwrap_or_else(|| Arc::new(SystemClock));
+        // A `ManualClock` is a clock for tests, which moves only when the test advances it.
         if ManualClock::of(&*clock).is_some() {
             return Err(invalid("a server cannot follow a ManualClock; use the embedded engine"));
         }
+        // The detour through `StepError` reports a failure as `Error::Unreachable`, without effect.
         let thread = Executor::thread().map_err(|error| StepError::not_sent(error.to_string()));
         let executor = thread.map_err(|error| error.into_nameless_error("starting the keeper's thread"))?;
         Ok((executor, clock))
@@ -61,12 +64,13 @@ impl KeeperBuilder {
         self.settings.response_timeout = response_timeout;
         let core = Core::new(self.process, engine, executor, self.settings);
         core.executor.spawn(Arc::clone(&core.renewal).drive());
-        Keeper::new(core, None)
+        let embedded_engine = None;
+        Keeper::new(core, embedded_engine)
     }
 }
 
 impl Keeper {
-    /// Waits for the first connection, and then stores the record that names this process as a holder.
+    /// Waits for the first connection, and then stores the process record, with which inspections name this process.
     pub(crate) fn connected(self) -> BoxFuture<'static, Result<Self, Error>> {
         Box::pin(async move {
             self.core.engine.ready().await?;

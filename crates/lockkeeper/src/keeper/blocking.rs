@@ -42,6 +42,7 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(())
     /// ```
     pub fn block_on<T, E: From<Error>>(&self, future: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+        // The `?` returns the error for a thread that must not block. What remains is the future's own result.
         block_on(&self.core, future)?
     }
 }
@@ -52,6 +53,7 @@ impl KeeperBuilder {
     /// # Errors
     /// The errors of [`connect`](Self::connect), and [`Error::Invalid`] on a thread that runs async tasks.
     pub fn blocking_connect(self, url: &str) -> Result<Keeper, Error> {
+        // No keeper exists yet, so this blocks with a temporary runtime instead of the keeper's own.
         block_on_alone(self.connect(url))?
     }
 }

@@ -46,9 +46,10 @@ impl KeeperBuilder {
     /// server's last reply to *any* request of this keeper. So a call keeps retrying while the server is only
     /// overloaded, and still replies to others.
     ///
-    /// There is a bound for that case too. If the requests of an operation keep timing out while others get replies,
-    /// the operation fails 30 seconds after the first such timeout. That includes a wait at a latch, or at a barrier.
-    /// The [guide](crate::guide::choosing#timeouts) has all the rules.
+    /// Operations, such as counting a latch down, do not retry an overloaded server forever. If the requests of an
+    /// operation keep timing out while others get replies, the operation fails 30 seconds after the first such timeout.
+    /// That includes a wait at a latch, or at a barrier. The [guide](crate::guide::choosing#timeouts) has all the
+    /// rules.
     pub const fn unreachable_after(mut self, timeout: Duration) -> Self {
         self.settings.unreachable_after = timeout;
         self
@@ -57,9 +58,9 @@ impl KeeperBuilder {
     /// Sets the layout of this keeper's mutexes and jobs. The default is [`Layout::Redisson`].
     ///
     /// Choose [`Layout::Plain`] to [share locks](crate::guide::switching) with rslock or `SET NX`. It also applies to
-    /// spin mutexes and to sets of mutexes, and a handle's own [`layout`](crate::Mutex::layout) overrides it. The other
-    /// objects have only one layout. On PostgreSQL, etcd and ZooKeeper, a call in the plain layout fails with
-    /// [`Error::Unsupported`].
+    /// spin mutexes, which wait by polling, and to sets of mutexes, and a handle's own [`layout`](crate::Mutex::layout)
+    /// overrides it. The other objects have only one layout. On PostgreSQL, etcd and ZooKeeper, a call in the plain
+    /// layout fails with [`Error::Unsupported`].
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -82,10 +83,10 @@ impl KeeperBuilder {
     /// and 4000. These two values are the *hand-off budget*. A larger budget is faster on a contended name, but less
     /// fair. `time` is capped at one second, because more would only starve other processes.
     ///
-    /// Each hand-off needs a new fencing token, and a grant reserves only a limited number of them. So one grant allows
-    /// at most one hand-off per microsecond of `time`, which is about 1500 by default. On etcd and ZooKeeper, one grant
-    /// serves at most 64 callers, and on PostgreSQL at most 1,024. With a budget of zero, every unlock releases the
-    /// lock on the server.
+    /// Each hand-off needs a new fencing token, and a grant reserves only a limited number of them. On Redis, tokens
+    /// follow the server's clock in microseconds. So one grant allows at most one hand-off per microsecond of `time`,
+    /// which is about 1500 by default. On etcd and ZooKeeper, one grant serves at most 64 callers, and on PostgreSQL at
+    /// most 1,024. With a budget of zero, every unlock releases the lock on the server.
     pub fn handoff_budget(mut self, time: Duration, handoffs: u32) -> Self {
         self.settings.handoff = HandoffBudget {
             count: handoffs,
@@ -96,10 +97,12 @@ impl KeeperBuilder {
 
     /// Sets how long a [fair mutex](crate::Keeper::fair_mutex) keeps the queue entry of a silent waiter.
     ///
-    /// A crashed process delays the waiters behind it by about this time. A process that is stalled but still connected
-    /// may also be handed the lock, and then blocks the others for a third of its lease. To bound that delay, a waiter
-    /// accepts no hand-off if a third of its lease exceeds three grace periods. It acquires the lock with one more
-    /// request instead.
+    /// This time is the *grace period*. A crashed process delays the waiters behind it by about that long.
+    ///
+    /// A release may also hand the lock to a process that is stalled but still connected. A handed-off lock starts with
+    /// a third of the receiver's lease, so it blocks the others for that long. To bound that delay, a waiter accepts no
+    /// hand-off if a third of its lease exceeds three grace periods. It then acquires the lock with a request of its
+    /// own.
     ///
     /// The default is 5 seconds. The value is clamped to between 2 seconds and a day.
     ///
@@ -127,8 +130,8 @@ impl KeeperBuilder {
     /// zero, a lock whose guard is dropped just before the exit may stay held until its lease expires. The
     /// [guide](crate::guide::cancellation#process-exit) says which thread waits.
     ///
-    /// A dropped [`Candidacy`](crate::Candidacy) first gives its work time to stop, so its margin is added to this
-    /// timeout.
+    /// A dropped [`Candidacy`](crate::Candidacy) gives the leader's work some time to stop before it releases. That
+    /// time, its *margin*, is added to this timeout.
     pub fn flush_timeout(mut self, timeout: Duration) -> Self {
         self.settings.flush_timeout = timeout.min(Duration::from_secs(60 * 60));
         self
@@ -169,11 +172,11 @@ impl KeeperBuilder {
     /// sentinels. Open connections are not authenticated again: if the server closes one, the keeper opens another.
     ///
     /// The keeper calls the function before each attempt to connect. Calls may overlap, and there are several a second
-    /// during an outage. So cache a token that is expensive to get. The argument is the server's address: `host:port`
-    /// for one Redis or PostgreSQL server or one node of a quorum or cluster, and otherwise the list of members or
-    /// sentinels.
+    /// during an outage. So cache credentials that are expensive to get. The argument is the server's address:
+    /// `host:port` for one Redis or PostgreSQL server or one node of a quorum or cluster, and otherwise the list of
+    /// members or sentinels.
     ///
-    /// On Kubernetes, the password is the token, and the keeper calls the function before each request.
+    /// On Kubernetes, the password is the bearer token, and the keeper calls the function before each request.
     ///
     /// The function runs on a thread with its own tokio runtime, so it also works with the
     /// [blocking API](crate::KeeperBuilder::blocking_connect). If it blocks, it delays only new connections.

@@ -1,9 +1,9 @@
-//! The orderly shutdown of a keeper, which releases everything that it has on the server.
+//! The orderly shutdown of a keeper, which releases its holds and removes its waiters from the server.
 //!
-//! Closing has four steps, because each needs the one before it to be done:
+//! Closing has four phases, and each starts when the one before it is done:
 //!
 //! 1. Reject new calls.
-//! 2. Wait for finished jobs to write their marks.
+//! 2. Wait for finished jobs to write their *marks*, which record that they have run.
 //! 3. Release all holds, and leave all queues and barriers.
 //! 4. End the sessions, or remove the record that names this process.
 
@@ -34,8 +34,9 @@ pub struct CloseReport {
 impl Keeper {
     /// Waits until no work started by [`carry`](crate::Mutex::carry) is running.
     ///
-    /// An HTTP server's graceful shutdown does not wait for the work of clients that have disconnected. Call this after
-    /// the server has stopped, and before [`close`](Self::close). It has no timeout, and does not reject new work.
+    /// `carry` runs work under a lock in a task of its own, so that the work goes on if its caller is dropped. An HTTP
+    /// server's graceful shutdown does not wait for the work of clients that have disconnected. Call this after the
+    /// server has stopped, and before [`close`](Self::close). It has no timeout, and does not reject new work.
     ///
     /// # Cancelling
     /// The work continues.
@@ -51,6 +52,7 @@ impl Keeper {
     /// # });
     /// ```
     pub async fn wait_for_carried(&self) {
+        // `settled` waits until no task of that kind is running.
         self.core.carried.settled().await;
     }
 
@@ -112,28 +114,33 @@ impl Keeper {
             // releases. If the caller is cancelled during the wait, the releases start at once.
             let if_cancelled = OnDrop::new(|| drop(ClosingQueue::close_all(core)));
             let half_time = core.clock_now().plus(timeout / 2);
+            // `recordings` counts the tasks that write a mark, and `settled` waits until none is running.
             core.timeout_at(half_time, core.recordings.settled()).await;
             if_cancelled.disarm();
+            // Fail all waiters, and start to release all holds.
             let mut closing = ClosingQueue::close_all(core);
-            let left = core.leave_server().map(|closed| {
+            // `leave_server` returns the future of phase 4, if there is anything to remove.
+            let leaving = core.leave_server().map(|leave| {
                 let shared = Arc::clone(core);
                 let mut closing = closing.clone();
                 // Leave the server in a task, which goes on if this call times out or is cancelled. The task waits for
                 // the releases first, because they need the sessions that it ends.
                 task::run_on(core.executor.handle(), async move {
                     settled(&shared, &mut closing).await;
-                    closed.await;
+                    leave.await;
                 })
             });
             let closed = async {
                 settled(core, &mut closing).await;
-                OptionFuture::from(left).await
+                OptionFuture::from(leaving).await
             };
             let timed_out = core.timeout_at(deadline, closed).await.is_none();
-            // The caller has chosen how long to wait, so the exit of the process must not wait again.
+            // A thread normally waits for unconfirmed releases when it ends. The caller has already chosen how long to
+            // wait, so turn that off.
             core.flush.give_up();
             // A name can have several queues, such as one for readers and one for writers. It counts as freed only if
-            // none of them has an unconfirmed release.
+            // none of them has an unconfirmed release. The outcomes are ordered `NothingHeld < Freed < Unconfirmed`, so
+            // `max` picks the one to report.
             let mut outcomes = BTreeMap::new();
             for queue in &closing {
                 let outcome = outcomes.entry(queue.name()).or_insert(ReleaseOutcome::NothingHeld);
@@ -152,7 +159,7 @@ impl Keeper {
     }
 }
 
-/// Waits until no attempt or release is in flight.
+/// Waits until no attempt or release is in flight, all barriers have been left, and all revocations have ended.
 async fn settled(core: &Core, closing: &mut [ClosingQueue]) {
     for queue in closing {
         queue.settle().await;

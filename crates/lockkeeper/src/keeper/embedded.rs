@@ -73,8 +73,10 @@ impl Keeper {
     fn on_embedded(engine: Arc<EmbeddedEngine>, mut settings: Settings) -> Self {
         let manual_clock = ManualClock::of(&**engine.clock());
         if manual_clock.is_some() {
-            // Turn off the short internal pauses, such as the yield. A manual clock moves only when the test advances
-            // it. The test does not know of these pauses, so a waiter would stay in one forever.
+            // Turn off the short internal pauses. A manual clock moves only when the test advances it. The test does
+            // not know of these pauses, so a waiter would stay in one forever. The two settings are the pause after the
+            // hand-off budget is used up, and a waiter's extra wait after a key's expiry. The engine's *timed turns*
+            // are the yield and the priority.
             (settings.yield_time, settings.expiry_delay_ms) = (Duration::ZERO, 0);
             engine.disable_timed_turns();
         }
@@ -89,6 +91,7 @@ impl Keeper {
             Executor::embedded(),
             settings,
         );
+        // From here on the engine runs this keeper's renewals, through `ScheduledWork` below.
         let renewal = Arc::downgrade(&core.renewal);
         engine.enroll(renewal);
         if let Some(clock) = manual_clock {
@@ -107,6 +110,7 @@ struct VirtualTime {
 
 impl Timebase for VirtualTime {
     fn now(&self) -> Moment {
+        // `settle` first runs the renewals that are due, and then returns the time.
         self.engine.settle()
     }
 
@@ -123,6 +127,7 @@ impl Timebase for VirtualTime {
     }
 
     fn expect_renewal(&self, due: Moment) {
+        // Tell the engine that a renewal is due then, so that it does not move past that time without running it.
         self.engine.expect(due);
     }
 
@@ -135,6 +140,7 @@ impl Timebase for VirtualTime {
 
 impl ScheduledWork for Renewal {
     fn next_due(&self) -> Option<Moment> {
+        // This calls the inherent method of `Renewal`, and does not recurse.
         self.next_due()
     }
 

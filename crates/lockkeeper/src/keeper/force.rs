@@ -1,7 +1,8 @@
 //! Forced releases, for operators who know that a holder is no longer working.
 //!
 //! The caller gives only a name, but each kind of object has its own release step. So each call first inspects the
-//! name, and then sends the step for the kind that it has found. No request is retried.
+//! name, and then sends the step for the kind that it has found. No request is retried, and the operator checks the
+//! result.
 
 use std::sync::Arc;
 
@@ -32,8 +33,8 @@ impl Keeper {
     /// an arbitrary string without an expiry. If that key is a hand-written lock, release it with
     /// [`force_unlock_holder`](Self::force_unlock_holder).
     ///
-    /// If the name has no holder but the [mark](Inspection::mark) of a job, the call clears that mark and returns
-    /// `true`. The job then runs again at its next call.
+    /// A job's [mark](Inspection::mark) records its last successful period. If the name has such a mark and no holder,
+    /// the call clears the mark and returns `true`. The job then runs again at its next call.
     ///
     /// A holder [notices later](crate::guide::observing#releasing-by-force), at its deadline at the latest. Until then
     /// two holders may be active, and only the [fencing token](crate::Token) distinguishes them. This method is meant
@@ -94,6 +95,8 @@ impl Keeper {
     fn end_all_holds(&self, name: Name) -> BoxFuture<'_, Result<bool, Error>> {
         Box::pin(async move {
             let found = self.read_name(&name).await?;
+            // Reject two cases: a key that has the type of a mutex but looks like application data, which is reported
+            // by its Redis type, and an object that has no holders, such as a latch.
             let other_kind = match found.kind {
                 Some(ObjectKind::Mutex) if found.may_be_data => Some(ObjectKind::Other(match found.layout {
                     Some(Layout::Plain) => "string",
@@ -106,7 +109,9 @@ impl Keeper {
                 let wanted = ObjectKind::Mutex;
                 return Err(Error::WrongKind { name, wanted, found });
             }
-            let target = match self.target_of(&name, spec_of(&found, true)) {
+            // Of a read-write lock, the writer is ended first (see below).
+            let writes = true;
+            let target = match self.target_of(&name, spec_of(&found, writes)) {
                 // `spec_of` treats a free name as a mutex, which Kubernetes does not support. There is nothing to
                 // release then, so this is no error.
                 Err(Error::Unsupported { .. }) if found.kind.is_none() => return Ok(false),
@@ -136,7 +141,8 @@ impl Keeper {
         Box::pin(async move {
             let found = self.read_name(&name).await?;
             let holder = found.holders.iter().find(|holder| holder.owner == owner);
-            // An inspection may not list all permits of a large semaphore.
+            // An inspection may not list all permits of a large semaphore. So a well-formed permit id is released even
+            // if it is not listed.
             let is_permit = found.kind == Some(ObjectKind::Semaphore) && Owner::of_permit(owner).is_some();
             if holder.is_none() && !is_permit {
                 return Ok(false);
@@ -148,6 +154,8 @@ impl Keeper {
         })
     }
 
+    /// Returns the target for a name and a spec. Fails if the keeper is closed, or its engine does not support the
+    /// spec.
     fn target_of(&self, name: &Name, spec: &'static ObjectSpec) -> Result<Arc<Target>, Error> {
         let target = Arc::clone(&self.core.queue(spec, name.clone()).target);
         self.core.check(&target)?;

@@ -1,7 +1,7 @@
 //! Reads who holds a name and who waits for it, for operators and their tools.
 //!
-//! The engine returns owner ids. A second step looks up the process behind each id, so that the result can name its
-//! host, pid and program. `scan.rs` and `force.rs` build on this module.
+//! The engine returns owner ids. The keeper then reads the process record behind each id, so that the result can name
+//! its host, pid and program. `scan.rs` and `force.rs` build on this module.
 
 use futures_util::future::BoxFuture;
 
@@ -38,7 +38,8 @@ impl Keeper {
     /// Finds out whether the holders in these inspections are still connected. The inspections should be recent.
     ///
     /// The result is in [`Process::connected`](crate::Process::connected). The call cannot fail: without permission or
-    /// a reply, that field stays `None`. Each of its two rounds of requests takes at most the response timeout.
+    /// a reply, that field stays `None`. It sends two rounds of requests, and each takes at most the URL's
+    /// `response-timeout`.
     ///
     /// **Connected does not mean working, and not connected does not mean dead.** A hung process stays connected. A
     /// process that is cut off from the server may work until its deadline.
@@ -73,6 +74,7 @@ impl Keeper {
     pub(super) fn inspect_name(&self, name: Name) -> BoxFuture<'_, Result<Inspection, Error>> {
         Box::pin(async move {
             let mut found = self.read_name(&name).await?;
+            // `describe` fills in the field `process` from the process records.
             self.core.describe(&mut found.holders).await;
             self.core.describe(&mut found.waiting).await;
             let name = name.as_str().to_owned();
@@ -83,6 +85,8 @@ impl Keeper {
     /// Inspects `name` without looking up the processes of its holders and waiters.
     pub(super) async fn read_name(&self, name: &Name) -> Result<Inspection, Error> {
         let step = Inspect(name.clone());
+        // `ask_once` needs the wanted kind for the message of `Error::WrongKind`. An inspection accepts every kind, so
+        // this is only a placeholder.
         let wanted = ObjectKind::Other("name");
         Ok(*ask_once(&self.core, step, "inspecting", name, wanted).await?)
     }

@@ -47,6 +47,7 @@ impl KeeperBuilder {
         keeper.core.executor.spawn(async move {
             connect_in_background(&core).await;
             if let Some(core) = core.upgrade() {
+                // Store the process record, with which inspections name this process as a holder.
                 core.record_process().await;
             }
         });
@@ -54,7 +55,7 @@ impl KeeperBuilder {
     }
 }
 
-/// Tries to connect until it succeeds, an error is permanent, or the keeper ends.
+/// Tries to connect until that succeeds, an error is permanent, or the keeper ends.
 ///
 /// The keeper works without this task, because each call connects if it has to. The task only runs the engine's
 /// start-up checks, so that a problem such as a wrong password is logged before the first call fails.
@@ -71,6 +72,7 @@ async fn connect_in_background(core: &Weak<Core>) {
             Ok(()) if has_failed => return tracing::info!("connected after failed attempts"),
             Ok(()) => return,
             Err(error) if !error.is_retryable() => return tracing::warn!(%error, "cannot connect"),
+            // Only the first transient failure is logged.
             Err(_) if has_failed => {}
             Err(error) => tracing::warn!(%error, "not connected yet; retrying"),
         }

@@ -59,11 +59,13 @@ pub use url::StoreUrl;
 #[derive(Clone, Debug)]
 pub struct Keeper {
     pub(crate) core: Arc<Core>,
-    /// The engine of an embedded keeper, so that `embedded_peer` can create another keeper on it. `None` on a server.
+    /// The engine of an embedded keeper, so that `embedded_peer` can create a second keeper that sees the same locks.
+    /// `None` if the keeper uses a server.
     embedded: Option<Arc<EmbeddedEngine>>,
     /// Makes the thread that drops the last clone wait for the releases that are still being sent.
     _flush: Arc<FlushOnDrop>,
-    /// Optimistic updates, which need a single Redis master.
+    /// The API that changes the application's own keys with `WATCH` and `MULTI` instead of a lock. `None` unless the
+    /// keeper uses a single Redis master.
     #[cfg(feature = "redis")]
     optimistic: Option<crate::redis::Updates>,
 }

@@ -1,6 +1,6 @@
 //! Lists the locks and synchronizers whose names match a pattern.
 //!
-//! A scan alternates between two steps. It asks the engine for a page of names, and then inspects those names in
+//! A scan alternates between two phases. It asks the engine for a page of names, and then inspects those names in
 //! batches. The inspection shows which of them are objects, and the scan skips all others.
 
 use std::collections::VecDeque;
@@ -39,8 +39,8 @@ pub struct Scan {
 impl Keeper {
     /// Lists and inspects the objects whose names match a glob pattern.
     ///
-    /// Patterns look like `order:*`, `h[ae]llo` or `*`. The scan changes nothing. On Redis it uses `SCAN` in small
-    /// steps, never `KEYS`. It works on every deployment, covering all masters of a cluster and all nodes of a quorum
+    /// Patterns look like `order:*`, `h[ae]llo` or `*`. The scan changes nothing. On Redis it uses `SCAN` with small
+    /// pages, never `KEYS`. It works on every deployment, covering all masters of a cluster and all nodes of a quorum
     /// (a minority may be down). Each name is returned once, in no particular order.
     ///
     /// A keeper with a [prefix](crate::guide::choosing#lock-names) lists only the names under it. Neither the pattern
@@ -61,9 +61,10 @@ impl Keeper {
     /// - An integer is a semaphore or a latch if its [kind is known](Inspection::kind).
     /// - Elections and barriers have their own layouts.
     ///
-    /// Other strings are listed only [on request](Scan::include_foreign). The scan skips helper keys (tokens, queues,
-    /// idempotency keys) and invalid names. It does not read hashes that are too large to be locks. A free lock has no
-    /// key, so it is not listed.
+    /// Other strings are *foreign*: they may be another library's locks, or just the application's data. They are
+    /// listed only [on request](Scan::include_foreign). The scan skips helper keys (tokens, queues, idempotency keys)
+    /// and invalid names. It does not read hashes that are too large to be locks. A free lock has no key, so it is not
+    /// listed.
     ///
     /// The Redis user needs `+scan`, which reveals all key names regardless of the user's key patterns. See the guide's
     /// chapter on [security](crate::guide::security).
@@ -73,7 +74,7 @@ impl Keeper {
     /// Lockkeeper's schema, and finds no advisory locks. On Kubernetes, it finds the Leases of the namespace that have
     /// a holder, and needs the verb `list`.
     ///
-    /// Keys that start with `lockkeeper_` and contain a colon count as helper keys.
+    /// On Redis, keys that start with `lockkeeper_` and contain a colon count as helper keys.
     ///
     /// # Errors
     /// [`Error::Invalid`] for a pattern that is empty or too long.
@@ -152,7 +153,11 @@ impl Scan {
             let batch = self.names.iter().take(count);
             let found = join_all(batch.map(|name| self.keeper.inspect_name(name.clone()))).await;
             let found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
+            // Remove the names only after all inspections have succeeded. After an error or a cancellation, the next
+            // call then inspects the same batch again.
             self.names.drain(..count);
+            // The kind is `None` if nothing is stored under the name, and `Other` if the value is no lock or
+            // synchronizer. `may_be_data` marks a value with the type of a lock, but not the contents of one.
             let is_object =
                 |found: &Inspection| !matches!(found.kind, None | Some(ObjectKind::Other(_))) && !found.may_be_data;
             let is_wanted = |found: &Inspection| self.pattern.includes_foreign || !found.is_foreign();
@@ -172,6 +177,8 @@ impl Scan {
             let (names, next) = page.map_err(|error| error.into_nameless_error("listing"))?;
             self.cursor = next;
             for name in names {
+                // Keep a name if it matches, is a valid name under this keeper's prefix, and was not listed before.
+                // `core.name` validates it, and puts the prefix back.
                 if self.pattern.matches(&name)
                     && let Some(name) = name.strip_prefix(core.settings.prefix.as_str())
                     && let Ok(name) = core.name(name)

@@ -46,6 +46,7 @@ impl KeeperBuilder {
         })
     }
 
+    /// Creates the keeper without waiting for any server. `new_ensemble` builds the client for the chosen store.
     fn build_on_sessions<E: Ensemble>(
         mut self,
         mut config: SessionConfig,
@@ -56,6 +57,7 @@ impl KeeperBuilder {
         let (executor, clock) = self.start()?;
         let ensemble = Arc::new(new_ensemble(&config, Arc::clone(&clock))?);
         self.settings.servers = config.servers();
+        // The id for the keeper's process record. `None` if the user has turned that record off.
         let recorded_process = self.settings.records_process.then_some(self.process);
         let engine = SessionEngine::new(
             Arc::clone(&ensemble) as _,

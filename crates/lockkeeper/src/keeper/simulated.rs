@@ -33,7 +33,7 @@ impl KeeperBuilder {
         self.assemble(engine, Executor::shared(runtime.clone()), response_timeout)
     }
 
-    /// The value that was set with [`record_process`](Self::record_process).
+    /// Whether the keeper stores a process record, as set with [`record_process`](Self::record_process).
     #[cfg(any(feature = "etcd", feature = "kubernetes"))]
     pub(crate) const fn records_process(&self) -> bool {
         self.settings.records_process

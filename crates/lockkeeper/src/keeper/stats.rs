@@ -15,13 +15,14 @@ pub struct Stats {
     pub held: usize,
     /// The calls that are waiting for a guard now.
     pub waiting: usize,
-    /// The tasks of [`carry`](crate::Mutex::carry) that are running now.
+    /// The tasks of [`carry`](crate::Mutex::carry) that are running now. Each runs the user's work under a lock, and
+    /// goes on if its caller is cancelled.
     pub carried: usize,
     /// The guards returned to callers, including local hand-offs but not re-entries.
     pub acquired: u64,
     /// The calls that failed with [`Busy`](crate::Error::Busy).
     pub busy: u64,
-    /// The calls that reached their wait timeout or ran out of attempts.
+    /// The calls that reached their wait timeout or used up the attempts that their [`Polling`](crate::Polling) allows.
     pub timed_out: u64,
     /// The calls that failed with a server or network error.
     pub failed: u64,
@@ -81,6 +82,7 @@ impl Keeper {
                 Counted::Failed => stats.failed = total,
                 Counted::LocalHandoff => stats.local_handoffs = total,
                 Counted::Revocation => stats.revocations = total,
+                // Each reason for a loss has its own counter, so these are added up.
                 Counted::Lost(_) => stats.lost += total,
             }
         }

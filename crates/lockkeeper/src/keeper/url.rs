@@ -41,6 +41,7 @@ impl StoreUrl {
     /// [`Error::Invalid`] if the URL is malformed, or its store needs a cargo feature. The error quotes no password.
     pub fn parse(url: &str) -> Result<Self, Error> {
         let options: ConnectOptions = match store_of(url)? {
+            // A cluster or a quorum has several nodes. The timeout below is that of the first.
             #[cfg(feature = "redis")]
             "redis" => Ok(Deployment::from_url(url)?.nodes()[0].options.clone()),
             #[cfg(feature = "etcd")]
@@ -54,12 +55,14 @@ impl StoreUrl {
             store => Err(missing_feature(store)),
         }?;
         Ok(Self {
+            // The parsers accept a `#` with nothing after it. Remove it, because `or_client_name` appends to this text.
             text: url.trim().trim_end_matches('#').to_owned(),
             round_trip_timeout: options.round_trip_timeout(),
         })
     }
 
-    /// Sets the program name of the holders, unless the URL has a `client-name`.
+    /// Returns this URL with the parameter `client-name=name`, unless it has a `client-name` already. Inspections show
+    /// that name as the program of this keeper's holds.
     ///
     /// **Unstable:** public only for the CLI.
     ///

@@ -48,12 +48,15 @@ const MAX_NAMES: usize = 4_096;
 /// A crashed holder sends no signal, so the keeper also reads the names again on a timer. The timer reads at most 200
 /// names a second. With 1,024 names, it can thus find an expired lock five seconds late.
 ///
-/// Waiters are served in no particular order. Each waits in the queue of one name. If that name keeps its holder while
-/// another name passes from holder to holder, the waiter moves to the queue of the other name.
+/// Waiters are served in no particular order. Each waits in the queue of one name. A contended name is handed off from
+/// holder to holder, and is never seen free. So if a waiter's own name keeps its holder while another name changes
+/// holders, the waiter moves to the queue of that other name.
 #[derive(Clone)]
 #[must_use = "a handle does nothing until it is locked"]
 pub struct AnyMutex {
     options: Options,
+    /// The wait queue of each name. Creating a handle never fails, so an invalid list is stored as the error that each
+    /// call returns.
     queues: Result<Arc<[Arc<WaitQueue>]>, Error>,
 }
 
@@ -114,6 +117,7 @@ impl AnyMutex {
     /// name that they have freed.
     pub fn layout(mut self, layout: Layout) -> Self {
         if let Ok(queues) = &mut self.queues {
+            // Each layout has its own wait queues. `sibling` returns the one for the same name.
             *queues = queues.iter().map(|queue| sibling(queue, mutex_in(layout))).collect();
         }
         self
@@ -135,8 +139,8 @@ impl AnyMutex {
 
     /// Acquires one of the mutexes that is free now.
     ///
-    /// Finding a free one can take several requests, each with its own response timeout. The first attempt that fails
-    /// ends the call.
+    /// Finding a free one can take several requests, each with its own timeout. A busy name does not end the call, but
+    /// the first attempt that fails with another error does.
     ///
     /// # Errors
     /// [`Error::Busy`] if each name was found held, and the other errors of [`lock`](Self::lock).

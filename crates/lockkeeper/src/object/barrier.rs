@@ -34,11 +34,12 @@ const MAX_PARTIES: u32 = 10_000;
 /// A waiting participant counts as alive while its process runs, even if its future is not polled. After a **failover**
 /// to a replica that had not received an arrival, the round is broken.
 ///
-/// On **etcd and ZooKeeper**, a round survives the loss of any minority of the members. On **PostgreSQL**, it survives
+/// On **etcd and ZooKeeper**, a round survives the loss of any minority of the servers. On **PostgreSQL**, it survives
 /// a restart, and a [safe failover](crate::guide::postgres#when-the-server-fails). On all three, a crashed participant
 /// breaks the barrier after its [lease](crate::guide::consensus#sessions). A participant also breaks it if its session
-/// is lost before the reply to its arrival. If that arrival was the last one and has opened the round, no participant
-/// of that round is the [leader](BarrierRound::is_leader), and the next round breaks.
+/// is lost before the reply to its arrival. If that arrival was the last one, it may already have opened the round. The
+/// last to arrive is the round's [leader](BarrierRound::is_leader), so no caller then returns as the leader, and it is
+/// the next round that breaks.
 ///
 /// An unused barrier is removed from the server. A broken one expires after an hour without use. An intact one expires
 /// a minute after the leases of its last round. On PostgreSQL, etcd and ZooKeeper, an intact one expires a minute after
@@ -105,7 +106,7 @@ impl Keeper {
 }
 
 impl BarrierRound {
-    /// Whether this participant arrived last. Each round has exactly one leader.
+    /// Whether this participant arrived last. A round has only one such *leader*.
     #[must_use]
     pub const fn is_leader(&self) -> bool {
         self.index + 1 == self.parties
@@ -163,7 +164,8 @@ impl Barrier {
     #[inline]
     fn wait_without_action(&self) -> BoxFuture<'_, Result<BarrierRound, Error>> {
         Box::pin(async move {
-            let seat = match self.arrive(false)?.wait(self.timeout).await? {
+            let has_action = false;
+            let seat = match self.arrive(has_action)?.wait(self.timeout).await? {
                 BarrierEvent::Opened(seat) | BarrierEvent::Acting(seat) => seat,
             };
             Ok(self.round(seat))
@@ -196,7 +198,8 @@ impl Barrier {
         &self,
         action: impl AsyncFnOnce() -> Result<(), E>,
     ) -> Result<BarrierRound, E> {
-        let mut participant = self.arrive(true)?;
+        let has_action = true;
+        let mut participant = self.arrive(has_action)?;
         let seat = match participant.wait(self.timeout).await? {
             BarrierEvent::Opened(seat) => seat,
             BarrierEvent::Acting(_) => {
@@ -271,9 +274,12 @@ impl Barrier {
             );
             return Err(Error::invalid(InvalidInput::Lease, detail));
         }
+        // Validate the lease. `None` selects the default safety margin, which a barrier has no option for.
         let lease = self.lease.terms(None)?;
+        // Fail if the keeper is closed, or if its store has no barriers.
         queue.core.check(&queue.target)?;
-        // In the virtual time of tests, reading the clock first runs the renewals that are due.
+        // The time is not needed, only a side effect. If a test controls the clock, reading it runs the renewals that
+        // have become due.
         queue.core.now();
         let has_timeout = self.timeout.is_some();
         Ok(BarrierParticipant::arrive(

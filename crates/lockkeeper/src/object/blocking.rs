@@ -1,7 +1,8 @@
 //! The `blocking_` methods of mutexes and read-write locks, for code without an async runtime.
 //!
 //! Each method blocks its thread on the future of the async method (`service/parking.rs`). These locks are also
-//! re-entrant, because each thread has a [`Scope`] of its own that lists the thread's holds.
+//! re-entrant, which means that a thread can acquire a lock that it already holds. For that, each thread has a
+//! [`Scope`] of its own that lists the thread's holds.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -136,11 +137,13 @@ impl<G> BlockingGuard<G> {
         self.inner.upgrade().expect("the wrapped guard keeps its hold alive")
     }
 
-    /// Re-enters the lock if this thread holds it, and otherwise blocks on an acquire. `wrap` builds the guard of type
+    /// Re-enters the lock if this thread holds it, and otherwise blocks on an acquire. `request` is `Options::waiting`
+    /// or `Options::trying`, and decides whether that acquire waits for a busy lock. `wrap` builds the guard of type
     /// `G`.
     fn enter(wanted: WantedLock<'_>, request: MakeRequest, wrap: fn(Arc<GuardInner>) -> G) -> Result<Self, Error> {
         let inner = THREAD_SCOPE.with(|scope| match scope.reenter(wanted)? {
             Some(inner) => Ok(inner),
+            // `parts().1` is the lock's wait queue, which leads to the core of its keeper.
             None => block_on(&wanted.parts().1.get()?.core, scope.acquire(wanted, request))?,
         });
         Ok(Self::new(inner?, wrap))
@@ -168,6 +171,8 @@ impl<G> BlockingGuard<G> {
     /// background.
     pub fn unlock(self) -> Result<Unlocked, Error> {
         let inner = self.inner();
+        // An unlock releases the hold only if it has the last reference. So drop the wrapped guard first, which
+        // releases nothing while `inner` exists.
         drop(self.guard);
         block_on(&Arc::clone(inner.core()), inner.unlock())?
     }
@@ -191,6 +196,7 @@ impl BlockingGuard<RwLockReadGuard> {
         let core = Arc::clone(self.guard.0.core());
         match block_on_with(&core, self.guard, RwLockReadGuard::try_upgrade) {
             Ok(Ok(writer)) => Ok(BlockingGuard::converted(writer.0, RwLockWriteGuard)),
+            // The inner error is a failed upgrade. The outer one means that this thread must not block.
             Ok(Err((reader, error))) | Err((reader, error)) => Err((Self::new(reader.0, RwLockReadGuard), error)),
         }
     }

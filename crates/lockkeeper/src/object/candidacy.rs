@@ -1,14 +1,17 @@
 //! A candidate that campaigns again and again, for services that keep running whether they lead or not.
 //!
-//! A candidacy has two parts, which share a `Campaign`:
+//! To *campaign* is to acquire an election as if it were a mutex. The resulting hold is a *term*, a period of
+//! leadership. A candidacy has two parts, which share a `Campaign`:
 //!
 //! - A background task acquires the election through its wait queue, and keeps the guard. When the term is lost, the
 //!   task campaigns again.
-//! - The [`Candidacy`] handles read the current term. They give the user's work only a view of it, never the guard.
+//! - The [`Candidacy`] handles read the current term. They give the user's work only a read-only *view* of it (a
+//!   `HoldHandle`), never the guard.
 //!
 //! Resigning takes two steps, so that two leaders never work at once. First the views report the term as lost, which
-//! tells the work to stop. The task releases the term on the server only when all views are dropped, or the margin has
-//! passed.
+//! tells the work to stop. The task releases the term on the server only when all views are dropped, or the *margin*
+//! has passed. The margin is the time that cancelled work gets to stop, by default a tenth of the lease and at most a
+//! second.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -146,6 +149,7 @@ impl Candidacy {
     /// # Cancelling
     /// Nothing is missed. The next call reports the change.
     pub async fn changed(&mut self) -> Result<Option<Token>, Error> {
+        // The outer `Some` means that the term has changed. The new term inside it may be `None`.
         let change = || Some(self.term()).filter(|term| *term != self.reported_term);
         self.reported_term = self.campaign.wait_for(change).await?;
         Ok(self.reported_term)
@@ -160,6 +164,7 @@ impl Candidacy {
     /// Nothing is missed. The latest error is kept until one clone takes it, or until a term begins.
     #[must_use = "this is the error of a campaign"]
     pub async fn next_error(&self) -> Error {
+        // `Ok` is the error of a campaign, and `Err` says why the candidacy has ended.
         let (Ok(error) | Err(error)) = self.campaign.wait_for(|| lock(&self.campaign.state).error.take()).await;
         error
     }
@@ -179,6 +184,7 @@ impl Candidacy {
     /// # Cancelling
     /// The resignation continues in the background.
     pub async fn resign(&self) -> Result<(), Error> {
+        // In a forked child the background task does not exist, so the wait below would never end.
         if self.campaign.queue.core.flush.is_inherited() {
             return Err(Error::lost(&self.campaign.queue.target.name, LossReason::Forked));
         }
@@ -225,7 +231,7 @@ struct CampaignState {
     error: Option<Error>,
     /// Whether the candidate has resigned or the keeper was closed. No new term begins after that.
     has_ended: bool,
-    /// Keeps the process from exiting before the task has withdrawn.
+    /// Keeps the process from exiting before the task has *withdrawn*: released its term, or left the server's queue.
     unflushed: Option<Unflushed>,
 }
 
@@ -265,6 +271,8 @@ impl Campaign {
     fn end(&self) {
         let hold = {
             let mut state = lock(&self.state);
+            // Only the first call makes the exit of the process wait for the release. That release may start as late as
+            // the end of the margin.
             if !std::mem::replace(&mut state.has_ended, true) {
                 let margin = state.term.as_ref().map_or(Duration::ZERO, |term| term.hold.margin());
                 state.unflushed = self.queue.core.flush.begin_within(margin);
@@ -300,6 +308,8 @@ impl Campaign {
                 Some(_) => drop(guard),
             }
         }
+        // There is no valid term to release. Wait for the background clean-up of a dropped guard, or of the candidate's
+        // entry in the server's queue.
         let timeout = core.clock_now().plus(core.settings.response_timeout);
         let withdrawn = core.timeout_at(timeout, self.queue.withdrawn()).await;
         withdrawn
@@ -309,7 +319,9 @@ impl Campaign {
     /// Campaigns, leads and campaigns again, with a pause after each term or error. Returns when the keeper is closed.
     async fn keep_campaigning(&self, request: &Request) {
         let name = &self.queue.target.name;
+        // With equal bounds the pause does not grow. It is random, between half and all of `CAMPAIGN_PAUSE`.
         let mut pauses = Backoff::between(CAMPAIGN_PAUSE, CAMPAIGN_PAUSE);
+        // The error that was logged last. An error that keeps recurring is logged only once.
         let mut logged = None;
         loop {
             match self.queue.acquire(request).await {
@@ -350,6 +362,7 @@ impl Campaign {
         drop(term);
         let reason = hold.lost().await;
         self.changed.notify_waiters();
+        // After a resignation or the closing of the keeper, `run` takes care of the term.
         if !matches!(reason, LossReason::KeeperClosed | LossReason::Resigned) {
             // The term may still exist on the server, and dropping the guard would release it. Wait for the margin
             // first, so that the leader's work can stop before another candidate takes over.

@@ -1,8 +1,8 @@
 //! The handle of a leader election, with which a client campaigns, reads the leader or observes it.
 //!
-//! An election works like a mutex whose holder is the leader. So a campaign goes through a wait queue, and returns a
-//! `MutexGuard`. Each period of leadership is a *term*, and the guard's fencing token is the number of that term.
-//! `candidacy.rs` builds on this, and campaigns for one term after another.
+//! An election works like a mutex whose holder is the leader. To *campaign* is to acquire it. So a campaign goes
+//! through a wait queue, and returns a `MutexGuard`. Each period of leadership is a *term*, and the guard's fencing
+//! token is the number of that term. `candidacy.rs` builds on this, and campaigns for one term after another.
 
 use std::fmt;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ const MAX_CANDIDATE_BYTES: usize = 1024;
 /// On Redis and PostgreSQL, only Lockkeeper clients can take part. An election and a lock cannot share a name: while
 /// one of them holds the name, calls of the other fail with [`Error::WrongKind`].
 ///
-/// On **etcd and ZooKeeper**, a term survives the loss of any minority of the members. The candidates of
+/// On **etcd and ZooKeeper**, a term survives the loss of any minority of the servers. The candidates of
 /// `etcdctl elect`, Go's `concurrency` package and Curator take part too. On **PostgreSQL**, a term survives a restart,
 /// and a [safe failover](crate::guide::postgres#when-the-server-fails). On all three, processes are served in arrival
 /// order, and a crashed leader is replaced after its [lease](crate::guide::consensus#sessions).
@@ -121,8 +121,11 @@ impl Election {
     /// [`Error::Closed`]. The candidacy retries after all errors of the server.
     #[inline]
     pub fn stand(&self) -> Result<Candidacy, Error> {
+        // `None` means that the campaigns have no wait timeout.
         let request = self.options.request(WaitTimeout::of_wait(None))?;
         let queue = self.checked_queue()?;
+        // The background task would retry after these errors forever. So check here that the keeper is open, and that
+        // the store supports elections and accepts the name and the lease.
         queue.core.check(&queue.target)?;
         let lease = request.spec.terms.lease.duration();
         queue.core.engine.validate(&queue.target.name, lease)?;
@@ -184,6 +187,7 @@ impl Election {
     pub fn observe(&self) -> Observation {
         let queue = self.queue.get().cloned();
         Observation {
+            // `None` means that the wait for a change has no timeout.
             watch: queue.map(|queue| (Watch::new(&queue.core, &queue.target, None), queue)),
             last_owner: None,
         }
@@ -238,6 +242,7 @@ fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>,
         let answer = answer.map_err(|failed| failed.error.into_error("reading the leader", target))?;
         let found = answer.reply;
         let holder = found.holders.into_iter().next();
+        // Without a kind, nothing is stored under the name, and so there is no leader.
         match (found.kind, found.candidate, found.token, holder) {
             (None, ..) => Ok(None),
             (Some(ObjectKind::Election), Some(candidate), term, Some(holder)) => Ok(Some(ObservedTerm {
@@ -283,6 +288,8 @@ fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>,
 /// ```
 #[must_use = "an observation does nothing until `changed` is called"]
 pub struct Observation {
+    /// The [`Watch`] subscribes to the election's signals, and sleeps between two reads. The error is that of an
+    /// invalid name.
     watch: Result<(Watch, Arc<WaitQueue>), Error>,
     /// The owner id of the last reported leader. `Some(None)` if there was no leader, `None` before the first read.
     last_owner: Option<Option<String>>,
@@ -320,6 +327,8 @@ impl Observation {
                     self.last_owner = Some(owner);
                     return Ok(seen.map(|seen| seen.leader));
                 }
+                // The leader is unchanged. Sleep until a signal arrives or a timer fires. A crashed leader sends no
+                // signal, so the timer takes its remaining lease into account.
                 let left = seen.and_then(|seen| seen.leader.time_left);
                 watch.pause(heard, Busy::until(left.map(whole_milliseconds))).await?;
             }

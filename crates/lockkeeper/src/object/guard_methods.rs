@@ -9,7 +9,11 @@
 ///
 /// - `exclusive`: a name, an owner id and a fencing token, as for a mutex.
 /// - `shared`: a name and an owner id, as for a read lock.
-/// - `set`: none of these, as for a multi lock.
+/// - `set`: none of these, as for a multi lock, which holds several names.
+///
+/// The rules that start with `@` are internal. `@named` adds the name and the owner id, and `@all` adds the methods
+/// that every guard has. `@all` takes the type of the guard's token, and a function that returns the token. A guard
+/// without a single token uses `()`.
 ///
 /// `Error` and `Unlocked` must be in scope where the macro is used, because the documentation links to them.
 macro_rules! hold_methods {
@@ -57,10 +61,11 @@ macro_rules! hold_methods {
                 $crate::object::guard::Holds::least_remaining(&self.0)
             }
 
-            /// Returns the state of the hold: held, doubtful or lost. This sends no request. A lost hold stays lost.
+            /// Returns the state of the hold: held, doubtful or lost. This sends no request. *Doubtful* means that a
+            /// renewal is overdue, but the deadline has not passed. A lost hold stays lost.
             ///
-            /// With a fixed lease on Redis, a forced unlock goes unnoticed until [`extend`](Self::extend),
-            /// [`unlock`](Self::unlock) or the deadline.
+            /// A fixed lease is never renewed, so on Redis its holder sends no requests. A forced unlock then goes
+            /// unnoticed until [`extend`](Self::extend), [`unlock`](Self::unlock) or the deadline.
             #[must_use]
             pub fn state(&self) -> $crate::HoldState {
                 $crate::object::guard::Holds::worst_state(&self.0)
@@ -84,12 +89,14 @@ macro_rules! hold_methods {
             ///
             /// This never shortens the lease, and can be called repeatedly.
             ///
-            /// The deadline is earlier than the lease's end by the drift allowance and the margin. A maximum hold time
-            /// still applies. [`remaining`](Self::remaining) returns the resulting time.
+            /// The deadline is earlier than the lease's end, by 1% for clock drift and by the
+            /// [margin](crate::Mutex::margin) in which cancelled work can stop. It never exceeds the handle's
+            /// [`max_hold`](crate::Mutex::max_hold). [`remaining`](Self::remaining) returns the resulting time.
             ///
             /// On PostgreSQL, etcd and ZooKeeper, the hold stays in the [session](crate::guide::consensus#sessions)
             /// that was chosen for its original lease. The deadline is never further away than that session's timeout.
-            /// After a longer extension, each heartbeat moves the deadline forward.
+            /// If `duration` is longer, each of the session's heartbeats moves the deadline forward, until `duration`
+            /// is used up.
             ///
             /// # Errors
             /// - [`Error::Invalid`] if `duration` is not a valid lease. No request is sent.
@@ -120,7 +127,8 @@ macro_rules! hold_methods {
                 $crate::object::guard::Holds::release(self.0).await
             }
 
-            /// Like [`Mutex::run`](crate::Mutex::run), under this guard, which is released when the work ends.
+            /// Runs `work` under this guard and then releases it, like [`Mutex::run`](crate::Mutex::run). The work is
+            /// cancelled if the hold is lost.
             ///
             /// # Errors
             /// The work's own error, or else [`Error::Lost`] if the hold was lost before its release.
@@ -136,7 +144,8 @@ macro_rules! hold_methods {
                 $crate::object::work::run_under(self.0, || work(handle)).await
             }
 
-            /// Like [`Mutex::carry`](crate::Mutex::carry), under this guard, which is released when the work ends.
+            /// Like [`run`](Self::run), but in a task of its own, which goes on if the caller is cancelled. See
+            /// [`Mutex::carry`](crate::Mutex::carry).
             ///
             /// # Errors
             /// The work's own error, or else [`Error::Lost`] if the hold was lost before its release.

@@ -1,7 +1,9 @@
 //! A read-only view of a hold, which can report the loss of the hold but cannot release it.
 //!
-//! `run` and `carry` keep the guard themselves, and give the work a [`HoldHandle`]. A candidacy (`candidacy.rs`) does
-//! the same with the guard of its term. The guards also use this type for their own `lost` method and `Debug` output.
+//! The methods `run` and `carry` run the user's work under a lock. They keep the guard themselves, and give the work a
+//! [`HoldHandle`]. A *candidacy* (`candidacy.rs`) campaigns for an election in the background, and does the same with
+//! the guard of each *term*, or period of leadership, that it wins. The guards also use this type for their own `lost`
+//! method and `Debug` output.
 
 use std::fmt;
 use std::pin::pin;
@@ -35,9 +37,9 @@ use crate::service::wait_queue::GuardInner;
 /// ```
 ///
 /// # Holds without a token
-/// Read locks and permits are not exclusive, so they have no fencing token. A multi lock has one for each exclusive
-/// member, which [`token_of`](Self::token_of) returns. Their view is a `HoldHandle<()>`, which lacks the method
-/// [`token`](Self::token). Any view converts [into](From) that type.
+/// Read locks and permits are not exclusive, so they have no fencing token. A multi lock, which holds several locks
+/// together, has a token for each exclusive one, which [`token_of`](Self::token_of) returns. The view of all three is a
+/// `HoldHandle<()>`, which lacks the method [`token`](Self::token). Any view converts [into](From) that type.
 ///
 /// ```compile_fail,E0599
 /// # async fn example(keeper: lockkeeper::Keeper) -> Result<lockkeeper::Token, lockkeeper::Error> {
@@ -120,6 +122,8 @@ impl<T> HoldHandle<T> {
     }
 
     /// The fencing token of one name, as in [`MultiLockGuard::token_of`](crate::MultiLockGuard::token_of).
+    ///
+    /// It is `None` if that hold has no token, or if no hold or several have that name.
     #[must_use]
     pub fn token_of(&self, name: impl AsRef<str>) -> Option<Token> {
         let mut found = self.tokens().filter(|(member, _)| *member == name.as_ref());
@@ -218,6 +222,7 @@ impl HoldView {
             inner: Arc::downgrade(inner),
             hold: Arc::clone(&inner.hold),
             core: Arc::clone(inner.core()),
+            // `checked` returns `None` for a hold without a token.
             token: inner.token.checked(),
             term: None,
         }
@@ -235,11 +240,13 @@ impl HoldView {
     }
 
     fn state(&self) -> HoldState {
+        // `state_here` is the state of the hold, except that a forked child process sees it as lost.
         match self.hold.state_here(self.core.now()) {
             _ if self.has_resigned() => HoldState::Lost(LossReason::Resigned),
+            // Elections have no local hand-off, so a term does not need the next case.
             state if self.term.is_some() => state,
             // After a local hand-off, the hold is still valid but belongs to the next caller. This view must report it
-            // as lost.
+            // as lost. `LossReason` has no variant for a release, so the reason is `DeadlinePassed`.
             HoldState::Held | HoldState::Doubtful if self.is_released() => HoldState::Lost(LossReason::DeadlinePassed),
             state => state,
         }
@@ -256,9 +263,11 @@ impl HoldView {
     /// Waits until the hold is lost (`Some`) or released (`None`).
     async fn loss(&self) -> Option<LossReason> {
         loop {
+            // Register for changes before reading the state, so that no change in between is missed.
             let mut changed = pin!(self.hold.changes().notified());
             changed.as_mut().enable();
             if let HoldState::Lost(reason) = self.state() {
+                // A released hold also reads as lost. Only the view of a term reports that as a loss.
                 return (self.term.is_some() || !self.is_released()).then_some(reason);
             }
             tokio::select! {
@@ -271,9 +280,11 @@ impl HoldView {
     }
 }
 
-/// Returns the state of a guard with several holds: lost if any is lost, otherwise doubtful if any is doubtful.
+/// Returns the state of a guard with several holds: lost if any is lost, otherwise doubtful if any is doubtful. A hold
+/// is doubtful while its renewal is overdue.
 pub(super) fn worst(states: impl Iterator<Item = HoldState>) -> HoldState {
     states.fold(HoldState::Held, |worst, state| match (worst, state) {
+        // The first loss stays, and `Held` changes nothing. In all other cases the next state wins.
         (state @ HoldState::Lost(_), _) | (state, HoldState::Held) | (_, state) => state,
     })
 }

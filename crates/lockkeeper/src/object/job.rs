@@ -1,8 +1,9 @@
 //! The handle of a scheduled job, and the steps before and after its work.
 //!
 //! [`JobCall`] reads the job's mark and acquires its lock, and so decides whether a call runs the job. This module then
-//! runs the work with `work.rs`, as a mutex does. The only difference is that a successful run writes the mark before
-//! it releases the lock.
+//! runs the work with `work.rs`, as a mutex does. The only difference is that the run is *recorded*, which means that
+//! the mark is written. That happens after successful work and before the release, or with `at_most_once` before the
+//! work.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -40,8 +41,9 @@ use crate::service::wait_queue::GuardInner;
 ///
 /// # What it promises
 /// - **Runs exclude each other** as the holders of a [mutex](Mutex#what-it-promises) do, also if their periods differ.
-/// - **A call skips only if the run of its period, or of a later one, has succeeded.** If the running replica fails,
-///   panics, is cancelled, loses the lock or dies, a waiting one runs the job.
+/// - **A call skips only if the run of its period, or of a later one, has succeeded**, unless the job uses
+///   `at_most_once`. If the running replica fails, panics, is cancelled, loses the lock or dies, a waiting one runs the
+///   job.
 /// - **A recorded run is not repeated** while its mark lasts. The mark expires three periods after it was written, or
 ///   after ten minutes if that is longer. It survives the same restarts and failovers as a grant does.
 ///
@@ -132,9 +134,9 @@ impl Job {
     /// The write of the mark does not count as waiting. It is retried while the lock is held, even beyond
     /// [`max_wait`](Self::max_wait).
     ///
-    /// A long run can outlast its own mark, and a caller that waited for it would then start the work again. So a call
-    /// waits for the lock for at most nine tenths of a mark's lifetime, even with a longer `max_wait`, and then fails
-    /// with [`Error::TimedOut`].
+    /// The mark's lifetime then starts before the work. So a long run can outlast its own mark, and a caller that
+    /// waited for it would then start the work again. To prevent that, a call waits for the lock for at most nine
+    /// tenths of a mark's lifetime, even with a longer `max_wait`, and then fails with [`Error::TimedOut`].
     pub const fn at_most_once(mut self) -> Self {
         self.is_at_most_once = true;
         self
@@ -269,7 +271,9 @@ impl StartedJob {
                 detail: error.to_string(),
             }
         });
-        recorded.and(self.guard.finish(true, None).await)
+        // Release the lock even if the mark was not written.
+        let (is_ok, lost) = (true, None);
+        recorded.and(self.guard.finish(is_ok, lost).await)
     }
 }
 
@@ -282,13 +286,16 @@ impl WorkHold for StartedJob {
 
     #[inline]
     fn finish(self, is_ok: bool, lost: Option<Error>) -> impl Future<Output = Result<(), Error>> + Send {
+        // `is_ok` says whether the work returned `Ok`, and `lost` is set if the lock was lost during the work. If there
+        // is no success left to record, only release the lock.
         if !is_ok || lost.is_some() || self.is_recorded {
             return self.guard.finish(is_ok, lost).boxed();
         }
         // The work has succeeded, so write the mark and release the lock in a background task. If that ran in the
         // caller's future, cancelling the caller would release the lock without the mark, and another replica would run
         // the job again.
-        // This is the result if the runtime shuts down, and drops the task.
+        //
+        // The caller gets the error `shut_down` if the runtime shuts down, and drops that task.
         let shut_down = self.guard.lost_error(LossReason::KeeperClosed);
         let (core, (caller, finished)) = (Arc::clone(self.guard.core()), oneshot::channel());
         core.spawn_recording(

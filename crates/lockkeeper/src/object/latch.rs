@@ -1,4 +1,5 @@
-//! The handle of the count-down latch, whose waiters sleep until its count reaches zero.
+//! The handle of the count-down latch, whose waiters sleep until its count reaches zero. The latch is *closed* until
+//! then, and *opens* at zero.
 //!
 //! Nothing is acquired here, so there is no guard. Each change of the count is a single operation. A waiter reads the
 //! latch, and reads it again after each signal (`service/watch.rs`).
@@ -23,14 +24,15 @@ use crate::service::watch::{SignalCounts, Watch};
 /// A latch has no holder and no lease. It stays on the server until it reaches zero or is removed.
 ///
 /// # In a cluster
-/// Use a name without braces. For a name with a hash tag, such as `{orders}:42`, Redisson's channel is in a different
-/// slot than the key. Setting such a latch fails with [`Error::Refused`], and fails in Redisson too.
+/// Use a name without braces. For a name with a hash tag, such as `{orders}:42`, the pub/sub channel that Redisson's
+/// format prescribes is in a different slot than the key. Setting such a latch fails with [`Error::Refused`], and fails
+/// in Redisson too.
 ///
 /// # Failover
 /// A replica that missed recent writes may have a higher count, or no latch at all. Waiters read the latch again after
-/// each reconnect, and act on that state. etcd and ZooKeeper lose no write with a minority of their members. PostgreSQL
-/// loses none with a synchronous standby. On these three stores, a waiter whose keeper has no session at the moment
-/// when the latch opens or is removed may get [`LatchEnd::Vanished`].
+/// each reconnect, and act on that state. etcd and ZooKeeper lose no write if a minority of their servers fails.
+/// PostgreSQL loses none with a synchronous standby. On these three stores, a waiter whose keeper has no session at the
+/// moment when the latch opens or is removed may get [`LatchEnd::Vanished`].
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -108,6 +110,7 @@ impl CountDownLatch {
     /// The count may or may not have been set.
     pub async fn try_set_count(&self, count: u32) -> Result<bool, Error> {
         let action = Action::SetCount(count.into());
+        // The reply is 1 if the count was set, and 0 if not.
         Ok(self.operate(action, "setting the count of a latch").await? == 1)
     }
 
@@ -153,6 +156,7 @@ impl CountDownLatch {
     /// The latch may or may not have been removed.
     pub async fn remove(&self) -> Result<bool, Error> {
         let number = self.operate(Action::RemoveLatch, "removing a latch").await?;
+        // The reply is 1 if the latch existed, and 0 if not.
         Ok(number == 1)
     }
 
@@ -187,9 +191,9 @@ impl CountDownLatch {
                 core.check(target)?;
                 watch.subscribe_first();
             }
-            // `since` is the version at which this waiter last saw the latch closed. With it, the server can report
-            // that the latch has opened even if it was set again since. `closed` has the signal counts from just before
-            // that read, if the waiter was subscribed by then.
+            // `since` is the point in the store's order of events at which this waiter last saw the latch closed, or 0
+            // before the first read. With it, the server can report that the latch has opened even if it was set again
+            // since. `closed` has the signal counts from just before that read, if the waiter was subscribed by then.
             let mut since = 0;
             let mut closed: Option<SignalCounts> = None;
             loop {
@@ -199,15 +203,22 @@ impl CountDownLatch {
                     Outcome::Latch { time_left, version, .. } => (time_left, version),
                     _ => (None, None),
                 };
+                // The number is the count, or one of three codes. `LATCH_GONE` means that there is no latch, and that
+                // the store does not know why. It counts as open unless the waiter has seen the latch closed while
+                // subscribed. In that case, the messages since then can say how it ended.
                 match (answer.reply.number(), closed) {
                     (LATCH_OPENED, _) | (LATCH_GONE, None) => return Ok(LatchEnd::Open),
                     (LATCH_REMOVED, _) => return Ok(LatchEnd::Removed),
                     (LATCH_GONE, Some(closed)) => return self.end_from_messages(&watch, closed).await,
                     _ => {
+                        // The latch is still closed. Without a version, the time at which the store ran the read (its
+                        // stamp) serves as one.
                         since = version.unwrap_or(answer.stamp);
                         closed = heard;
                     }
                 }
+                // Sleep until a signal or a timer. `time_left` is the latch's TTL, if it has one. If the waiter is not
+                // subscribed yet, this subscribes instead.
                 watch.pause(heard, Busy::until(time_left)).await?;
             }
         })
@@ -219,6 +230,7 @@ impl CountDownLatch {
     /// may still be on its way, so this waits briefly for it. The message `1` is sent both for a removal and when the
     /// count is set, and the latter may arrive late. So `1` counts as a removal only if no `0` follows.
     async fn end_from_messages(&self, watch: &Watch, closed: SignalCounts) -> Result<LatchEnd, Error> {
+        // Wait for as long as a waiter without a subscription sleeps between two reads.
         let timeout = self.queue.get()?.core.settings.recheck_unsubscribed;
         if watch.receives_zero(closed, timeout).await? {
             return Ok(LatchEnd::Open);

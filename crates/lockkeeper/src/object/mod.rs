@@ -1,7 +1,7 @@
 //! The public API of the locks and synchronizers: their handles and guards.
 //!
 //! A handle holds a name and options. Its methods validate the input, and then call `service/`, which does the waiting,
-//! renewing and retrying. Most files here define one kind of object. The others hold what the objects share:
+//! renewing and retrying. Most files here define one kind of object. The others define what the objects share:
 //!
 //! - `options.rs` has the options of a handle, and its reference to the wait queue.
 //! - `guard_methods.rs` and `guard.rs` have the methods of all guards.

@@ -56,11 +56,12 @@ const MAX_NAMES: usize = 1_000;
 /// # What it promises
 /// Each member keeps its own promises, and the guard is lost as soon as one member is lost. Multi locks with common
 /// members cannot deadlock, in whatever order the members were added. That includes Redisson's multi locks. A multi
-/// lock does not re-enter the holds of a [`Scope`](crate::Scope).
+/// lock is not re-entrant, so it also waits for a lock that the caller holds through a [`Scope`](crate::Scope).
 ///
 /// A waiting caller does not starve, provided that no member starves its own waiters. The members that were acquired
-/// first have already used some of their time when the caller gets the guard. That is at most a tenth of a fixed lease
-/// or of a [`max_hold`](Self::max_hold), unless a server takes longer than that to reply.
+/// first have already used some of their time when the caller gets the guard. That matters for a fixed lease, which is
+/// not renewed, and for a [`max_hold`](Self::max_hold). At most a tenth of either is used up, unless a server takes
+/// longer than that to reply.
 ///
 /// # How it waits
 /// The caller tries up to 32 members at a time, so free ones cost one round trip. If a member is busy, the caller waits
@@ -68,8 +69,8 @@ const MAX_NAMES: usize = 1_000;
 /// find those busy.
 ///
 /// After 50 to 100 ms, the caller releases the kept members too, because the busy member's holder may be waiting for
-/// one of them. In the next round, the caller keeps its members for two to four times as long as it had to wait. It
-/// extends their fixed leases while it keeps them.
+/// one of them. The caller later starts again. To avoid always giving up too early, it then keeps its members for two
+/// to four times as long as it had to wait. It extends their fixed leases while it keeps them.
 ///
 /// Members with the same name are sorted by the addresses of their servers. If processes know a server by different
 /// names, they may disagree on that order. They are then slower under contention, but still served.
@@ -78,6 +79,7 @@ const MAX_NAMES: usize = 1_000;
 pub struct MultiLock {
     options: Options,
     layout: Option<Layout>,
+    /// The wait queue of each member, and the options of the handle that it was added with.
     members: Vec<(QueueRef, Options)>,
 }
 
@@ -178,9 +180,9 @@ impl MultiLock {
 
     /// Makes one attempt to acquire all members, without waiting for their holders.
     ///
-    /// The call tries the first name alone, and then all the others. So if several callers want the same names, one of
-    /// them succeeds. If their sets only overlap, they can all fail. Each of the two phases has its own response
-    /// timeout.
+    /// The call tries the first name alone, and then all the others. So if several callers want the same names, only
+    /// the winner of the first name goes on, and it succeeds. If their sets only overlap, each can take a name that
+    /// another needs, and they can all fail. Each of the two phases has its own response timeout.
     ///
     /// # Errors
     /// - [`Error::Busy`] with the first name that is held, and the other errors of [`lock`](Self::lock).
@@ -205,7 +207,9 @@ impl MultiLock {
     fn checked(&self, wait_timeout: WaitTimeout) -> Result<Vec<SetMember>, Error> {
         let (mut members, mut names) = (Vec::new(), HashSet::default());
         for (queue, own) in &self.members {
+            // Apply the multi lock's layout, if it has one. `.0?` returns the error of an invalid name or layout.
             let queue = self.layout.into_iter().fold(queue.clone(), QueueRef::in_layout).0?;
+            // The address of the core identifies the keeper. The same name may occur once for each keeper.
             if !names.insert((Arc::as_ptr(&queue.core), queue.target.name.clone())) {
                 return Err(repeated(&queue.target.name));
             }

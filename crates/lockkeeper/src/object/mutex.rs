@@ -1,4 +1,5 @@
-//! The handle and the guard of the mutex, including its fenced, fair and spinning variants.
+//! The handle and the guard of the mutex, including its three variants. The *fenced* mutex shares its tokens with
+//! Redisson's fenced lock, the *fair* one serves processes in arrival order, and the *spinning* one waits by polling.
 //!
 //! All variants use the same handle type. They differ only in the `ObjectSpec` of their wait queue, or in their
 //! options. A lock call builds a request from the options, and passes it to the wait queue (`service/wait_queue/`).
@@ -28,7 +29,7 @@ use crate::service::waiting::SPINNING;
 /// therefore send the guard's [token](MutexGuard::token) with each write, and the resource must check it. After a
 /// **failover** to a replica that had not received the grant, the lock can be granted twice.
 ///
-/// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the members. On **PostgreSQL**, it survives
+/// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the servers. On **PostgreSQL**, it survives
 /// a restart, and a failover to a synchronous standby if the old primary stays down until it is a standby.
 ///
 /// ```
@@ -87,8 +88,9 @@ impl Keeper {
     /// On Redis, the queue is shared with Redisson's fair lock.
     ///
     /// A waiter keeps its position however long it waits. A crashed process delays the others by one
-    /// [grace period](crate::KeeperBuilder::fair_grace), however many waiters it had. [`Mutex::try_lock`] does not jump
-    /// the queue. There is no local hand-off, so every unlock sends a request.
+    /// [grace period](crate::KeeperBuilder::fair_grace), however many waiters it had. That is the time for which the
+    /// server keeps the entry of a silent waiter. [`Mutex::try_lock`] does not jump the queue. There is no local
+    /// hand-off, so every unlock sends a request.
     ///
     /// On PostgreSQL, etcd and ZooKeeper, a crashed waiter keeps its position until its
     /// [session](crate::guide::consensus#sessions) expires.
@@ -149,7 +151,7 @@ impl Mutex {
     ///
     /// Take care if your own future can be cancelled while it has the guard. Cancelling drops the guard, and so
     /// releases the lock even if a database is still committing your write. In an HTTP handler, use
-    /// [`carry`](Self::carry) instead.
+    /// [`carry`](Self::carry) instead, which finishes the work under the lock even then.
     ///
     /// # Errors
     /// - [`Error::TimedOut`] if the [wait timeout](Self::max_wait) is reached, or [`Error::Busy`] if that timeout is
@@ -188,7 +190,7 @@ impl Mutex {
 /// An exclusive hold on one name. Dropping the guard releases it.
 ///
 /// It is the guard of a [`Mutex`](crate::Mutex), and of the leader of an [`Election`](crate::Election). A leader's
-/// token is the number of its term.
+/// token is the number of its term, or period of leadership.
 ///
 /// The guard owns the lock, and is not tied to a thread or task. You can send it to another task and release it there.
 ///

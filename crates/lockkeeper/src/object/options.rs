@@ -29,9 +29,9 @@ pub(crate) struct Options {
     pub(crate) margin: Option<Duration>,
     pub(crate) max_hold: Option<Duration>,
     pub(crate) polling: Option<Polling>,
-    /// The candidate string of an election.
+    /// The string that identifies the candidate of an election to observers, such as its host name.
     pub(crate) candidate: Option<Arc<str>>,
-    /// The declared total of a semaphore.
+    /// The total number of permits that a semaphore's handle declares. Each acquire sets it on the server.
     pub(crate) total_permits: Option<u32>,
 }
 
@@ -46,9 +46,10 @@ impl Options {
         self.request(WaitTimeout::Try)
     }
 
-    /// Combines the options of a multi lock's member with those of the multi lock itself, which are `set`.
+    /// Combines the options of one lock (`self`) with those of the multi lock (`set`) that acquires it with others.
     ///
-    /// Where both have set an option, the multi lock's value wins.
+    /// Where both have set an option, the multi lock's value wins. `wait` is not combined, because the multi lock
+    /// chooses one wait timeout for all its locks.
     pub(super) fn replaced_by(&self, set: &Self) -> Self {
         Self {
             lease: set.lease.or(self.lease),
@@ -66,6 +67,7 @@ impl Options {
                 terms: self.lease.unwrap_or_default().terms(self.margin)?,
                 max_hold: self.max_hold,
                 candidate: self.candidate.clone(),
+                // A semaphore changes this afterwards, with `Request::with_permits`.
                 permits: 1,
                 total_permits: self.total_permits,
             },

@@ -1,6 +1,9 @@
 //! Defines the methods `run` and `carry` for the handles, so that users can run work under a lock without handling a
 //! guard.
 //!
+//! Both cancel the work if the lock is lost. `run` runs the work in the caller's future. `carry` runs it in a task of
+//! its own, which goes on if the caller is cancelled.
+//!
 //! Each method acquires the lock, and then calls the guard's method of the same name. `work.rs` has the implementation.
 
 use super::any::AnyMutex;
@@ -15,7 +18,8 @@ use crate::error::Error;
 /// Defines both methods for each listed handle, and appends the same sections on errors and cancelling to their
 /// documentation.
 ///
-/// `after` names the handle's method that acquires. `with` is the type of the view that the work receives.
+/// `after` names the handle's method that acquires. `with` is the type of the read-only view of the hold that the work
+/// receives. It is `HoldHandle<()>` if the hold has no single fencing token.
 macro_rules! run_and_carry {
     ($(
         impl $handle:ident, after $acquire:ident, with $view:ty {
@@ -116,9 +120,9 @@ run_and_carry! {
         fn carry;
     }
     impl MultiLock, after lock, with HoldHandle<()> {
-        /// Like [`Mutex::run`], under all members. [`HoldHandle::token_of`] returns the token of each.
+        /// Like [`Mutex::run`], under all locks of the set. [`HoldHandle::token_of`] returns the token of each.
         fn run;
-        /// Like [`Mutex::carry`], under all members.
+        /// Like [`Mutex::carry`], under all locks of the set.
         fn carry;
     }
     impl AnyMutex, after lock, with HoldHandle {
@@ -147,7 +151,7 @@ run_and_carry! {
         fn carry;
     }
     impl Election, after campaign, with HoldHandle {
-        /// Like [`Mutex::run`], as the leader for one term.
+        /// Like [`Mutex::run`], as the leader. It campaigns once, and resigns when the work ends.
         fn run;
         /// Like [`Mutex::carry`], as the leader. For an endless loop, use [`run`](Self::run), which you can cancel.
         fn carry;

@@ -26,7 +26,8 @@ use crate::service::wait_queue::GuardInner;
 /// Among Lockkeeper clients, neither readers nor writers can starve. On Redis, two rules ensure that:
 ///
 /// - While a writer waits, new readers wait too and [`try_read`](Self::try_read) fails, as with tokio's `RwLock`. The
-///   writer's queue entry expires two seconds after its process last refreshed it.
+///   writer announces its wait with an entry on the server. That entry expires two seconds after its last refresh, so a
+///   crashed writer does not block readers for long.
 /// - A reader that has waited for more than a second gets priority over writers. One writer may still win the race for
 ///   the free lock. After that writer's release, the other writers pause for 50 ms, and all long-waiting readers
 ///   acquire the lock together.
@@ -97,7 +98,8 @@ impl RwLock {
     ///
     /// This is not re-entrant: a second call in the same task is a second reader. If a writer started waiting between
     /// the two calls, the result is a deadlock. The second call waits for the writer, which waits for the first read
-    /// lock. Use a [scope](crate::Scope) to re-enter the first hold instead.
+    /// lock. To avoid that, make both calls through a [scope](crate::Scope). It remembers the caller's holds, and lets
+    /// the second call *re-enter*, or share, the first hold.
     ///
     /// # Errors
     /// - [`Error::TimedOut`] if the [wait timeout](Self::max_wait) is reached, or [`Error::Busy`] if that timeout is
@@ -194,7 +196,8 @@ impl RwLockReadGuard {
     /// upgrading readers both fail instead of deadlocking. The write lock starts with a full lease and a new fencing
     /// token.
     ///
-    /// A read guard that re-entered a write lock (in a [scope](crate::Scope) or thread) upgrades at once.
+    /// A caller that holds the write lock can get a read guard for the same hold, through a [scope](crate::Scope) or
+    /// the blocking methods. Such a guard is already exclusive, and upgrades at once.
     ///
     /// # Errors
     /// The read guard is returned with the error.

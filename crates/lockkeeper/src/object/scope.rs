@@ -147,6 +147,7 @@ impl Scope {
         let existing = match (wanted, self.held(queue)?) {
             // A reader may re-enter the scope's write lock too.
             (WantedLock::Read(lock), reader) => self.held(&lock.writers)?.or(reader),
+            // The scope has the read lock but not the write lock, so the writer would wait for its own caller.
             (WantedLock::Write(lock), None) if self.held(&lock.readers)?.is_some() => {
                 let detail = format!(
                     "write-locking \"{}\" would deadlock: the caller holds its read lock; call try_upgrade or \
@@ -172,9 +173,9 @@ impl Scope {
     /// This scope's hold on the object of `queue`, if any.
     fn held(&self, queue: &QueueRef) -> Result<Option<Arc<GuardInner>>, Error> {
         let queue = queue.get()?;
-        // Copy the list, and search it after unlocking. Another task may drop its guard meanwhile, which leaves the
-        // last reference here. Dropping that reference releases the hold, which must not happen while the list is
-        // locked.
+        // Copy the list, and search it after unlocking the list. Another task may drop its guard meanwhile, which
+        // leaves the last reference here. Dropping that reference releases the hold, which must not happen while the
+        // list is locked.
         let guards: Vec<_> = {
             let held = lock(&self.held);
             held.iter().filter_map(Weak::upgrade).collect()
@@ -198,9 +199,10 @@ impl Scope {
 
 /// Checks that a hold can be re-entered with these options.
 ///
-/// The inner guard gets no lease of its own. If the outer lease is fixed, a caller that asks for a longer or a renewed
-/// lease would lose the lock earlier than it expects. Such a call is rejected.
+/// The inner guard gets no lease of its own. If the outer lease is fixed (never renewed), a caller that asks for a
+/// longer or a renewed lease would lose the lock earlier than it expects. Such a call is rejected.
 fn checked(guard: Arc<GuardInner>, options: &Options) -> Result<Arc<GuardInner>, Error> {
+    // Fail if the hold is lost, or if an upgrade to a write lock is about to replace it.
     guard.check()?;
     guard.check_not_converting()?;
     let (outer, inner) = (guard.hold.spec().terms.lease, options.lease.unwrap_or_default());

@@ -5,6 +5,8 @@
 //!
 //! - [`run_under`] runs it in the caller's future, so cancelling the caller cancels the work.
 //! - [`carry_under`] runs it in a task of its own, which goes on if the caller is cancelled.
+//!
+//! The guard of a set of locks has several holds, each of which is a *part*. The loss of any part cancels the work.
 
 use std::future::poll_fn;
 use std::panic::resume_unwind;
@@ -23,7 +25,7 @@ use crate::service::wait_queue::GuardInner;
 
 /// The holds under which work runs, and the way to release them afterwards.
 ///
-/// A guard simply releases its holds. A job first records its successful run (`job.rs`).
+/// A guard simply releases its holds. A job first writes its mark, to record a successful run (`job.rs`).
 pub(super) trait WorkHold: Sized + Send + Sync + 'static {
     type Holds: Holds;
 
@@ -87,7 +89,8 @@ where
 fn outcome<T, E: From<Error>>(result: Option<Result<T, E>>, held: Result<(), Error>) -> Result<T, E> {
     let value = result.transpose()?;
     held?;
-    // Work is cancelled only by a loss, which `held` has reported.
+    // `value` is `None` only if the work was cancelled. Only a loss does that, and `held?` has then returned. So
+    // `Closed` is merely a fallback.
     Ok(value.ok_or(Error::Closed)?)
 }
 
@@ -103,13 +106,17 @@ fn spawn(inner: impl WorkHold, work: BoxFuture<'static, bool>) -> BoxFuture<'sta
     let shut_down = name.clone();
     let task = async move {
         let (failed, lost) = until_lost(inner.holds(), || work).await;
+        // `failed` is `None` if a loss has cancelled the work, and `Some(false)` if the work has succeeded.
         let held = inner.finish(failed == Some(false), lost).await;
+        // Sending fails if the caller was cancelled. A failure can then only be logged.
         if let Err(held) = caller.send(held)
             && (held.is_err() || failed == Some(true))
         {
             tracing::warn!(%name, lost = held.is_err(), "carried work failed after its caller was cancelled");
         }
     };
+    // Spawn the task. The parts may belong to different keepers, and each keeper counts the task, so that
+    // `wait_for_carried` waits for it.
     let task = cores[0].carry(&cores[1..], task.in_current_span().boxed());
     Box::pin(async move {
         if let Err(error) = task.await
@@ -133,6 +140,7 @@ async fn until_lost<F: Future>(inner: &impl Holds, work: impl FnOnce() -> F) -> 
         // woken before the timer in the last branch fires. It would then continue without the lock.
         _ = poll_fn(|_| inner.first_loss().map_or(Poll::Pending, Poll::Ready)) => None,
         value = work() => Some(value),
+        // This view only waits for the loss, so it gets `()` instead of a token.
         _ = HoldHandle::new(inner.parts(), ()).lost() => None,
     };
     (value, inner.first_loss())

@@ -16,7 +16,8 @@ pub const DEFAULT_SCHEMA: &str = "lockkeeper";
 ///
 /// A migration may add columns and routines, and fix the bodies of routines. Clients of older versions must keep
 /// working, because they run side by side with new ones during a deployment. To retire an old version, a later
-/// migration drops its procedures and its function `version_N`.
+/// migration drops its procedures and its function `version_N`. A keeper of version N uses the schema only while that
+/// function exists.
 pub(crate) const MIGRATIONS: [&[&str]; 1] = [&[
     include_str!("v1/tables.sql"),
     include_str!("v1/fence.sql"),
@@ -70,10 +71,12 @@ pub fn schema(name: &str) -> Result<String, Error> {
     script(name, &MIGRATIONS)
 }
 
-/// Builds the statement that runs each of the `migrations` that the schema `name` still lacks. Its frame is
-/// `install.sql`.
+/// Builds the statement that runs each of the `migrations` that the schema `name` still lacks. It fills in the
+/// placeholders of the template `install.sql`.
 pub(crate) fn script(name: &str, migrations: &[&[&str]]) -> Result<String, Error> {
     let quoted = identifier(name)?;
+    // The SQL files are written for the default schema, so its name is replaced. `installed` is a variable of
+    // `install.sql`, and holds the schema's current version.
     let migration = |(files, version): (&&[&str], usize)| {
         let objects = files.join("\n").replace("lockkeeper.", &format!("{quoted}."));
         format!(
@@ -82,6 +85,7 @@ pub(crate) fn script(name: &str, migrations: &[&[&str]]) -> Result<String, Error
              END IF;\n"
         )
     };
+    // `app` is only an example of a role. Its grants go into the opening comment, for an administrator to copy.
     Ok(include_str!("install.sql")
         .replace("{grants}", &grants(&quoted, "app"))
         .replace("{reading_grants}", &reading_grants(&quoted, "app"))
@@ -103,7 +107,7 @@ pub(crate) fn survey(name: &str) -> String {
     include_str!("survey.sql").replace("{name}", name)
 }
 
-/// Checks the name of a schema, and quotes it in case it is a keyword.
+/// Checks the name of a schema, and quotes it in case it is a keyword. The default name needs no quotes.
 pub(crate) fn identifier(name: &str) -> Result<String, Error> {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
     match name {

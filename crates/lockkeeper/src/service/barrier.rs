@@ -80,6 +80,7 @@ impl BarrierParticipant {
         });
         let (report, progress) = watch::channel(RoundProgress::Arriving);
         let task = Arc::clone(&heartbeat);
+        // Count the task, so that a closing keeper waits for it.
         let running = core.barrier_waits.begin();
         core.executor.spawn(async move {
             task.run(&report).await;
@@ -100,6 +101,7 @@ impl BarrierParticipant {
         use RoundProgress::{Acting, Arriving, Ended, Left};
         let heartbeat = Arc::clone(&self.heartbeat);
         let (core, target) = (&heartbeat.core, &heartbeat.arrival.target);
+        // With a timeout of zero, the wait below ends at once. So first give the server time to reply to the arrival.
         if timeout == Some(Duration::ZERO) {
             let end = self.started.plus(core.settings.response_timeout);
             core.timeout_at(end, self.reaches(|now| !matches!(now, Arriving))).await;
@@ -116,7 +118,10 @@ impl BarrierParticipant {
         let progress = core.timeout_at(core.clock_now().plus(NO_REPLY_AFTER), left).await;
         match progress {
             Some(Ended(result)) => result.map(BarrierEvent::Opened),
+            // The participant has left, so this is an ordinary timeout. `None` means that no failed requests are to
+            // blame, and `true` sets the error's `was_busy`.
             Some(_) => Err(core.deadline_error(target, "waiting", self.started, None, true)),
+            // The server has not replied, so the round may or may not have opened.
             None => {
                 let cause = Cause::no_reply("answer", &core.settings.servers, core.clock_now().since(self.started));
                 Err(StepError::possible(cause).into_error("waiting", target))
@@ -165,8 +170,8 @@ struct BarrierHeartbeat {
     lease: Terms,
     has_timeout: bool,
     should_open: SetOnce<()>,
-    /// Set when the caller leaves. The value delays the exit of the process until the participant and its task are
-    /// gone.
+    /// Set when the caller leaves. The `Unflushed` in it delays the exit of the process until the participant and its
+    /// task are gone, so that the request to leave is still sent.
     should_leave: SetOnce<Option<Unflushed>>,
 }
 
@@ -185,7 +190,8 @@ impl BarrierHeartbeat {
             () = self.core.closes() => Err(Error::Closed),
             result = self.participate(report) => result,
         };
-        // After any other error, the participant may still be registered on the server.
+        // After these results, the server has no registration of the participant. After any other error it may still
+        // have one, so the participant leaves.
         let is_unregistered = matches!(
             result,
             Ok(_) | Err(Error::BarrierBroken { .. } | Error::Invalid { .. } | Error::WrongKind { .. })
@@ -199,9 +205,12 @@ impl BarrierHeartbeat {
     /// Arrives, then sends heartbeats until the round ends.
     async fn participate(&self, report: &watch::Sender<RoundProgress>) -> Result<BarrierSeat, Error> {
         let (core, target, lease) = (&self.core, &self.arrival.target, self.lease.milliseconds);
+        // The watch sleeps until the barrier's next signal. It has no timeout (`None`), because the caller's side
+        // handles that by leaving.
         let mut watch = Watch::new(core, target, None);
         let mut operation = self.arrival.clone();
         loop {
+            // Count the signals before the request, so that one which overtakes the reply still ends the pause below.
             let seen = watch.signal_counts();
             let sent = core.clock_now();
             let state = self.ask(&operation).await;
@@ -223,11 +232,13 @@ impl BarrierHeartbeat {
                 ParticipantState::Acting(seat) => (RoundProgress::Acting(seat), None),
             };
             report.send_replace(progress);
-            // A full round did not admit the participant, which must then arrive again.
+            // An admitted participant sends heartbeats from here on. `Full` means that the round already has all its
+            // participants, and is running its action. This participant must then arrive again, for the next round.
             if !matches!(state, ParticipantState::Full { .. }) {
                 operation.action = Action::Barrier(BarrierAction::Heartbeat { lease });
             }
-            // The next request is due when this lease needs renewal, or when that of another participant expires.
+            // The next request is due when this lease needs renewal, or just after the earliest lease of any
+            // participant expires (`time_left`). An expiry breaks the round, but sends no signal.
             let expiry = time_left.map_or(Duration::MAX, |ms| Duration::from_millis(ms.saturating_add(1)));
             tokio::select! {
                 biased;
@@ -243,7 +254,9 @@ impl BarrierHeartbeat {
     /// Sends an operation, and retries it until the server replies or the retry deadline passes.
     async fn ask(&self, operation: &Operation) -> Result<ParticipantState, StepError> {
         let core = &self.core;
-        // A caller with a wait timeout ends these retries itself, by leaving.
+        // A caller with a wait timeout ends these retries itself, by leaving, so it gets an endless timeout here.
+        // `Unlimited` stands for a call without a wait timeout, which gives up once the server has been silent for
+        // `unreachable_after`.
         let wait_timeout = if self.has_timeout {
             WaitTimeout::Within(Duration::MAX)
         } else {
@@ -261,6 +274,7 @@ impl BarrierHeartbeat {
     /// does not admit a delayed arrival of it.
     async fn leave(&self) -> Option<RoundProgress> {
         let (core, target, lease) = (&self.core, &self.arrival.target, self.lease.milliseconds);
+        // Count this as a revocation, so that a closing keeper waits for it.
         let _running = core.revocations.begin();
         let leave = Operation::new(
             target,
@@ -273,7 +287,8 @@ impl BarrierHeartbeat {
         match operate_until(core, ConnectionKind::Background, leave.clone(), retry_deadline).await {
             Ok(answer) => Some(match answer.reply.participant_state() {
                 ParticipantState::Opened(seat) => RoundProgress::Ended(Ok(seat)),
-                // After an unanswered request, this participant may have broken the round itself.
+                // Report a broken round only if no earlier request to leave is unanswered. Such a request may have
+                // broken the round itself, and the result is then `Left`.
                 ParticipantState::Broken if !leave.requests.is_open() => RoundProgress::Ended(Err(self.broken())),
                 _ => RoundProgress::Left,
             }),

@@ -69,8 +69,11 @@ impl Executor {
 
     /// Whether the executor sends requests to a server from its own thread.
     ///
-    /// Only then can another thread block until a release is answered (`service/flush.rs`).
+    /// Only then can another thread block until a release is answered, as it does before the process exits
+    /// (`service/flush.rs`). On a shared runtime, the blocked thread might be the one that has to send the release.
     pub(super) const fn sends_from_own_thread(&self) -> bool {
+        // Only an executor with its own thread has `stop`. An eager one belongs to the embedded engine, which has no
+        // server.
         self.stop.is_some() && !self.is_eager
     }
 
@@ -98,8 +101,12 @@ impl Executor {
         self.handle.spawn(work.boxed());
     }
 
-    /// Spawns the last task. The thread then ends with that task, instead of with the executor.
+    /// Spawns a last task, which outlives this executor. A dropped keeper uses it to remove its session or process
+    /// record from the server.
+    ///
+    /// Dropping the executor normally ends its thread. After this call, the thread ends when `work` is done.
     pub(super) fn stop_after(&mut self, work: impl Future<Output = ()> + Send + 'static) {
+        // The successor takes over `stop`, so it is the successor's drop that ends the thread.
         let successor = Self {
             handle: self.handle.clone(),
             stop: self.stop.take(),
@@ -114,6 +121,8 @@ impl Executor {
     #[inline]
     pub(super) fn spawn_for_user(&self, work: BoxFuture<'static, ()>) -> JoinHandle<()> {
         match Handle::try_current() {
+            // Use the caller's runtime, unless that is the runtime of the keeper's own thread. A blocking call has
+            // entered that runtime, for example.
             Ok(current) if self.stop.is_none() || current.id() != self.handle.id() => current.spawn(work),
             _ => self.handle.spawn_blocking(|| Handle::current().block_on(work)),
         }

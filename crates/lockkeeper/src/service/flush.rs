@@ -4,10 +4,12 @@
 //! process. If `main` returned right after the drop, the release might never be sent, and the lock would stay until its
 //! lease expires.
 //!
-//! It is not enough to wait when the keeper is dropped. A guard may outlive its keeper, and a static keeper is never
-//! dropped. Such a wait would also stall a runtime that keeps running. So instead, a thread that has started a release
-//! waits for it when that thread ends, in the destructor of a thread-local value. This delays the exit, because the
-//! process runs the destructors of its main thread, and a tokio runtime waits for its workers.
+//! To *flush* is to wait for these releases. It is not enough to do that when the keeper is dropped, although
+//! [`FlushOnDrop`] does so as a fallback. A guard may outlive its keeper, and a static keeper is never dropped. Such a
+//! wait would also stall a runtime that keeps running. So a thread that has started a release waits for it when that
+//! thread ends, in the destructor of a thread-local value. This delays the exit, because the process runs the
+//! destructors of its main thread, and a tokio runtime waits for its workers. Windows is an exception, where only the
+//! fallback applies.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,6 +21,9 @@ use tokio::runtime::Handle;
 use crate::base::lock;
 
 /// Whether the main thread's thread-local values are dropped while the other threads still run.
+///
+/// Only then can the main thread flush at its end, because the keeper's thread must still be there to send the
+/// releases.
 const MAIN_THREAD_FLUSHES: bool = cfg!(any(all(target_os = "linux", target_env = "gnu"), target_os = "macos"));
 
 thread_local! {
@@ -43,6 +48,7 @@ impl Drop for FlushAtThreadEnd {
 pub(crate) struct Flush {
     /// How long after its start a release is waited for.
     timeout: Duration,
+    /// Detects that this process is a forked child.
     fork: forkguard::Guard,
     state: Mutex<FlushState>,
     changed: Condvar,
@@ -55,6 +61,7 @@ struct FlushState {
     pending: BTreeMap<u64, Instant>,
     /// The number of waiting threads. If it is zero, the `Condvar` is not notified, which saves a system call.
     blocked_threads: usize,
+    /// Set when the keeper was closed. No thread waits after that.
     has_given_up: bool,
 }
 
@@ -77,7 +84,7 @@ impl Flush {
 
     /// Registers a release. When the calling thread ends, it waits until the returned value is dropped.
     ///
-    /// Returns `None` if flushing is turned off, or in a forked child.
+    /// Returns `None` if a timeout of zero has turned flushing off, or in a forked child.
     pub(crate) fn begin(self: &Arc<Self>) -> Option<Unflushed> {
         self.begin_within(Duration::ZERO)
     }
@@ -103,13 +110,15 @@ impl Flush {
             // This fails only in a thread that is already ending.
             let _ = OF_THREAD.try_with(|keepers| {
                 let (keepers, this) = (&mut keepers.borrow_mut().0, Arc::downgrade(self));
+                // Remove the keepers that are gone, and this keeper's older entry, which the new serial number covers.
                 keepers.retain(|(other, _)| other.strong_count() > 0 && !other.ptr_eq(&this));
                 keepers.push((this, serial));
             });
         }
     }
 
-    /// Stops waiting for releases, also for later ones.
+    /// Stops waiting for releases, also for later ones. `Keeper::close` calls this, because its caller has already
+    /// chosen how long to wait.
     pub(crate) fn give_up(&self) {
         lock(&self.state).has_given_up = true;
         self.changed.notify_all();
@@ -122,6 +131,8 @@ impl Flush {
         let mut state = lock(&self.state);
         let time_left = |(_, end): (&u64, &Instant)| end.checked_duration_since(Instant::now());
         state.blocked_threads += 1;
+        // Sleep while any of these releases is pending and not yet overdue. Each finished release wakes this thread to
+        // check again.
         while !state.has_given_up
             && let Some(left) = state.pending.range(..=serial).rev().find_map(time_left)
         {
@@ -158,7 +169,9 @@ impl Drop for FlushOnDrop {
             return;
         }
         let serial = lock(&self.0.state).last_serial;
-        // Blocking here could stall a runtime, so in async code the wait is deferred to the end of the thread.
+        // Blocking here could stall a runtime, so inside a task the wait is deferred to the end of the thread. Code
+        // that has a runtime but is no task, such as an async `main`, defers it only where the main thread can flush at
+        // its end.
         if tokio::task::try_id().is_some() || (MAIN_THREAD_FLUSHES && Handle::try_current().is_ok()) {
             self.0.wait_at_thread_end(serial);
         } else {

@@ -3,6 +3,13 @@
 //! A [`Hold`] knows its deadline, and so can say by the local clock alone whether it is still valid. The wait queue
 //! creates it from a grant. `service/renewal.rs` moves its deadline with each confirmed renewal, and the guards read
 //! its state.
+//!
+//! This file uses these terms:
+//!
+//! - A *fixed* lease is one that is never renewed.
+//! - The *trusted* time of a grant or renewal is the part of its lease on which the holder may rely. It excludes an
+//!   allowance for clock drift, and the *margin* in which cancelled work can stop.
+//! - `max_hold` is the user's optional cap on the total time of a hold, including renewals.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -50,7 +57,7 @@ pub enum Unlocked {
 #[derive(Debug)]
 pub(crate) struct Hold {
     pub(super) grant: Grant,
-    /// Breaks ties between holds whose renewals are due at the same time, so that runs in virtual time replay exactly.
+    /// Breaks ties between holds whose renewals are due at the same time, so that simulations replay exactly.
     pub(super) serial: u64,
     /// When `max_hold` is reached. [`Moment::MAX`] if the hold has no `max_hold`.
     pub(super) max_deadline: AtomicMoment,
@@ -66,10 +73,13 @@ pub(crate) struct Hold {
     pub(super) is_converting: AtomicBool,
     /// When the next renewal is due. It is a part of the hold's key in the renewal schedule.
     pub(super) renewal_due: AtomicMoment,
+    /// Why the renewals are failing, so that the report of a loss can name the cause.
     pub(super) renewals: RenewalRecord,
+    /// The keeper's metrics, which count a loss.
     pub(super) meters: Arc<Meters>,
     /// Detects a forked child, which inherits the memory, but not the lock.
     fork: forkguard::Guard,
+    /// The deadline that follows from the lease. The method `deadline` also takes the session into account.
     deadline: AtomicMoment,
     /// When the state becomes `Doubtful`, unless a renewal is confirmed first.
     doubtful_from: AtomicMoment,
@@ -85,6 +95,7 @@ impl Hold {
         static NEXT_SERIAL: AtomicU64 = AtomicU64::new(0);
         let (spec, since) = (&grant.attempt.spec, grant.since);
         let is_renewed = spec.terms.lease.is_renewed();
+        // Only a remote hand-off gives a renewed hold less than the usual trusted time.
         let is_provisional = is_renewed && grant.trusted < spec.terms.trusted();
         let max_deadline = spec.max_hold.map_or(Moment::MAX, |span| since.plus(span));
         let doubtful_from = if is_provisional {
@@ -141,6 +152,8 @@ impl Hold {
             self.lose(self.why_expired(now));
         }
         let mut doubtful_from = self.doubtful_from.get();
+        // `session.since()` is the moment from which the session's timeout counts, and confirmed heartbeats move it. A
+        // session's heartbeat is overdue after half of that timeout, as a renewal is after half of the lease.
         if let Some((session, _)) = &self.grant.session {
             doubtful_from = doubtful_from.min(session.since().plus(session.timeout / 2));
             if session.is_gone() {
@@ -148,7 +161,8 @@ impl Hold {
             }
         }
         match self.end.get() {
-            // A released hold reads as lost too.
+            // A released hold reads as lost too. `LossReason` has no variant for a release, so the reason is
+            // `DeadlinePassed`.
             Some(loss) => HoldState::Lost(loss.clone().unwrap_or(LossReason::DeadlinePassed)),
             None if now >= doubtful_from => HoldState::Doubtful,
             None => HoldState::Held,
@@ -161,6 +175,7 @@ impl Hold {
     /// run out.
     #[cold]
     fn why_expired(&self, now: Moment) -> LossReason {
+        // The field `deadline` ignores the session, so this is false if only the session has run out.
         let is_used_up = !self.is_renewed() && now >= self.deadline.get();
         let of_session = self
             .grant
@@ -250,6 +265,9 @@ impl Hold {
     }
 
     /// Counts `max_hold` from `now`. The next confirmed renewal moves the deadline.
+    ///
+    /// A set of locks calls this for a lock that it keeps while it waits for others, so that the wait does not use up
+    /// `max_hold`.
     pub(super) fn restart_max_hold(&self, now: Moment) {
         if let Some(span) = self.spec().max_hold.filter(|_| !self.is_lost(now)) {
             self.max_deadline.set(now.plus(span));
@@ -258,6 +276,7 @@ impl Hold {
 
     /// Makes the hold doubtful after a failover, until the new server confirms it.
     pub(super) fn doubt(&self) {
+        // This moment is always in the past.
         self.doubtful_from.set(Moment::from_nanos(0));
     }
 
@@ -274,11 +293,14 @@ impl Hold {
         }
     }
 
-    /// The longest lease that was ever requested for this hold.
+    /// The longest lease that was ever requested for this hold. It exceeds the original lease after a longer `extend`.
+    ///
+    /// It bounds how long the lock can stay on the server, and so for how long a release is worth retrying.
     pub(super) fn longest_lease_ms(&self) -> u64 {
         self.longest_lease_ms.load(Ordering::Acquire)
     }
 
+    /// How long the hold's previous request has waited. A slow server thereby gets a longer timeout for the next one.
     pub(super) fn pace(&self) -> &ReplyPace {
         &self.grant.attempt.step.requests.pace
     }
@@ -305,8 +327,11 @@ impl Hold {
     pub(super) fn release_step(&self) -> Release {
         let step = &self.grant.attempt.step;
         Release {
+            // An unanswered acquire may still add an entry to the server's queue, so the release removes it too.
             queue_entry: step.queue_entry().filter(|_| self.grant.may_enqueue_late),
+            // If the acquire showed no sign of other waiters, Redis may use a cheaper release.
             is_uncontended: step.is_uncontended(),
+            // The requests that may still run. The release is final only once none of them can.
             unanswered: step.requests.if_open(),
             ..Release::new(self.target(), self.owner())
         }
@@ -314,6 +339,8 @@ impl Hold {
 }
 
 /// When a hold becomes doubtful if its last confirmed request was sent at `sent`.
+///
+/// A renewal is due after a third of the lease, and counts as overdue after half of it. A fixed lease has none.
 fn renewal_overdue(spec: &HoldSpec, sent: Moment) -> Moment {
     if spec.terms.lease.is_renewed() {
         sent.plus(spec.terms.lease.duration() / 2)

@@ -46,6 +46,7 @@ impl Core {
         let now = self.clock_now();
         let mut lookups = lock(&self.holder_lookups);
         lookups.retain(|lookup| now.since(lookup.started) < RESULT_TTL);
+        // Share only a young lookup. The result of an older one could expire before this caller's wait times out.
         let is_shared = |lookup: &HolderLookup| lookup.name == *name && now.since(lookup.started) < RESULT_TTL / 2;
         if lookups.len() >= MAX_LOOKUPS || lookups.iter().any(is_shared) {
             return;
@@ -61,13 +62,15 @@ impl Core {
         self.executor.spawn(async move {
             let timeout = core.settings.response_timeout;
             if let Ok(mut answer) = core.engine.ask(ConnectionKind::Background, step, timeout).await {
+                // Add the host, program and pid of the holders that the error will name.
                 core.describe(answer.reply.named_holders()).await;
                 let _ = held_by.set(answer.reply.held_by());
             }
         });
     }
 
-    /// The result of the latest lookup for the target.
+    /// The holders that the latest finished lookup found. `None` if the object was free, or no recent lookup has
+    /// finished.
     pub(super) fn last_seen_holder(&self, target: &Target) -> Option<String> {
         let now = self.clock_now();
         let lookups = lock(&self.holder_lookups);

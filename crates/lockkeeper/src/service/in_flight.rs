@@ -1,7 +1,7 @@
 //! Tracks unfinished work, so that other code can wait for it.
 //!
-//! A new attempt waits for the [`InFlightReleases`] of its name. A closing keeper waits until each [`TaskCount`] is
-//! zero.
+//! An attempt to acquire a name first waits for this keeper's [`InFlightReleases`] of that name. A closing keeper waits
+//! until each [`TaskCount`] is zero.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,10 +16,10 @@ use crate::engine::Target;
 
 /// The releases that await their first reply, by name.
 ///
-/// A release and the next attempt may use different connections, so the server may run them in either order. A caller
-/// that drops a guard and calls `try_lock` could then find its own old lock busy. A direct attempt therefore waits for
-/// all earlier releases of its name, whichever kind of object sent them. For example, a writer waits for the release of
-/// a reader that was just dropped.
+/// A release and the next attempt to acquire may use different connections, so the server may run them in either order.
+/// A caller that drops a guard and calls `try_lock` could then find its own old lock busy. A direct attempt therefore
+/// waits for all earlier releases of its name, whichever kind of object sent them. For example, a writer waits for the
+/// release of a reader that was just dropped.
 #[derive(Debug, Default)]
 pub(super) struct InFlightReleases {
     next_serial: AtomicU64,
@@ -68,7 +68,7 @@ impl InFlightReleases {
 }
 
 impl Core {
-    /// Waits for the releases of the target's name that are pending now.
+    /// Waits for the releases of the target's name that are pending now. It ignores those that begin later.
     pub(super) async fn releases_settled(&self, target: &Target) {
         let mut before = self.releases.next_serial.load(Ordering::Acquire);
         // Wait for the newest release first. It usually ends last, so the caller is rarely woken more than once, and

@@ -5,7 +5,7 @@
 //! the mark has not reached the call's period. `object/job.rs` has the public API, and runs the work.
 //!
 //! The mark is written before the mutex is released, and the next holder reads it after its own grant. So a run that is
-//! recorded in the mark never happens twice. If a run ends without that record, the next holder runs the job.
+//! recorded in the mark never happens twice. If a run ends without raising the mark, the next holder runs the job.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -39,7 +39,7 @@ const PERIODS_PER_MARK: u32 = 3;
 /// mark.
 const MIN_MARK_TTL: Duration = Duration::from_secs(10 * 60);
 
-/// One call of a job, whose period is fixed.
+/// One call of a job. The period that it belongs to is chosen when the call begins, however long it then waits.
 pub(crate) struct JobCall {
     /// The queue of the job's mutex.
     queue: Arc<WaitQueue>,
@@ -66,6 +66,8 @@ impl JobCall {
             let detail = "the job is due before 1970 or after the year 5000; check the unit of the time";
             Error::invalid(InvalidInput::Period, detail)
         })?;
+        // `adapted` adds what the engine supports for this target. `check` fails if the object is unsupported, or if
+        // the keeper is closed.
         let mark = core.adapted(Target::new(&JOB, queue.target.name.clone()));
         core.check(&mark)?;
         core.check(&queue.target)?;
@@ -100,14 +102,17 @@ impl JobCall {
     /// job.
     pub(crate) async fn acquire(&self, request: &Request) -> Result<Option<Arc<GuardInner>>, Error> {
         let core = self.core();
-        // The reads and the acquire each get a new retry deadline, but all of them end at the caller's wait timeout.
+        // A retry deadline says when failed requests are no longer retried. The reads and the acquire each get a new
+        // one, but all of them end at the caller's wait timeout. Without a wait timeout, and for a try, `deadline` is
+        // `Moment::MAX`.
         let deadline = core.settings.retry_deadline(request.wait_timeout, core.now()).deadline;
         let retry_deadline = || {
             core.settings
                 .retry_deadline(request.wait_timeout, core.now())
                 .at_most(deadline)
         };
-        // Without this read, a late caller would wait for the lock, perhaps behind the run of the next period.
+        // Read the mark before locking (`false`: without the lock). Otherwise a late caller would wait for the lock,
+        // perhaps behind the run of the next period.
         if self.is_recorded(false, retry_deadline()).await? {
             return Ok(None);
         }
@@ -117,8 +122,10 @@ impl JobCall {
             busy = self.stays_busy(), if request.wait_timeout == WaitTimeout::Unlimited => Err(busy),
         };
         match locked {
+            // This read decides (`true`: under the lock). If the run is recorded, dropping the guard releases the lock.
             Ok(guard) => Ok((!self.is_recorded(true, retry_deadline()).await?).then_some(guard)),
-            // The run may have succeeded meanwhile, while other callers have kept the lock busy.
+            // The run may have succeeded meanwhile, while other callers have kept the lock busy. So read the mark once
+            // more. A call with a wait timeout skips that, because it must not return late.
             Err(busy) if busy.is_busy() && deadline == Moment::MAX => {
                 let is_recorded = self.is_recorded(false, retry_deadline()).await;
                 if is_recorded == Ok(true) { Ok(None) } else { Err(busy) }
@@ -134,13 +141,17 @@ impl JobCall {
     async fn stays_busy(&self) -> Error {
         let (core, started) = (self.core(), self.core().now());
         let deadline = started.plus(self.period);
+        // Shortly before the deadline, find out who holds the lock, so that the error can name the holder.
         core.sleep_until(lookup_time(started, deadline)).await;
         core.look_up_holder(&self.mark.name);
         core.sleep_until(deadline).await;
         loop {
+            // Ask the queue which error a timeout would give now. It says whether the lock is busy or the server is the
+            // cause.
             let error = self.queue.deadline_error(started);
             if error.is_busy() {
                 let waited = core.now().since(started);
+                // The acquire is about to be cancelled, so count the failed call in the metrics here.
                 self.queue.record(WaitTimeout::Within(self.period), waited, Err(&error));
                 return error;
             }
@@ -149,6 +160,8 @@ impl JobCall {
     }
 
     /// Reads whether the mark has reached the call's period.
+    ///
+    /// With `holds_lock`, the result decides whether the job runs, so the engine must not return a stale mark.
     async fn is_recorded(&self, holds_lock: bool, retry_deadline: RetryDeadline) -> Result<bool, Error> {
         const DOING: &str = "reading the mark of";
         let core = self.core();
@@ -156,7 +169,8 @@ impl JobCall {
         match operate_in_turn(core, read, retry_deadline).await {
             Ok(answer) => Ok(answer.reply.number() >= self.start),
             Err(failures) if core.now() >= retry_deadline.deadline => {
-                Err(core.deadline_error(&self.mark, DOING, retry_deadline.since, Some(failures), false))
+                let (started, was_busy) = (retry_deadline.since, false);
+                Err(core.deadline_error(&self.mark, DOING, started, Some(failures), was_busy))
             }
             Err(failures) => Err(failures.error_at(core.now()).into_error(DOING, &self.mark)),
         }
@@ -165,7 +179,7 @@ impl JobCall {
     /// Raises the mark to the call's period. The caller cancels this future if the hold is lost.
     ///
     /// The retries also end after about one lease. A server may accept renewals and still refuse to write the mark, so
-    /// the hold alone might never end them.
+    /// the hold might never be lost, and the retries would go on forever.
     pub(crate) async fn record(&self, guard: &GuardInner) -> Result<(), Error> {
         let (core, hold, now) = (self.core(), &guard.hold, self.core().now());
         let action = Action::RaiseMark {

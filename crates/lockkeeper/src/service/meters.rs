@@ -40,9 +40,13 @@ impl Counted {
 /// hand-off.
 #[derive(Debug)]
 pub(super) struct MetricHandles {
+    /// One counter for each event, in the order of [`Counted::all`].
     counters: Vec<Counter>,
+    /// How long calls have waited.
     wait: Histogram,
+    /// How long guards have lived.
     pub(super) hold: Histogram,
+    /// The time that was left until a hold's deadline when its renewal was confirmed.
     pub(super) renewal_slack: Histogram,
 }
 
@@ -70,6 +74,7 @@ impl MetricHandles {
 /// Counts events, and passes them to a recorder that is installed before or after the keeper's creation.
 #[derive(Debug)]
 pub(crate) struct Meters {
+    /// The keeper's own count of each event, in the order of [`Counted::all`].
     totals: Vec<AtomicU64>,
     /// The handles of the recorder that was current at the keeper's creation.
     first: MetricHandles,
@@ -98,6 +103,7 @@ impl Meters {
         if let Some(later) = self.later.get() {
             return later;
         }
+        // The recorder is unchanged if it was a real one from the start, or if the placeholder is still in place.
         if self.placeholder.is_none_or(|known| known == with_recorder(address_of)) {
             return &self.first;
         }
@@ -120,6 +126,8 @@ impl Meters {
     }
 
     /// Counts an acquiring call that succeeded or ended with `error`.
+    ///
+    /// The histogram of waits gets only the calls that got a guard, timed out or ran out of attempts.
     pub(super) fn count_call(&self, error: Option<&Error>, waited: Duration) {
         match error {
             None => self.count(Counted::Acquired),

@@ -8,7 +8,8 @@
 //! - A *try* is a call that does not wait for a busy object, such as `try_lock`.
 //! - The *wait timeout* is how long a caller is willing to wait for the object.
 //! - The *retry deadline* is when a call stops retrying failed requests (`base/timeouts.rs`).
-//! - The *deadline clock* is the clock on which all deadlines are measured (`base/clock.rs`).
+//! - The *deadline clock* is the clock on which all deadlines are measured (`base/clock.rs`). A `Moment` is a reading
+//!   of it.
 
 pub(crate) mod attempt;
 pub(crate) mod barrier;
@@ -87,15 +88,18 @@ pub(crate) struct Core {
     pub(crate) last_failure: Mutex<Option<StepError>>,
     /// The background searches of callers that wait for any one of several mutexes.
     searches: Searches,
-    /// The tasks that run the user's work for a call of `carry`.
+    /// The tasks that run the user's work for a call of `carry`, which finishes that work even if the caller is
+    /// cancelled.
     pub(crate) carried: Arc<TaskCount>,
     /// The tasks that record the success of a job, and then release its lock.
     pub(crate) recordings: Arc<TaskCount>,
     time: Arc<dyn Timebase>,
-    /// The releases that later attempts on the same name must not overtake.
+    /// The releases in flight. A new acquire of the same name waits for them, or it could find the old hold still
+    /// there.
     releases: Arc<InFlightReleases>,
     /// Limits the requests in flight to each server.
     traffic: Arc<TrafficTable>,
+    /// Generates owner ids.
     owners: OwnerSource,
     pub(crate) meters: Arc<Meters>,
     closed: Arc<SetOnce<()>>,
@@ -103,8 +107,9 @@ pub(crate) struct Core {
 
 /// The source of time for one keeper: real time with a server, or the virtual time of the embedded engine.
 ///
-/// Tests move virtual time in jumps. It must not jump over a renewal, or advance while a blocking caller is still
-/// running. So the services announce both to it.
+/// Tests move virtual time in jumps. A jump over a due renewal would let a held lock expire. Time must also not advance
+/// while a thread in a blocking call is still running. So the services announce both renewals and such threads to the
+/// time source.
 pub(crate) trait Timebase: fmt::Debug + Send + Sync {
     /// Reads the deadline clock, after running any renewals that a jump has passed.
     fn now(&self) -> Moment;
@@ -146,20 +151,22 @@ pub(crate) struct Settings {
     pub(crate) prefix: Prefix,
     /// The layout of mutexes and jobs whose handles set none.
     pub(crate) layout: Layout,
-    /// The timeout of one request, after which its outcome counts as unknown. It grows after a slow request.
+    /// The timeout of one request, after which its outcome counts as unknown. A request that follows a slow one gets a
+    /// longer timeout.
     pub(crate) response_timeout: Duration,
     /// How long a call without a wait timeout retries an unreachable server.
     pub(crate) unreachable_after: Duration,
     /// How long a background release may delay the exit of the process.
     pub(crate) flush_timeout: Duration,
     pub(crate) handoff: HandoffBudget,
-    /// How long a waiter has to pick up its guard. If its future is not polled in that time, the queue takes it back.
+    /// How long a waiter has to take the guard that the queue has given it. If the waiter's future is not polled in
+    /// that time, the queue takes the guard back.
     pub(crate) pickup_timeout: Duration,
-    /// How long a fair mutex keeps the queue entry of a silent waiter.
+    /// How long a fair mutex keeps the queue entry of a waiter that has stopped sending requests.
     pub(crate) fair_grace: Duration,
     /// How long this process leaves a contended lock to others after using up its hand-off budget.
     pub(crate) yield_time: Duration,
-    /// The longest sleep of a waiter with a confirmed subscription.
+    /// The longest sleep between two attempts of a waiter whose subscription to signals is confirmed.
     pub(crate) recheck: Duration,
     /// The longest sleep of a waiter without a confirmed subscription.
     pub(crate) recheck_unsubscribed: Duration,
@@ -196,7 +203,8 @@ impl HandoffBudget {
     /// The number of fencing tokens to reserve for local hand-offs.
     ///
     /// Tokens follow the server's time in microseconds. So the block has at most one token for each microsecond of the
-    /// budget. Otherwise the tokens of a contended lock could run ahead of that time.
+    /// budget. A larger block could be used up faster than that clock advances, and the tokens of a contended lock
+    /// would run ahead of it.
     fn block(&self) -> u32 {
         let microseconds = u32::try_from(self.time.as_micros()).unwrap_or(u32::MAX);
         self.count.min(microseconds).max(1)
@@ -204,8 +212,8 @@ impl HandoffBudget {
 }
 
 impl Default for HandoffBudget {
-    /// The default time is well below [`Settings::yield_time`], so that a few contending processes get the lock in
-    /// turn.
+    /// The default time is well below [`Settings::yield_time`], so that several other processes can each use their
+    /// budget while one pauses.
     fn default() -> Self {
         Self {
             count: 4_000,
@@ -252,6 +260,7 @@ impl Core {
         settings: Settings,
     ) -> Arc<Self> {
         let traffic = Arc::default();
+        // A thread that ends can wait for its releases only if the keeper has a thread of its own to send them.
         let flush_timeout = if executor.sends_from_own_thread() {
             settings.flush_timeout
         } else {
@@ -315,7 +324,8 @@ impl Core {
 
     /// When a lease of `lease_ms` has certainly expired, if no further request is sent for it.
     fn latest_expiry(&self, lease_ms: u64) -> Moment {
-        // An unanswered request may still run, and restart the lease, until its timeout. Assume the longest timeout.
+        // An unanswered request may still run, and restart the lease, until its timeout. Timeouts grow with the
+        // previous request's wait, so `Duration::MAX` gives the longest one.
         let lease = Duration::from_millis(lease_ms);
         let longest_timeout = timeout_after(Duration::MAX, self.settings.response_timeout, lease);
         self.clock_now().plus(longest_timeout).plus(lease)
@@ -323,7 +333,8 @@ impl Core {
 
     /// Starts a task with the user's work.
     ///
-    /// The task counts in [`carried`](Self::carried) of this keeper, and of the `others` whose locks it also uses.
+    /// The task counts in [`carried`](Self::carried) of this keeper, and of the `others` whose locks it also uses. A
+    /// keeper that is listed several times counts it once.
     #[inline]
     pub(crate) fn carry(&self, others: &[Arc<Self>], task: BoxFuture<'static, ()>) -> JoinHandle<()> {
         let mut counts = vec![&self.carried];
@@ -348,7 +359,7 @@ impl Core {
         self.closed.get().map_or(Ok(()), |()| Err(Error::Closed))
     }
 
-    /// Completes a target with the engine's support for it.
+    /// Fills in the target's `support`: whether this engine offers the object, and how it queues its waiters.
     fn adapted(&self, mut target: Target) -> Arc<Target> {
         target.support = self.engine.support(&target);
         Arc::new(target)

@@ -17,7 +17,8 @@ use crate::base::timeouts::RetryDeadline;
 use crate::engine::{Action, Answer, ConnectionKind, Operation, Outcome, StepError, Target, TypedStep};
 use crate::error::Error;
 
-/// Performs an operation, and retries it until the server has been unreachable for `unreachable_after`.
+/// Performs an operation, and retries it until the server has been unreachable for the keeper's setting
+/// `unreachable_after`.
 ///
 /// All retries carry the same idempotency key, so the operation takes effect at most once. If the future is dropped, it
 /// is unknown whether the operation ran. `doing` names the action in an error message.
@@ -30,6 +31,7 @@ pub(crate) async fn operate(
     core.check(target)?;
     let now = core.now();
     let retry_deadline = core.settings.retry_deadline(WaitTimeout::Unlimited, now);
+    // A fresh owner id serves as the idempotency key.
     let operation = Operation::new(target, action, &core.owners.next());
     let answer = operate_in_turn(core, operation, retry_deadline).await;
     let failed = |failures: FailureStreak| failures.error_at(core.clock_now()).into_error(doing, target);
@@ -41,7 +43,9 @@ type OperationFuture<'a> = BoxFuture<'a, Result<Answer<Outcome>, FailureStreak>>
 
 /// Like [`operate_until`], but respects the limit on requests in flight (`service/traffic.rs`).
 ///
-/// Normally the caller's own future sends the operation. In a burst, the operation queues on the keeper's thread.
+/// Each request needs a *slot*, a permit that counts against that limit. Normally a *direct slot* is free, and the
+/// caller's own future sends the operation. In a burst, the operation *overflows*: it moves to the keeper's thread, and
+/// waits there for its turn to get a slot.
 #[inline]
 pub(super) fn operate_in_turn(
     core: &Arc<Core>,
@@ -60,6 +64,7 @@ pub(super) fn operate_in_turn(
                 .await?;
             operate_until(&own, ConnectionKind::Background, operation, retry_deadline).await
         };
+        // If the caller has left by the time the result arrives, that result is dropped. There is nothing to undo.
         core.overflow(work, drop).await?
     })
 }
@@ -81,6 +86,9 @@ pub(super) fn operate_until(
 }
 
 /// Performs a step once, without retries. It serves inspections and forced releases, whose result an operator checks.
+///
+/// `doing` names the action in an error message. `wanted` is the kind of object that the caller expects, for the error
+/// if the name holds another kind.
 pub(crate) async fn ask_once<S: TypedStep>(
     core: &Core,
     step: S,

@@ -40,6 +40,7 @@ pub(crate) fn block_on_alone<F: Future>(future: F) -> Result<F::Output, Error> {
     Ok(run(&Executor::thread_or_panic(), None, pin!(future)))
 }
 
+/// Runs a future to its end on this thread. `core` is `None` if no keeper exists yet.
 fn run<T>(executor: &Executor, core: Option<&Core>, mut future: Pin<&mut dyn Future<Output = T>>) -> T {
     let mut output = None;
     park_on(executor, core, &mut |context| {
@@ -57,6 +58,8 @@ fn park_on(executor: &Executor, core: Option<&Core>, poll: &mut dyn FnMut(&mut C
         is_polling: AtomicBool::new(true),
     });
     if let Some(core) = core {
+        // Tests can run a keeper in *virtual time*, which they advance themselves. It must not advance while this
+        // thread has work, so register the thread. In real time this does nothing.
         core.time.add_thread(&parked);
     }
     let waker = Waker::from(Arc::clone(&parked));
@@ -71,7 +74,8 @@ fn park_on(executor: &Executor, core: Option<&Core>, poll: &mut dyn FnMut(&mut C
     }
 }
 
-/// A thread in a blocking call, and its waker. Virtual time reads the flags to find out whether the thread is idle.
+/// A thread in a blocking call, and its waker. The virtual time of tests reads the flags, because it may advance only
+/// while the thread is idle.
 pub(crate) struct ParkedThread {
     thread: Thread,
     woken: AtomicBool,
@@ -79,7 +83,7 @@ pub(crate) struct ParkedThread {
 }
 
 impl ParkedThread {
-    /// Whether the thread is polling its future or is about to. Always false if it is the calling thread.
+    /// Whether the thread is polling its future or is about to. Always false if the thread asks about itself.
     pub(crate) fn is_busy_elsewhere(&self) -> bool {
         let is_busy = self.woken.load(Ordering::Acquire) || self.is_polling.load(Ordering::Acquire);
         is_busy && self.thread.id() != thread::current().id()
@@ -96,8 +100,9 @@ impl Wake for ParkedThread {
 /// Fails inside a tokio task, where blocking would stall the other tasks of the thread.
 ///
 /// The presence of a runtime does not decide this, because code in `spawn_blocking` and `block_in_place` has one and
-/// may block. The difference is tokio's cooperative budget, which only async code can exhaust. So this function tries
-/// to exhaust that budget, and then restores it.
+/// may block. The difference is tokio's cooperative budget: the number of operations that a task may do in one poll.
+/// Outside a task it is unlimited. So this function tries to exhaust that budget with *probes*, each of which takes one
+/// unit, and then restores it.
 pub(crate) fn check_may_block() -> Result<(), Error> {
     /// More than tokio's budget for one poll.
     const MAX_PROBES: usize = 256;

@@ -29,13 +29,16 @@ const RECORD_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after a transient failure to write the record.
 const RECORD_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// From the start, the record's TTL covers leases of up to an hour. So an acquire rarely causes another write of it.
+/// The lease that the record's TTL covers from the start: one hour.
+///
+/// The record *covers* a lease if it outlives that lease, so that a crashed holder can be named for as long as its lock
+/// exists. A longer lease needs another write of the record, which this minimum makes rare.
 const MIN_COVERED_LEASE_MS: u64 = 60 * 60 * 1_000;
 
 /// The longest lease that the record's TTL covers: 30 days.
 const MAX_COVERED_LEASE_MS: u64 = 30 * 24 * MIN_COVERED_LEASE_MS;
 
-/// How long the record outlives the longest lease.
+/// How long the record outlives the longest lease that this keeper has used.
 const RECORD_EXTRA_TTL: Duration = Duration::from_secs(10 * 60);
 
 /// How long replies about other processes are reused.
@@ -47,7 +50,9 @@ const MAX_RECORD_READS: usize = 256;
 /// Controls the task that writes the record of this process.
 #[derive(Debug, Default)]
 pub(crate) struct OwnRecord {
+    /// The longest lease that this keeper has used, or 0 while none has exceeded [`MIN_COVERED_LEASE_MS`].
     longest_lease_ms: AtomicU64,
+    /// Wakes the task, so that it writes the record with a longer TTL.
     changed: Notify,
     /// Whether the server may have the record.
     exists: AtomicBool,
@@ -73,9 +78,10 @@ pub(super) struct ProcessCache {
     expires: Option<Moment>,
     /// `None` for a process without a readable record.
     records: HashMap<ProcessId, Option<ProcessRecord>>,
-    /// The results of connection checks, by process.
+    /// The results of `check_processes`: whether each process is connected to the server. `None` if that is unknown.
     ///
-    /// The list of connected processes is not cached. A process that connected later would wrongly appear disconnected.
+    /// The server's whole list of connected processes is not cached. A process that connected later would wrongly
+    /// appear disconnected.
     checked: HashMap<ProcessId, Option<Process>>,
 }
 
@@ -100,11 +106,12 @@ impl Core {
                         pause = RECORD_RETRY_PAUSE;
                     }
                 }
+                // Dropping the sender ends the wait below, whether or not the write has succeeded.
                 drop(first_write.take());
                 let _ = tokio::time::timeout(pause, record.changed.notified()).await;
             }
         });
-        // The keeper's runtime has timers even if the caller's has none.
+        // Run the timeout on the keeper's runtime, which has timers even if the caller's has none.
         let waiting = async move { tokio::time::timeout(NO_REPLY_AFTER, written).await };
         let _ = task::run_on(self.executor.handle(), waiting).await;
     }
@@ -116,6 +123,7 @@ impl Core {
     pub(crate) fn leave_server(&self) -> Option<BoxFuture<'static, ()>> {
         let engine = Arc::clone(&self.engine);
         let has_record = self.own_record.exists.swap(false, Ordering::AcqRel);
+        // An engine with sessions returns its own clean-up. For the others, only the record needs to be removed.
         self.engine.close().or_else(|| {
             // Rewriting the record with a TTL of 1 ms removes it, and needs no permission to delete. The timeout is
             // short, because the record expires anyway.
@@ -137,7 +145,7 @@ impl Core {
         }
     }
 
-    /// Finds out whether the processes of holders are connected.
+    /// Fills in whether the process of each holder is connected to the server, where that is not yet known.
     pub(crate) async fn check_connections(&self, mut holders: Vec<&mut Holder>) {
         holders.retain(|holder| {
             holder
@@ -161,10 +169,13 @@ impl Core {
     /// Returns the description of each process, or `None` if it is unknown whether the process is connected.
     async fn check_processes(&self, ids: HashSet<ProcessId>) -> HashMap<ProcessId, Option<Process>> {
         let list = self.ask_processes(ProcessRequest::ListConnected).await;
+        // A process is disconnected if a complete list lacks it. Its description then comes from its record.
         let is_absent = |id: &ProcessId| list.is_complete && !list.records.contains_key(id);
         let absent = self.records(ids.iter().copied().filter(is_absent).collect()).await;
         let check = |id| {
             let listed = list.records.get(&id);
+            // `is_listable` says that the list can recognise the process's connections. Otherwise the list proves
+            // nothing.
             let record = listed.or(absent.get(&id)).filter(|record| record.is_listable)?;
             Some(Process {
                 connected: Some(listed.is_some()),
@@ -181,6 +192,7 @@ impl Core {
         join_all(reads).await.into_iter().flatten().collect()
     }
 
+    /// Reads the record of one process, through the cache. `None` if it is missing or cannot be read.
     async fn record(&self, id: ProcessId) -> Option<ProcessRecord> {
         if let Some(cached) = self.process_cache().records.get(&id) {
             return cached.clone();

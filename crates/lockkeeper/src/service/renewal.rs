@@ -5,8 +5,10 @@
 //! almost due in *batches*, so that many holds cost few requests.
 //!
 //! A confirmed renewal moves the hold's deadline. A failed one is retried until that deadline, at which the hold is
-//! lost. After a failover, the new server may lack some holds. So they become doubtful, and are renewed at once to find
-//! out.
+//! lost. After a failover, the new server may lack some holds. So all holds become *doubtful*, a state which tells
+//! their holders that the lock is unconfirmed. They are renewed at once to find out which still exist.
+//!
+//! A *fixed lease* is one that the user has chosen not to renew. Its hold gets a request only for such a confirmation.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,8 +44,9 @@ type BatchAnswer = Result<Answer<Vec<Result<Renewed, StepError>>>, StepError>;
 
 /// The renewal schedule of one keeper.
 ///
-/// It has two drivers. In real time, [`drive`](Self::drive) runs on the keeper's thread. Virtual time instead calls
-/// [`renew_at`](Self::renew_at) for each due time that it passes.
+/// In real time, the driver ([`drive`](Self::drive)) runs on the keeper's thread. Tests with the embedded engine can
+/// use *virtual time*, which moves in jumps. That clock calls [`renew_at`](Self::renew_at) for each due time that it
+/// passes.
 #[derive(Debug)]
 pub(crate) struct Renewal {
     engine: Arc<dyn Engine>,
@@ -93,13 +96,14 @@ impl Renewal {
         if !self.tracks(hold) {
             return;
         }
+        // Some engines watch the hold on the server, and report its removal before the next renewal would notice it.
         if let Some(removal) = &hold.grant.removal {
             let hold = Arc::downgrade(hold);
             let clock = Arc::clone(self.engine.clock());
             removal.receive_with(move || {
-                // If the deadline has already passed, that stays the reason of the loss. During an upgrade, the removal
-                // of the read hold is expected. If the upgrade fails without effect, it calls `add` again, which
-                // repeats this check.
+                // If the deadline has already passed, that stays the reason of the loss. During an upgrade from a read
+                // lock to a write lock (`is_converting`), the removal of the read hold is expected. If the upgrade
+                // fails without effect, it calls `add` again, which repeats this check.
                 let is_held = |hold: &Arc<Hold>| !hold.is_lost(Moment::of(&*clock));
                 if let Some(hold) = hold.upgrade().filter(is_held)
                     && !hold.is_converting.load(Ordering::Acquire)
@@ -110,13 +114,14 @@ impl Renewal {
         }
         let since = hold.grant.since;
         if hold.is_provisional {
-            // A provisional lease needs an early renewal. The short delay saves that request if the holder unlocks
-            // quickly.
+            // A remote hand-off starts with a short provisional lease, which needs an early renewal. The short delay
+            // saves that request if the holder unlocks quickly.
             self.schedule(hold, since.plus(BATCH_WINDOW));
         } else {
             self.schedule(hold, next_due(hold, since));
         }
-        // The granting server may have been replaced while its reply was in flight.
+        // The granting server may have been replaced while its reply was in flight. `failed_over` has then missed this
+        // hold, so confirm it here.
         if self.can_fail_over && since <= self.last_failover.get() {
             self.remove(hold);
             self.reconfirm(hold, self.clock_now());
@@ -160,6 +165,7 @@ impl Renewal {
         loop {
             disconnections.notified().await;
             let now = self.clock_now();
+            // Take the holds that are not yet due. Renewed ones become due now, and fixed leases keep their time.
             let not_due = lock(&self.holds).split_off(&(now, 0));
             for ((due, _), hold) in not_due {
                 self.schedule(&hold, if hold.is_renewed() { now } else { due });
@@ -177,6 +183,7 @@ impl Renewal {
     /// Puts a hold on the schedule, and wakes the driver if the hold is due earlier than the driver would wake.
     fn schedule(&self, hold: &Arc<Hold>, mut due: Moment) {
         if hold.is_renewed() {
+            // The user's `max_hold` ends the hold at `max_deadline`. The driver must wake then, to mark it as lost.
             due = due.min(hold.max_deadline.get());
         }
         let mut holds = lock(&self.holds);
@@ -221,8 +228,8 @@ impl Renewal {
         }
         drop(holds);
         due.retain(|hold| !hold.is_lost(now));
-        // A guard that its caller has not picked up is not renewed yet. If the caller never takes it, the wait queue
-        // hands the lock off or releases it.
+        // A waiter picks up its guard when its future is next polled, which may never happen. So the hold is not
+        // renewed before that. If the waiter never takes the guard, the wait queue hands the lock off or releases it.
         for hold in due.extract_if(.., |hold| !hold.is_picked_up.load(Ordering::Acquire)) {
             self.schedule(&hold, now.plus(retry_pause(&hold, now)));
         }
@@ -239,11 +246,14 @@ impl Renewal {
             match reply {
                 Ok(Renewed::Held) => {
                     hold.meters.handles().renewal_slack.record(hold.deadline().since(now));
+                    // `trusted` is how long the holder may rely on this renewal. For a fixed lease it is zero, so the
+                    // deadline stays.
                     let trusted = hold.is_renewed().then(|| hold.spec().terms.trusted());
                     hold.confirm(answer.sent, trusted.unwrap_or_default(), now);
                     self.schedule(hold, next_due(hold, answer.sent));
                 }
-                // The upgrade may have replaced the read hold. If it fails without effect, it adds the hold again.
+                // A running upgrade may have replaced this read hold by a write hold. If the upgrade fails without
+                // effect, it adds the hold again.
                 Ok(Renewed::Gone) if hold.is_converting.load(Ordering::Acquire) => {}
                 Ok(Renewed::Gone) => hold.lose(LossReason::GoneOnServer),
                 Err(error) => self.retry(hold, &error, now),
@@ -254,6 +264,7 @@ impl Renewal {
     /// Schedules the retry of a failed renewal.
     fn retry(&self, hold: &Arc<Hold>, error: &StepError, now: Moment) {
         tracing::debug!(name = %hold.target().name, owner = %hold.owner(), ?error, "retrying a renewal");
+        // Remember the error, so that a loss of the hold can name its cause.
         hold.renewals.failed(error);
         let pause = retry_pause(hold, now).min(Duration::from_millis(500));
         let again = now.plus(pause.mul_f64(0.5 + fastrand::f64() / 2.0));
@@ -292,12 +303,15 @@ impl Renewal {
         }
     }
 
-    /// Starts one task per renewal group, so that a slow request or shard delays no other.
+    /// Splits the due holds into batches, and starts a task for each, so that a slow request or shard delays no other.
+    ///
+    /// The engine's `renewal_group` says which holds may share a request, such as those of one shard.
     fn renew_due(self: &Arc<Self>, now: Moment) {
         let mut groups: HashMap<_, Vec<Arc<Hold>>> = HashMap::default();
         for hold in self.take_due(now, batch_window) {
             // A batch uses the shortest timeout of its holds. Holds that need a longer timeout, because their last
-            // request was slow, therefore get separate batches, one for each length of lease.
+            // request was slow, therefore get separate batches, one for each length of lease, because the lease caps
+            // that timeout.
             let is_slow = hold.request_timeout(self.response_timeout) > self.response_timeout;
             let group = (
                 hold.target().support.renewal_group,
@@ -313,6 +327,7 @@ impl Renewal {
     /// Sends one batch, and applies the reply.
     async fn renew(self: Arc<Self>, batch: Vec<Arc<Hold>>, now: Moment) {
         let failovers = self.failovers.load(Ordering::Acquire);
+        // The request waits no longer than until the earliest deadline in the batch, but for at least 5 ms.
         let left = batch.iter().map(|hold| hold.deadline().since(now)).min();
         let left = left.unwrap_or_default().max(Duration::from_millis(5));
         let timeout = batch
@@ -324,9 +339,11 @@ impl Renewal {
             .ask(ConnectionKind::Background, steps(&batch, now), timeout)
             .await;
         let (sent, now) = (now, self.clock_now());
+        // Record how long the request took. The timeout of each hold's next request follows from that.
         batch.iter().for_each(|hold| hold.pace().note(now.since(sent)));
         if (answer.as_ref()).is_ok_and(|answer| answer.reply.iter().any(Result::is_ok)) {
-            // The holds of one group are on one server.
+            // Record that the server has replied, so that other calls take it for slow and not for down. The holds of
+            // one batch are on one server.
             self.traffic.of(&*self.engine, &batch[0].target().name).note_answer(now);
         }
         if self.failovers.load(Ordering::Acquire) == failovers {

@@ -4,7 +4,9 @@
 //! through [`Core::ask_until`]. Background renewals and revocations have retry loops of their own.
 //!
 //! A recurring question here is whether the server is down or only slow. If it has replied to other requests of the
-//! keeper, it is only slow. So a silence always counts from the last reply to any request.
+//! keeper, it is only slow. So a *silence*, the time without a reply, always counts from the last reply to any request.
+//!
+//! A call's *retry deadline* says when it gives up: at a fixed time, or after a silence of a given length.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,7 +24,8 @@ use crate::error::{Effect, Error};
 pub(crate) struct FailureStreak {
     /// When the first failed request was sent.
     pub(super) sent: Moment,
-    /// When the server last replied to another request, as of the streak's latest timeout. Until then it was only slow.
+    /// When the server last replied to another request, as of the streak's latest timeout. Up to that reply the server
+    /// was only slow. `Moment::ZERO` if no request of the streak has timed out.
     answered: Moment,
     /// The latest error that explains the failure.
     pub(crate) error: StepError,
@@ -31,6 +34,7 @@ pub(crate) struct FailureStreak {
 impl FailureStreak {
     /// A streak of one request, which was sent at `sent`. `answered` is when the server last replied to any request.
     pub(super) fn of(error: StepError, sent: Moment, answered: Moment) -> Self {
+        // Other replies excuse only a timeout, which is the case in which `silence` is `Some`.
         let answered = error.silence().map_or(Moment::ZERO, |_| answered);
         Self { sent, answered, error }
     }
@@ -76,12 +80,18 @@ impl Core {
         let mut sent = self.clock_now();
         loop {
             let step: Step = step().into();
+            // True for a step that must not run twice, such as counting down a latch. The server has to recognise its
+            // retry.
             let must_be_recognised = step.must_be_recognised();
+            // `pace` remembers how long the previous request waited, and lengthens the timeout after a slow one. Most
+            // steps have a record of their sent requests, whose pace lasts beyond this call.
             let requests = step.requests().map(Arc::clone);
             let pace = requests.as_ref().map_or(&own_pace, |requests| &requests.pace);
             let left = retry_deadline.end().since(sent).max(Duration::from_millis(1));
             let timeout = left.min(pace.timeout(self.settings.response_timeout, step.lease()));
             if let Some(requests) = &requests {
+                // The engine must not send the request after this time. If the machine were suspended first, a retry
+                // could otherwise arrive when the server no longer recognises it.
                 requests.send_by.set(sent.plus(timeout.max(NO_REPLY_AFTER)));
             }
             let result = self.send::<S>(connection_kind, name, step, timeout).await;
@@ -106,7 +116,7 @@ impl Core {
                 // fixed end, in case this one request keeps timing out.
                 retry_deadline = retry_deadline.at_most(now.plus(RETRY_WINDOW));
             }
-            // The owner id of a revoked attempt cannot be sent again.
+            // `Revoked` means that the owner id is being released, so the engine will send no further acquire for it.
             if is_revoked || !is_retried(&streak.error) {
                 return Err(streak);
             }
@@ -132,7 +142,8 @@ impl Core {
     ) -> FailureStreak {
         let was_cut_short = error.silence().is_some() && timeout < self.settings.response_timeout;
         // Keep the earlier cause if the new error says less about the server. That is so if the request was not sent
-        // because its owner id is revoked. It is also so if a shortened timeout follows an error reply.
+        // because its owner id is revoked. It is also so if the earlier cause is an error reply, and the new one only a
+        // timeout that the retry deadline had shortened.
         let kept = earlier.as_ref().map(|earlier| earlier.error.cause.clone());
         let kept =
             kept.filter(|kept| error.cause == Cause::Revoked || was_cut_short && matches!(kept, Cause::Refused(..)));
@@ -155,7 +166,8 @@ impl Core {
         step: Step,
         timeout: Duration,
     ) -> Result<Answer<S::Reply>, StepError> {
-        // A single renewal carries its error inside the reply. `of` extracts it, so that it does not count as a reply.
+        // `of` converts the reply to the type for this step. Renewals are batches, whose reply has a result for each
+        // hold. If a single renewal has failed, `of` returns that error, so that it does not count as a reply.
         let answer = self.engine.perform(connection_kind, step, timeout).await?.of::<S>()?;
         self.server_of(name).note_answer(self.clock_now());
         Ok(answer)
@@ -166,7 +178,8 @@ impl Core {
     /// Each reply of that server restarts the silence in `retry_deadline`.
     ///
     /// # Errors
-    /// A timeout at the retry deadline. Its message says that the server did not send `missing`.
+    /// A timeout at the retry deadline. Its message names what the server did not send: `missing`, such as "reply to a
+    /// release".
     pub(super) async fn wait_while_answered<T>(
         &self,
         name: &Name,
@@ -193,7 +206,8 @@ impl Core {
     /// Chooses the error of a call that began at `started`, and has reached its wait timeout.
     ///
     /// `failures` describes the call's failed or unanswered requests. If they show an outage or an error reply, the
-    /// error reports that. Otherwise the object was busy or the server only slow, and the error is `TimedOut`.
+    /// error reports that. Otherwise the object was busy or the server only slow, and the error is `TimedOut`, whose
+    /// `was_busy` says which of the two.
     pub(super) fn deadline_error(
         &self,
         target: &Target,
@@ -204,11 +218,13 @@ impl Core {
     ) -> Error {
         let (now, answered) = (self.clock_now(), self.last_answer(&target.name));
         // Decide how long a silence must be to count as an outage. A waiter sends few requests, so one late reply says
-        // little. If the server has replied to anything during the call, it therefore gets the whole response timeout.
+        // little. If the server has replied to anything during the call, the silence must therefore last a whole
+        // response timeout. If it has not, the much shorter `NO_REPLY_AFTER` is enough.
         let mut long_silence = self.settings.response_timeout;
         if answered <= started {
             long_silence = long_silence.min(NO_REPLY_AFTER);
         }
+        // Any failure other than a timeout counts, and so does a timeout with a long silence.
         let is_outage = |failures: &FailureStreak| {
             failures.error.silence().is_none() || now.since(failures.since().max(answered)) >= long_silence
         };
@@ -219,6 +235,7 @@ impl Core {
                 waited: now.since(started),
                 was_busy,
                 held_by: self.last_seen_holder(target),
+                // This means a semaphore whose number of permits is not set. The wait queue fills it in.
                 is_unset: false,
             },
         }

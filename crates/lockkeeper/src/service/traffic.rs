@@ -28,13 +28,14 @@ use crate::engine::{Cause, Engine, StepError};
 
 /// The number of slots of each [`RequestClass`], and of direct slots.
 ///
-/// A store with sessions sends concurrent requests in groups. This number is enough to fill several groups.
+/// An engine with sessions combines concurrent requests into groups, and sends each group at once. This number is
+/// enough to fill several groups.
 const MAX_CALLS: usize = 128;
 
 /// The limit on the *backlog*: the revocations that are waiting for their first reply.
 ///
-/// Each cancelled attempt can add a revocation. At this limit, a new direct attempt first waits for one of them to end.
-/// So the backlog stops growing, however fast callers abandon their calls.
+/// Each cancelled attempt can add a revocation. At this limit, a new direct attempt first waits until one of them
+/// leaves the backlog. So the backlog stops growing, however fast callers abandon their calls.
 const MAX_BACKLOG: usize = 4_096;
 
 /// A class of requests on the keeper's thread. Each class has its own slots, which it gives out in order of arrival.
@@ -79,13 +80,13 @@ impl ServerTraffic {
     /// Takes a slot for a request in the caller's own future. With `None`, the request must queue on the keeper's
     /// thread.
     ///
-    /// No request ever waits for a direct slot. A caller's future may never be polled again, and would then keep its
-    /// slot.
+    /// No request ever waits for a direct slot. A caller's future may never be polled again, and then keeps its slot,
+    /// so such a wait might never end.
     pub(super) fn direct_slot(&self) -> Option<SemaphorePermit<'_>> {
         self.direct.try_acquire().ok()
     }
 
-    /// A slot of this class, if no other request is waiting for one.
+    /// Takes a slot of this class without waiting. `None` if all are in use.
     pub(super) fn free_slot(&self, class: RequestClass) -> Option<SemaphorePermit<'_>> {
         self.slots[class as usize].try_acquire().ok()
     }
@@ -104,6 +105,8 @@ impl ServerTraffic {
     pub(super) fn add_to_backlog(self: &Arc<Self>) -> OnDrop<impl FnOnce() + use<>> {
         self.backlog.fetch_add(1, Ordering::AcqRel);
         let server = Arc::clone(self);
+        // The match is on the size before this revocation left. If the backlog has just fallen below the limit, all
+        // waiting attempts may proceed. If it is still full, one attempt takes the place of this revocation.
         OnDrop::new(move || match server.backlog.fetch_sub(1, Ordering::AcqRel) {
             ..MAX_BACKLOG => {}
             MAX_BACKLOG => server.room.notify_waiters(),
@@ -158,11 +161,14 @@ impl Core {
 
     /// When the server of a name last replied to any request of this keeper.
     pub(super) fn last_answer(&self, name: &Name) -> Moment {
+        // An engine with sessions tracks this itself, because its steps do not correspond to single requests.
         let of_engine = self.engine.last_reply();
         of_engine.unwrap_or_else(|| self.server_of(name).answered.get())
     }
 
-    /// Waits for a slot of this class. Fails at the retry deadline, or when the keeper closes.
+    /// Waits for a slot of this class. Fails when the keeper closes, or at `retry_deadline`, when the call gives up.
+    ///
+    /// If that deadline depends on the server's silence, each reply to another request postpones it.
     pub(super) async fn turn<'a>(
         &self,
         server: &'a ServerTraffic,
@@ -173,6 +179,7 @@ impl Core {
         if let Some(slot) = server.free_slot(class) {
             return Ok(slot);
         }
+        // The error for a closing keeper. The last argument, the time of the last reply, matters only for timeouts.
         let closed = FailureStreak::of(
             StepError::not_sent("the keeper is closed"),
             retry_deadline.since,
@@ -206,6 +213,7 @@ impl Core {
             };
             caller.send(output).unwrap_or_else(unclaimed);
         });
+        // The error for the case that the task is dropped without a result.
         let error = StepError::possible(Cause::Unreachable("the keeper's runtime has shut down".to_owned()));
         let failure = FailureStreak::of(error, self.clock_now(), Moment::ZERO);
         result.map_err(|_| failure).boxed()

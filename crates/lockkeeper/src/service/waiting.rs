@@ -90,8 +90,10 @@ fn jittered(pause: Duration) -> Duration {
 
 /// How long a waiter sleeps after a busy reply if no signal arrives. `live` says whether its subscription is confirmed.
 ///
-/// The waiter retries when the holder's lease expires, or after a regular interval if that is sooner.
+/// The waiter retries when the holder's lease expires, or after a regular interval if that is sooner. The interval is
+/// long only if the waiter can rely on signals.
 pub(super) fn recheck_after(settings: &Settings, target: &Target, busy: Busy, live: bool) -> Duration {
+    // `is_silent`: in the plain layout, other libraries release the lock without a signal.
     let mut cap = if target.spec.is_silent() {
         settings.recheck_plain
     } else if live {
@@ -99,11 +101,14 @@ pub(super) fn recheck_after(settings: &Settings, target: &Target, busy: Busy, li
     } else {
         settings.recheck_unsubscribed
     };
+    // The busy reply may demand an earlier retry, as that of a fair mutex does.
     if let Some(again) = busy.retry_after {
         cap = cap.min(Duration::from_millis(again));
     }
-    // Whole milliseconds, like a TTL. In virtual time, the last retry then falls exactly on the expiry.
+    // Round to whole milliseconds, the unit of a TTL. With the simulated clock of tests, the last retry then falls
+    // exactly on the lock's expiry.
     let cap = Duration::from_millis(whole_milliseconds(jittered(cap)));
+    // Redis keeps a key through its last millisecond, so the retry comes `expiry_delay_ms` after the TTL.
     busy.time_left
         .map_or(cap, |left| {
             Duration::from_millis(left.saturating_add(settings.expiry_delay_ms)).min(cap)
@@ -111,7 +116,7 @@ pub(super) fn recheck_after(settings: &Settings, target: &Target, busy: Busy, li
         .max(Duration::from_millis(1))
 }
 
-/// Waits until the server confirms a new subscription, at most for `recheck_unsubscribed`.
+/// Waits until the server confirms a new subscription, at most for the setting `recheck_unsubscribed`.
 ///
 /// The caller must then retry its request, because it has missed any signal sent before the confirmation.
 pub(super) fn confirmation<'a>(core: &'a Core, target: &'a Target, channel: &'a Channel) -> BoxFuture<'a, ()> {

@@ -29,11 +29,14 @@ pub(crate) struct Watch {
     subscription: Option<Subscription>,
 }
 
-/// A snapshot of a channel's counters.
+/// A snapshot of the counters of the object's *channel*, on which the signals of a subscription arrive.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SignalCounts {
+    /// All wake-ups. They include messages, and changes in whether the subscription is confirmed.
     signals: u64,
+    /// The messages that were published for the object.
     messages: u64,
+    /// The messages that were `0`. A latch publishes `0` when it opens.
     zeros: u64,
 }
 
@@ -51,7 +54,10 @@ impl Watch {
         }
     }
 
-    /// Subscribes before the first query. The engine must signal once the subscription is confirmed.
+    /// Subscribes before the first query, instead of after it.
+    ///
+    /// Nothing then waits for the confirmation. So use this only if the engine signals once the subscription is
+    /// confirmed, or a change before that moment could be missed.
     pub(crate) fn subscribe_first(&mut self) {
         self.subscription = Some(self.core.engine.subscribe(&self.target, &Topic::CHANGE));
     }
@@ -73,7 +79,9 @@ impl Watch {
         (channel.messages() != seen.messages).then(|| channel.last_message())?
     }
 
-    /// Whether the message `0` has arrived after the snapshot `seen`. If not, this waits for it for up to `timeout`.
+    /// Whether the message `0`, with which a latch announces that it has opened, arrives after the snapshot `seen`.
+    ///
+    /// Waits up to `timeout` for that message.
     pub(crate) async fn receives_zero(&self, seen: SignalCounts, timeout: Duration) -> Result<bool, Error> {
         let end = self.core.clock_now().plus(timeout).min(self.deadline);
         while let (Some(subscription), Some(counts)) = (&self.subscription, self.signal_counts()) {
@@ -93,6 +101,8 @@ impl Watch {
         let core = &self.core;
         let sent = self.core.clock_now();
         core.check(&self.target)?;
+        // A wait timeout covers the whole wait, so it counts from the start. Without one, the time that the server may
+        // stay silent counts from this query.
         let since = if let WaitTimeout::Within(_) = self.wait_timeout {
             self.started
         } else {
@@ -111,6 +121,7 @@ impl Watch {
                 "waiting",
                 self.started,
                 Some(failures),
+                // `was_busy`: a subscription normally means that an earlier query found the object not yet ready.
                 self.subscription.is_some(),
             ),
             WaitTimeout::Try | WaitTimeout::Unlimited => {
@@ -119,9 +130,12 @@ impl Watch {
         })
     }
 
-    /// Waits until the next query is due: at a signal after `seen`, or when the state in `busy` may have expired.
+    /// Waits until the next query is due: at a signal after `seen`, or when a timer fires.
     ///
-    /// The first call subscribes instead, and returns once the subscription is confirmed.
+    /// `busy` comes from the last query, and says when the object's current state expires. The timer fires then at the
+    /// latest.
+    ///
+    /// If there is no subscription yet, this call only subscribes, and waits briefly for the confirmation.
     ///
     /// # Errors
     /// [`Error::TimedOut`] at the timeout, and [`Error::Closed`].
@@ -151,11 +165,14 @@ impl Watch {
         self.core.check_open()
     }
 
+    /// Fails if the wait has timed out.
     fn check_time(&self) -> Result<(), Error> {
         if self.core.clock_now() >= self.deadline {
+            // No request has failed, so the cause is that the object was not ready.
+            let (failures, was_busy) = (None, true);
             return Err(self
                 .core
-                .deadline_error(&self.target, "waiting", self.started, None, true));
+                .deadline_error(&self.target, "waiting", self.started, failures, was_busy));
         }
         Ok(())
     }

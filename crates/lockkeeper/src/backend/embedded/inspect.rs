@@ -1,7 +1,7 @@
 //! Inspects a name on the embedded engine. It changes nothing.
 //!
-//! This reads the same keys as `inspect.lua` does on Redis. The recipes then work out the kind of object and its
-//! holders.
+//! The kind of object is not known in advance, so this reads the keys of every kind, as `inspect.lua` does on Redis.
+//! `recipes::inspect` then works out from them which object it is, and who holds it.
 
 use crate::backend::recipes;
 use crate::backend::recipes::store::{Store, Value};
@@ -17,10 +17,12 @@ pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
         Some(Value::List(_)) => KeyContent::Other("list"),
         Some(Value::Scores(_)) => KeyContent::Other("zset"),
     };
+    // The names of the helper keys depend only on the object's name, so any spec will do.
     let target = Target::new(&MUTEX, name.clone());
     let stored = StoredKeys {
         time_left: store.ttl(target.key()),
         grant: store.text(target.token_key()).and_then(|text| GrantRecord::parse(text)),
+        // The fencing token that Redisson keeps in a key of its own.
         peer_token: store.text(target.peer_token_key()).and_then(|text| parse_token(text)),
         server_time: store.now.server_time,
         number_kind: recipes::kind_on_record(store, &target),

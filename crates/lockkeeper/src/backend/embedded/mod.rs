@@ -42,11 +42,12 @@ pub(crate) struct EmbeddedEngine {
     clock: Arc<dyn Clock>,
     /// The clock's reading when the engine was created.
     origin: Moment,
-    /// The server time at `origin`, in microseconds since 1970.
+    /// The time of the modelled server at `origin`, in microseconds since 1970. Only tests change it.
     epoch: AtomicU64,
     state: Mutex<EmbeddedState>,
     timeline: Timeline,
     signals: Arc<SignalTable>,
+    /// The number of steps and listings so far, which the engine reports as its round trips.
     steps: AtomicU64,
 }
 
@@ -54,6 +55,7 @@ struct EmbeddedState {
     keyspace: Keyspace,
     /// The time of the latest step. No later step runs at an earlier time.
     reached: Moment,
+    /// Whether yields and priorities are on. See [`EmbeddedEngine::disable_timed_turns`].
     has_timed_turns: bool,
 }
 
@@ -87,7 +89,8 @@ impl EmbeddedEngine {
             }),
             timeline: Timeline::new(),
             signals: Arc::new(SignalTable::new(|change| {
-                // A subscription takes effect at once, because there is no connection that could be slow or broken.
+                // A channel is *live* when its waiters can rely on signals. Here it is live from its first subscriber
+                // on, because there is no connection that could be slow or broken.
                 if let SignalChange::First(channel) = change {
                     channel.set_live(true);
                 }
@@ -104,7 +107,7 @@ impl EmbeddedEngine {
 
     /// Turns off yields and priorities, which keep a free lock for certain waiters for some milliseconds.
     ///
-    /// On a manual clock, such a turn would not end unless the test advanced the clock.
+    /// Such a reservation is a *timed turn*. On a manual clock, it would not end unless the test advanced the clock.
     pub(crate) fn disable_timed_turns(&self) {
         self.state().has_timed_turns = false;
     }
@@ -114,7 +117,7 @@ impl EmbeddedEngine {
         self.timeline.enroll(work);
     }
 
-    /// Tells the engine that registered work is due at this time, which may be earlier than it knew.
+    /// Tells the engine that some registered work is due at `due`, which may be earlier than the engine expected.
     pub(crate) fn expect(&self, due: Moment) {
         self.timeline.expect(due);
     }
@@ -159,6 +162,7 @@ impl EmbeddedEngine {
         let has_timed_turns = state.has_timed_turns;
         let mut store = Store::new(&mut state.keyspace, now, &self.signals, has_timed_turns);
         let reply = dispatch(step, &mut store);
+        // The step's messages are delivered after the state is unlocked, because a subscriber may run a step at once.
         let outbox = store.outbox;
         drop(state);
         for (channel, message) in outbox {
@@ -184,7 +188,7 @@ impl EmbeddedEngine {
     }
 }
 
-/// Performs a step on the store, with the embedded steps of its object.
+/// Performs a step on the store, with the Rust model of its object.
 pub(crate) fn dispatch(step: Step, store: &mut Store<'_>) -> Result<Reply, StepError> {
     Ok(match step {
         Step::Acquire(step) => {
@@ -226,7 +230,7 @@ fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError
     Ok(outcome)
 }
 
-/// Records a request as sent and answered at the same moment. The services count deadlines from that time.
+/// Records a request as sent and answered at the moment `at`. The services count a hold's deadline from that time.
 fn record_request(requests: &InFlightRequests, at: Moment) {
     requests.sending(at).answered();
 }
@@ -253,15 +257,18 @@ impl Engine for EmbeddedEngine {
         self.steps.fetch_add(1, Ordering::Relaxed);
         let keys = self.state().keyspace.keys(now);
         let names: Vec<_> = keys.iter().filter_map(|key| name_of(key)).map(str::to_owned).collect();
-        Box::pin(async move { Ok((names, None)) })
+        let next_page = None;
+        Box::pin(async move { Ok((names, next_page)) })
     }
 
     /// Describes every keeper as the calling process, because all keepers of this engine run in it.
     fn processes(&self, request: ProcessRequest, _timeout: Duration) -> ProcessFuture<'_> {
         let mut process = Process::current();
         process.connected = Some(true);
+        // This engine has no connections, so `ListConnected` cannot find the process.
+        let is_listable = false;
         let list = match request {
-            ProcessRequest::Read(id) => ProcessList::of(id, process, false),
+            ProcessRequest::Read(id) => ProcessList::of(id, process, is_listable),
             ProcessRequest::Record(_) | ProcessRequest::ListConnected => ProcessList::default(),
         };
         Box::pin(async move { Ok(list) })

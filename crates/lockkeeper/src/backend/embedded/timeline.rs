@@ -39,14 +39,15 @@ const MAX_ROUNDS_AT_ONCE: usize = 10_000;
 
 /// How long a thread waits for another thread that is running due work.
 ///
-/// The wait ends like this only if locks were taken in the wrong order. It turns that deadlock into a delay.
+/// The running thread may need an in-process lock that the waiting thread holds, if `run_due` breaks its rule about
+/// locks. The timeout turns that deadlock into a delay.
 const MAX_ADVANCE_WAIT: Duration = Duration::from_millis(200);
 
 /// All scheduled work, and the next time at which some is due.
 #[derive(Debug)]
 pub(super) struct Timeline {
     scheduled: Mutex<Vec<Weak<dyn ScheduledWork>>>,
-    /// When the next work is due, in nanoseconds.
+    /// When the next work is due, in nanoseconds. `u64::MAX` if there is none.
     ///
     /// It may be too early, which only costs a check. It is never too late, once `expect` has returned.
     next_due: AtomicU64,
@@ -69,12 +70,14 @@ impl Timeline {
         }
     }
 
+    /// Registers work, which stays registered until it is dropped.
     pub(super) fn enroll(&self, work: Weak<dyn ScheduledWork>) {
         let due = work.upgrade().and_then(|work| work.next_due());
         lock(&self.scheduled).push(work);
         self.expect(due.unwrap_or(Moment::MAX));
     }
 
+    /// Notes that some work is due at `due`, so that the first advance from then on looks for it.
     pub(super) fn expect(&self, due: Moment) {
         self.expectations.fetch_add(1, Ordering::AcqRel);
         self.next_due.fetch_min(due.as_nanos(), Ordering::AcqRel);
@@ -91,10 +94,12 @@ impl Timeline {
         let Some(guard) = self.start_advance() else {
             return false;
         };
+        // Another thread may have run the work while this one waited for the guard.
         if self.next_due.load(Ordering::Acquire) > now.as_nanos() {
             return true;
         }
         let mut scheduled = self.live_work();
+        // The time of the previous round, and how many rounds in a row have run at that time.
         let (mut moment, mut rounds_at_once) = (None, 0);
         for _ in 0..MAX_ROUNDS {
             let due = scheduled
@@ -105,6 +110,7 @@ impl Timeline {
             let Some((due, index)) = due.filter(|(due, _)| *due <= now) else {
                 break;
             };
+            // Move the engine's time forward to `due`. If a step has already run later, the work runs at that time.
             let at = engine.reach(due);
             scheduled[index].run_due(at, engine);
             rounds_at_once = if moment == Some(at) { rounds_at_once + 1 } else { 1 };

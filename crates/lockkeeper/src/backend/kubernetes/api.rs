@@ -1,4 +1,4 @@
-//! The requests to the API server, and the meaning of its replies.
+//! The requests to the Kubernetes API server, and the meaning of its replies.
 //!
 //! [`ApiClient`] knows the paths and the status codes. It sends through an [`ApiTransport`], which is HTTP in a real
 //! keeper and a model of the server in the simulation.
@@ -36,7 +36,9 @@ const DEFAULT_RETRY_AFTER_SECS: u64 = 1;
 /// The longest `Retry-After` that the client obeys, in seconds. The API server itself asks for less.
 const MAX_RETRY_AFTER_SECS: u64 = 60;
 
-/// For how long after an outage a denied request is retried.
+/// For how long after an outage a denial (the status 401 or 403) counts as transient, so that its request is retried.
+///
+/// The server may have restarted, and it denies everything until it has loaded the accounts and the Roles.
 const STARTUP_TIME: Duration = Duration::from_secs(30);
 
 /// How much of a server's message an error quotes.
@@ -102,7 +104,7 @@ impl ApiReply {
 /// The classes of requests. Each has its own pause after the status 429.
 ///
 /// A server that is starting rejects watches for many seconds, although it already serves reads and writes. If that
-/// paused all requests, it would end the terms of this keeper.
+/// paused all requests, this keeper could not renew its Leases, and would lose its leaderships.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ApiTraffic {
     /// Renewals and releases, which must not wait behind other requests.
@@ -131,11 +133,13 @@ impl RequestOptions {
         }
     }
 
+    /// Also limits each single request to `timeout`.
     pub(super) fn each_within(self, timeout: Duration) -> Self {
         let each = self.each.min(timeout);
         Self { each, ..self }
     }
 
+    /// Puts the requests into this class.
     pub(super) const fn of(self, traffic: ApiTraffic) -> Self {
         Self { traffic, ..self }
     }
@@ -157,6 +161,7 @@ pub(crate) struct ApiClient {
     throttled_until: [AtomicMoment; 3],
     /// Until when the server may be starting, because a request has just failed without a reply.
     may_be_starting_until: AtomicMoment,
+    /// How long the previous request took. After a slow one, background requests get a longer timeout.
     pace: ReplyPace,
     round_trips: AtomicU64,
 }
@@ -189,8 +194,10 @@ impl ApiClient {
 
     /// The options of a step that no caller's timeout depends on, such as a renewal.
     ///
-    /// After a lost reply, a renewal needs three requests: a write that conflicts, a read, and another write. If they
-    /// had to share the time for one, a slow server would end the term. So each gets `timeout`, or more after a slow reply.
+    /// If the reply to a renewal is lost, the client does not know the Lease's new version. The next renewal then needs
+    /// three requests: a write that conflicts, a read, and another write. If they shared one `timeout`, the leader
+    /// could never renew on a slow server. So each gets `timeout`. After a slow reply it gets more, up to a fraction of
+    /// `lease`.
     pub(super) fn in_background(&self, timeout: Duration, lease: Duration) -> RequestOptions {
         RequestOptions::within(Duration::MAX).each_within(self.pace.timeout(timeout, lease))
     }
@@ -205,7 +212,7 @@ impl ApiClient {
         }
     }
 
-    /// Reads a Lease, which includes every write that the server has confirmed. Returns `None` if it is missing.
+    /// Reads a Lease, or returns `None` if it is missing. The read sees every write that the server has confirmed.
     pub(crate) async fn get(&self, name: &str, options: RequestOptions) -> Result<Option<LeaseObject>, StepError> {
         let reply = self
             .send(ApiRequest::Get(self.path(&format!("/{name}"))), options)
@@ -218,7 +225,8 @@ impl ApiClient {
 
     /// Writes a Lease, and returns it with its new version. Returns `None` if the write was based on an old version.
     ///
-    /// This also creates Leases. A Role that is limited to one name permits that, but no `POST`.
+    /// The `PUT` also creates a missing Lease. The usual `POST` has no name in its path, so a Role that is limited to
+    /// one Lease would deny it.
     pub(super) async fn put(
         &self,
         name: &str,
@@ -250,6 +258,7 @@ impl ApiClient {
             return Ok(None);
         }
         let stored = self.lease_in(&reply, name, Effect::Possible)?;
+        // An admission webhook can change a write. Other candidates would then not wait as long as the holder expects.
         if !write.is_stored_in(&stored) {
             let detail = format!(
                 "{} changed the holder or the duration of the written Lease",
@@ -326,6 +335,7 @@ impl ApiClient {
             Ok(reply) => Ok(reply),
             Err(error) => {
                 self.may_be_starting_until.raise(self.now().plus(STARTUP_TIME));
+                // A read has no effect, even if it has reached the server.
                 Err(if is_write { error } else { StepError::none(error.cause) })
             }
         }
@@ -341,6 +351,7 @@ impl ApiClient {
         match (reply.status, LeaseObject::parse(reply.json(), name)) {
             (200 | 201, Ok(lease)) => Ok(lease),
             (200 | 201, Err(UnusableLease::Version)) => {
+                // The version serves as the fencing token, which must be such an integer.
                 let detail = format!("the resourceVersion of the Lease \"{name}\" is no integer below 2^53");
                 let cause = Cause::Refused(Refusal::TokenExhausted, detail);
                 Err(StepError { cause, effect })
@@ -349,11 +360,14 @@ impl ApiClient {
         }
     }
 
-    /// The error for an unexpected reply. `effect` is that of the request, in case the reply does not rule it out.
+    /// The error for an unexpected reply.
+    ///
+    /// `effect` is `Possible` for a write, and `None` for a read. It is used if the reply leaves the outcome open.
     fn error(&self, reply: &ApiReply, effect: Effect) -> StepError {
         let (server, namespace, status) = (&self.server, &self.namespace, reply.status);
         let message = reply.message();
-        // Such a reply counts as no answer. After the status 504, a write can still run much later.
+        // A malformed reply or a server error counts as no reply at all, because it leaves the outcome open. After the
+        // status 504, for example, a write can still run much later.
         let unanswered = |detail| StepError {
             cause: Cause::Unreachable(detail),
             effect,

@@ -1,6 +1,7 @@
 //! Finds the API server, the namespace and the token, from the URL or from the pod in which this process runs.
 //!
-//! The pod's token is used only if the URL names no host. So it can go to no other server than the pod's own.
+//! The token is the bearer token that authenticates each request. The one of the pod's service account is used only if
+//! the URL names no host, so it is never sent to any server but that of the pod's own cluster.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -61,6 +62,7 @@ impl KubernetesConfig {
 
     /// Parses `kubernetes://[:TOKEN@][HOST:PORT][/NAMESPACE]` or `kubernetes+http://HOST:PORT/NAMESPACE`.
     pub(crate) fn from_url_in(url: &str, pod: Option<PodEnvironment>) -> Result<Self, Error> {
+        // Kubernetes has no URL parameters beside those of all stores.
         let url = ServerUrl::parse(url, &[])?;
         url.check_path()?;
         let is_encrypted = url.scheme != PROXY_SCHEME;
@@ -71,6 +73,7 @@ impl KubernetesConfig {
         let mut namespace = url.path.trim_matches('/').to_owned();
         let (_, hosts) = url.login_and_hosts();
         let (server, token_file) = match &mut tls {
+            // `kubernetes://` without a host: the pod supplies the server, the token, and the defaults for the rest.
             Some(tls) if hosts.is_empty() => {
                 let pod = pod.ok_or_else(|| invalid(format!("this process does not run in a pod; {URL_FORMS}")))?;
                 let own_namespace = read_account_file(&pod.account.join("namespace")).map_err(invalid)?;
@@ -114,6 +117,7 @@ impl KubernetesConfig {
                 "kubernetes+http:// never sends a token, because it is not encrypted; leave the password out, or use \
                  kubernetes://",
             )),
+            // The pod's token is a credential. The general check does not know of it, and would report none.
             (Some(tls), Some(_)) => tls.check(),
             _ => self.options.check(&self.address(), is_loopback(&self.server.0)),
         }
@@ -135,7 +139,7 @@ impl KubernetesConfig {
     }
 }
 
-/// Reads a file of the service account. It lies in memory, so the read does not block.
+/// Reads a file of the service account. Kubernetes mounts these files from memory, so the read does not block.
 fn read_account_file(file: &Path) -> Result<String, String> {
     let text = fs::read_to_string(file).map_err(|error| {
         let file = file.display();

@@ -1,4 +1,4 @@
-//! Sends requests to the API server over HTTP/1.1, on streams from [`connect`](crate::connect).
+//! Sends requests to the Kubernetes API server over HTTP/1.1, on streams from [`connect`](crate::connect).
 //!
 //! Each connection carries one request at a time, and is kept for the next. A watch keeps its connection for itself.
 
@@ -26,6 +26,8 @@ use crate::engine::{Cause, StepError};
 use crate::error::Effect;
 
 /// The most requests of one class that wait for a reply at once. Each needs a connection.
+///
+/// The classes ([`ApiTraffic`]) are a leader's renewals and releases, watches, and all other requests.
 const MAX_REQUESTS: usize = 16;
 
 /// The connections of one keeper. Its requests must run on the keeper's runtime.
@@ -33,7 +35,7 @@ const MAX_REQUESTS: usize = 16;
 pub(crate) struct HttpTransport {
     config: KubernetesConfig,
     idle: Mutex<Vec<SendRequest<String>>>,
-    /// One for each [`ApiTraffic`].
+    /// Limits the requests in flight. There is one semaphore for each [`ApiTraffic`].
     slots: [Semaphore; 3],
 }
 
@@ -48,7 +50,8 @@ impl ApiTransport for HttpTransport {
             let mut effect = Effect::None;
             let reply = tokio::time::timeout(timeout, self.exchange(request, traffic, &mut effect)).await;
             let reply = reply.unwrap_or_else(|_| Err(Cause::no_reply("answer", self.config.address(), timeout)));
-            // The address may lead to several servers, of which one is failing. New connections can reach the others.
+            // 404 (a missing Lease) and 409 (a conflict) are normal. After any other failure, close the idle
+            // connections. The address may lead to several servers, and new connections can reach a healthy one.
             if !reply
                 .as_ref()
                 .is_ok_and(|reply| matches!(reply.status, 200 | 201 | 404 | 409))
@@ -84,6 +87,7 @@ impl HttpTransport {
             ..ApiReply::default()
         };
         if is_watch && reply.status == 200 {
+            // The stream of events ends at its first error.
             let chunks = body.into_data_stream().scan((), |(), chunk| ready(chunk.ok()));
             reply.chunks = Some(chunks.map(Vec::from).boxed());
         } else {
@@ -118,6 +122,7 @@ impl HttpTransport {
                 return Ok(connection);
             }
         }
+        // The host's name may resolve to several addresses. The search takes the first one that connects.
         let search = HostSearch::of(slice::from_ref(&self.config.server));
         let opened = search.run(|address| self.open(address).boxed()).await;
         opened.map_err(|error| error.cause)
@@ -133,7 +138,10 @@ impl HttpTransport {
         Ok(connection)
     }
 
-    /// With TLS 1.3, the client learns only at its first read that the server has rejected its certificate.
+    /// Converts an HTTP error, and checks whether a TLS failure has caused it.
+    ///
+    /// That can happen after the handshake. With TLS 1.3, the client learns only at its first read that the server has
+    /// rejected the client's certificate.
     fn http_error(&self, error: &hyper::Error) -> Cause {
         match error.source().and_then(|source| source.downcast_ref()) {
             Some(error) => self.io_error(error),

@@ -1,7 +1,8 @@
 //! The stored format of an election: a `Lease` of the API group `coordination.k8s.io`.
 //!
 //! The five fields of its `spec` mean what they mean to Go's client-go, so both libraries can share a Lease.
-//! Lockkeeper's own data, such as the term, is in annotations. `docs/protocol.md` lists them all.
+//! Lockkeeper's own data is in annotations, which `docs/protocol.md` lists. One of them has the number of the *term*,
+//! which is the time for which one holder leads. That number is the holder's fencing token.
 //!
 //! A write replaces the whole object. So each change here starts from a copy of the JSON that was read, which keeps the
 //! labels, annotations and owner references that others have set.
@@ -17,7 +18,7 @@ use crate::base::token::Token;
 use crate::engine::Acquire;
 use crate::error::{Error, InvalidInput};
 
-/// The annotation with the owner id to which the next three belong.
+/// The annotation with the holder's owner id. The annotations `TERM`, `CANDIDATE` and `PROCESS` describe that owner.
 const OWNER: &str = "lockkeeper/owner";
 const TERM: &str = "lockkeeper/term";
 const CANDIDATE: &str = "lockkeeper/candidate";
@@ -67,7 +68,9 @@ pub(super) enum UnusableLease {
 }
 
 impl LeaseObject {
-    /// Validates the Lease `name`. Anything unexpected is an error, because a missing holder would mean that it is free.
+    /// Checks that `json` is the Lease called `name`.
+    ///
+    /// Anything unexpected is an error. Otherwise a malformed reply would seem to have no holder, and count as free.
     pub(super) fn parse(json: Value, name: &str) -> Result<Self, UnusableLease> {
         let (metadata, spec) = (&json["metadata"], &json["spec"]);
         let is_lease = json["kind"] == "Lease" && metadata["name"] == name && metadata["uid"].is_string();
@@ -89,6 +92,7 @@ impl LeaseObject {
     /// The holder's owner id. For the holder of another library, it is the whole `holderIdentity`.
     pub(super) fn owner(&self) -> Option<&str> {
         let holder = self.holder()?;
+        // Lockkeeper writes `<host>_<owner id>`, or the owner id alone.
         let own_id = holder.rsplit('_').next().filter(|id| is_own_id(id));
         own_id.or(Some(holder))
     }
@@ -116,10 +120,11 @@ impl LeaseObject {
     /// The holder's term. `None` for the holder of another library.
     pub(super) fn term(&self) -> Option<Token> {
         let term = self.own_annotation(TERM)?.parse().ok()?;
+        // A term's number is an earlier version of the Lease, so any other value is invalid.
         (1..self.version).contains(&term).then(|| Token::new(term))
     }
 
-    /// The text that observers see for the holder.
+    /// The holder's description of itself, which observers of the election see. Without one, the `holderIdentity`.
     pub(super) fn candidate(&self) -> Option<&str> {
         self.own_annotation(CANDIDATE).or(self.holder())
     }
@@ -130,7 +135,9 @@ impl LeaseObject {
         Some(Process::new(host, pid.parse().ok()?, program))
     }
 
-    /// Reads an annotation of the current holder. Other libraries keep those of an earlier holder when they take over.
+    /// Reads an annotation, but only if it describes the current holder.
+    ///
+    /// When another library takes the Lease over, it leaves the annotations of the earlier holder in place.
     fn own_annotation(&self, key: &str) -> Option<&str> {
         let annotations = &self.json["metadata"]["annotations"];
         let is_current = annotations[OWNER] == self.owner()?;
@@ -180,10 +187,12 @@ impl LeaseObject {
         self.without_annotations().vacated(now)
     }
 
-    /// A write that changes only the version, so that the server rejects all delayed writes to the current one.
+    /// A write that only gives the Lease a new version. This revokes an unanswered acquire.
+    ///
+    /// That acquire is based on the current version, so the server rejects it if it arrives after this write.
     pub(super) fn touched(&self) -> LeaseWrite {
         let mut write = LeaseWrite(self.json.clone());
-        // The server gives no new version to a write that changes nothing.
+        // The server gives no new version to a write that changes nothing, so an annotation must change.
         write.annotations()[REVOKED_VERSION] = self.version.to_string().into();
         write
     }
@@ -205,13 +214,14 @@ pub(crate) struct LeaseWrite(pub(super) Value);
 impl LeaseWrite {
     /// The write that creates a missing Lease, without a holder. `now` is a Unix time.
     ///
-    /// A grant must replace a known version. That version is its term, and changing the version revokes the grant's
-    /// request. So creating and acquiring are two writes.
+    /// An acquire must replace an existing version, for two reasons. That version becomes the number of the term, and
+    /// an unanswered acquire is revoked by changing it. A missing Lease has no version, so it is first created empty.
     pub(crate) fn creating(name: &str, now: Duration) -> Self {
         let json = json!({
             "apiVersion": "coordination.k8s.io/v1",
             "kind": "Lease",
-            // The server ignores the version if the Lease is missing. No existing Lease has this one.
+            // The server ignores the version if the Lease is missing. No existing Lease has the version 1, so this
+            // write conflicts if another client has just created the Lease.
             "metadata": { "name": name, "resourceVersion": "1" },
             "spec": { "leaseTransitions": 0 },
         });
@@ -224,7 +234,9 @@ impl LeaseWrite {
         holder_of(&self.0) == lease.holder() && duration(&self.0) == duration(&lease.json)
     }
 
-    /// Clears the holder as client-go does. Some libraries ignore an empty holder, and wait for the one second.
+    /// Clears the holder and sets the duration to one second, as client-go does.
+    ///
+    /// Some libraries wait for the duration even if the holder is empty, so it must be short.
     fn vacated(mut self, now: Duration) -> Self {
         let spec = self.spec();
         spec["holderIdentity"] = "".into();

@@ -2,8 +2,8 @@
 //!
 //! The API server offers little. It stores the object, gives each write a new version, and rejects a write that is
 //! based on an old version. It never expires a Lease, so the clients do that among themselves, in the same way as Go's
-//! client-go. The leader rewrites the Lease with each renewal. A candidate may replace a holder once it has seen no such
-//! write for the duration that the Lease states, measured on its own monotonic clock.
+//! client-go. The leader rewrites the Lease with each renewal. A candidate may replace a holder once it has seen no
+//! such write for the duration that the Lease states, measured on its own monotonic clock.
 //!
 //! From the top down:
 //!
@@ -51,7 +51,9 @@ use crate::error::{Error, InvalidInput};
 const ONLY_ELECTIONS: &str = "Kubernetes supports only elections; call Keeper::election or run `lockkeeper elect`, and \
                               keep other objects on Redis, PostgreSQL, etcd or ZooKeeper";
 
-/// The shortest lease. It is renewed once a second, and client-go could not tell more frequent renewals apart.
+/// The shortest lease. A hold is renewed three times per lease, which is then once a second.
+///
+/// client-go compares the times of renewals in whole seconds, so it could not tell more frequent ones apart.
 const MIN_LEASE: Duration = Duration::from_secs(3);
 
 /// The engine for one namespace. All its requests run on the keeper's thread.
@@ -61,6 +63,7 @@ pub(crate) struct KubernetesEngine {
     keeper: Handle,
     /// How long the first connection and its reply may take.
     connect_timeout: Duration,
+    /// A counter that gives each target a renewal group of its own. The services batch the renewals of one group.
     next_renewal_group: AtomicU16,
 }
 
@@ -69,7 +72,7 @@ pub(crate) struct KubernetesEngine {
 pub(crate) struct LeaseClient {
     pub(crate) api: ApiClient,
     observations: LeaseObservations,
-    /// Has a channel for each Lease that this process waits for, under the name of that Lease.
+    /// Has a signal channel for each Lease that this process waits for, under the name of that Lease.
     signals: Arc<SignalTable>,
     /// How this process describes itself as a leader, unless the user has turned that off.
     process: Option<Process>,
@@ -86,6 +89,7 @@ impl KubernetesEngine {
         let response_timeout = config.options.response_timeout;
         let client = Arc::new_cyclic(|client: &Weak<LeaseClient>| {
             let client = Weak::clone(client);
+            // The signal table runs this task for each Lease, for as long as that Lease has a waiter.
             let watch = move |channel: Arc<Channel>| {
                 let client = client.upgrade();
                 async move {
@@ -133,12 +137,16 @@ impl Engine for KubernetesEngine {
     fn perform(&self, connection_kind: ConnectionKind, step: Step, timeout: Duration) -> StepFuture<'_> {
         let client = Arc::clone(&self.client);
         let work = async move {
+            // In the foreground a caller is waiting, so all requests of the step share the timeout. In the background,
+            // each request gets the whole timeout.
             let options = match connection_kind {
                 ConnectionKind::Foreground => RequestOptions::within(timeout),
                 ConnectionKind::Background => client.api.in_background(timeout, step.lease().min(DEFAULT_LEASE)),
             };
             let sent = client.api.now();
-            Ok(Answer::new(client.perform(&step, options).await?, sent, 0))
+            // This engine does not report when the server ran the step.
+            let no_stamp = 0;
+            Ok(Answer::new(client.perform(&step, options).await?, sent, no_stamp))
         };
         Box::pin(async move { request_on(&self.keeper, work).await })
     }
@@ -158,7 +166,8 @@ impl Engine for KubernetesEngine {
     fn support(&self, target: &Target) -> Support {
         Support {
             unsupported: (target.spec != &ELECTION).then_some(ONLY_ELECTIONS),
-            // Each Lease needs a request of its own, so a batch would only make one wait for another.
+            // Renewals are not batched. Each Lease needs its own request, so a batch would only make them wait for each
+            // other.
             renewal_group: self.next_renewal_group.fetch_add(1, Ordering::Relaxed),
             ..Support::of(target.spec)
         }
@@ -176,6 +185,7 @@ impl Engine for KubernetesEngine {
 impl LeaseClient {
     async fn perform(&self, step: &Step, options: RequestOptions) -> Result<Reply, StepError> {
         let check = |name| validate(name, step.lease()).map_err(|error| StepError::none(Cause::Invalid(error.into())));
+        // Renewals and releases have a class of their own, so that they do not wait behind other requests.
         let of_leader = options.of(ApiTraffic::Leader);
         Ok(match step {
             Step::Acquire(acquire) => {
@@ -183,7 +193,8 @@ impl LeaseClient {
                 Reply::Acquired(self.acquire(acquire, options).await?)
             }
             Step::Renew(holds) => {
-                // A silent connection must fail early enough for the next renewal to fit into the lease.
+                // A request on a silent connection must time out early enough for a retry to fit into the lease. So it
+                // gets at most a quarter of `longest`, the longest lease that was ever requested for this hold.
                 let options = |hold: &Renew| of_leader.each_within(Duration::from_millis(hold.longest) / 4);
                 Reply::Renewed(join_all(holds.iter().map(|hold| self.renew(hold, options(hold)))).await)
             }

@@ -17,14 +17,15 @@ use crate::base::random::HashMap;
 
 /// How long the observation of an unused name is kept beyond the Lease's duration.
 ///
-/// It must outlive its handle, or a caller that tries again and again with new handles would never see a Lease expire.
+/// An observation must outlive the handle that made it. A caller may try again and again, each time with a new handle.
+/// If each try started the wait anew, that caller would never see the Lease expire.
 const KEEP_UNUSED: Duration = Duration::from_secs(60 * 60);
 
 /// The latest version of a Lease that this process has seen.
 #[derive(Clone, Debug)]
 pub(super) struct ObservedLease {
     pub(super) lease: LeaseObject,
-    /// When this process first saw the current `spec`.
+    /// When this process first saw the Lease's current field `spec`, which changes with each grant and renewal.
     changed_at: Moment,
     /// Until when the holder of a deleted Lease of the same name may still be working.
     reserved_until: Moment,
@@ -45,10 +46,12 @@ impl ObservedLease {
         Some(self.time_left(now)?.max(self.reserved_until.since(now)))
     }
 
+    /// Adopts a newer state of the Lease. If its `uid` differs, the Lease was deleted and created again.
     fn replace(&mut self, lease: LeaseObject, now: Moment) {
         let was_deleted = !lease.has_same_uid(&self.lease);
         if was_deleted && self.lease.holder().is_some() {
-            // The holder learns of the deletion only at its next renewal, and may have renewed just before it.
+            // The old holder may have renewed just before the deletion, and learns of it only at its next renewal. So
+            // candidates must wait for its whole duration, even if the new Lease is free.
             let duration = self.lease.duration().unwrap_or(DEFAULT_LEASE).min(MAX_LEASE);
             self.reserved_until = self.reserved_until.max(now.plus(duration));
         }
@@ -81,8 +84,9 @@ impl LeaseObservations {
     /// Records a Lease that has arrived `now`. Returns the latest observation, and whether the holder has changed.
     ///
     /// Replies and watch events can overtake each other, so a lower version is normally ignored. But restoring etcd
-    /// from a backup lowers the versions for good. `version_at_send` tells the two cases apart. It is the
-    /// [`version`](Self::version) from before the request, and if that is still the latest, nothing has overtaken the reply.
+    /// (the API server's database) from a backup lowers the versions for good. `version_at_send` tells the two cases
+    /// apart. It is the [`version`](Self::version) from before the request, or `None` for a watch event. If it is still
+    /// the latest, nothing has overtaken the reply, so even a lower version is accepted.
     pub(super) fn record(
         &self,
         name: &str,
@@ -92,7 +96,7 @@ impl LeaseObservations {
     ) -> (ObservedLease, bool) {
         let mut all = lock(&self.0);
         let Some(observed) = all.get_mut(name) else {
-            // Sweeping only at these sizes keeps the average cost of a new name low.
+            // Forget the names that have long been unused. That visits all names, so it is done only at these sizes.
             if all.len().is_power_of_two() {
                 all.retain(|_, observed| observed.is_worth_keeping(now));
             }
@@ -103,7 +107,8 @@ impl LeaseObservations {
                 last_seen: now,
             };
             all.insert(name.to_owned(), first.clone());
-            return (first, true);
+            let has_new_holder = true;
+            return (first, has_new_holder);
         };
         observed.last_seen = now;
         let is_newer = lease.version > observed.lease.version || version_at_send == Some(observed.lease.version);

@@ -1,4 +1,7 @@
-//! The steps of an election. Each reads the Lease, and writes it back on the condition that its version is unchanged.
+//! The steps of an election on Kubernetes. A *term* is one hold of the election, and its number is the fencing token.
+//!
+//! A step changes the Lease by writing it back on the condition that its version is still the one last seen. If
+//! another write came first, the server reports a *conflict*.
 //!
 //! A conflict does not mean that the term is lost. The other write may be an edited label, or this step's own earlier
 //! request whose reply was lost. So after a conflict the step reads the Lease again, and decides by its holder.
@@ -21,29 +24,35 @@ const MAX_CONFLICTS: usize = 4;
 impl LeaseClient {
     pub(super) async fn acquire(&self, step: &Acquire, options: RequestOptions) -> Result<Acquired, StepError> {
         let name = step.target.name.as_str();
+        // An election has no local hand-offs, so a grant reserves only one token.
+        let token_count = 1;
         for _ in 0..MAX_CONFLICTS {
             let Some(observed) = self.read_or_create(name, options).await? else {
                 continue;
             };
             let lease = &observed.lease;
             if let Some(term) = lease.term().filter(|_| lease.is_held_by(&step.owner)) {
-                // An earlier request has succeeded. The caller counts its deadline from the first one.
-                return Ok(Acquired::granted(term.get(), 1));
+                // An earlier request of this owner id has succeeded, but its reply was lost. No renewal is needed,
+                // because the caller counts its deadline from when its first request was sent.
+                return Ok(Acquired::granted(term.get(), token_count));
             }
             let busy_for = observed.busy_for(self.api.now());
             if busy_for != Some(Duration::ZERO) {
                 return Ok(Acquired::Busy(Busy::until(busy_for.map(whole_milliseconds))));
             }
             let grant = lease.granted(step, self.process.as_ref(), self.api.unix_time());
-            // Until it is answered, the request can run for as long as the Lease has this version.
+            // Record the request before it is sent. If it stays unanswered, it can run for as long as the Lease has
+            // this version, so the version is its use-by.
             let request = step.requests.acquiring(self.api.now(), lease.version)?;
             match self.write(name, &grant, options).await {
                 Ok(Some(_)) => {
                     request.answered();
-                    return Ok(Acquired::granted(lease.version, 1));
+                    return Ok(Acquired::granted(lease.version, token_count));
                 }
+                // A conflict. The next round reads the Lease again.
                 Ok(None) => request.refused(Effect::None),
                 Err(error) => {
+                    // If the write may have run, `request` is only dropped, which records it as unanswered.
                     if error.effect == Effect::None {
                         request.refused(Effect::None);
                     }
@@ -69,28 +78,33 @@ impl LeaseClient {
 
     /// Ends the owner's term, and makes sure that no unanswered acquire of that owner can start one later.
     pub(super) async fn release(&self, step: &Release, options: RequestOptions) -> Result<Released, StepError> {
-        // Taken before the read. An acquire that is answered in between may have run after that read.
+        // The version that an unanswered acquire of this owner could still replace. It must be fetched before the Lease
+        // is read. Otherwise an acquire could run just after that read and be answered, and neither would show it.
         let open_version = step.unanswered.as_ref().map(|requests| requests.open_until());
         let release = |ObservedLease { lease, .. }: &ObservedLease| {
             if lease.is_held_by(&step.owner) {
                 return Some(lease.released(self.api.unix_time()));
             }
+            // While the Lease has that version, the acquire can still run. A write that changes the version stops it.
             (open_version == Some(lease.version)).then(|| lease.touched())
         };
         let name = step.target.name.as_str();
         let replaced = self.update(name, Some(&step.owner), options, release).await?;
         let was_held = replaced.is_some_and(|lease| lease.is_held_by(&step.owner));
-        Ok(Released::of(was_held.then_some(0)))
+        // Kubernetes does not say how many waiters a release has woken.
+        let receivers = 0;
+        Ok(Released::of(was_held.then_some(receivers)))
     }
 
     /// Removes any holder. Returns whether there was one.
     pub(super) async fn force_release(&self, name: &str, options: RequestOptions) -> Result<bool, StepError> {
         let release =
             |ObservedLease { lease, .. }: &ObservedLease| lease.holder().map(|_| lease.released(self.api.unix_time()));
-        Ok(self.update(name, None, options, release).await?.is_some())
+        let likely_holder = None;
+        Ok(self.update(name, likely_holder, options, release).await?.is_some())
     }
 
-    /// Describes the leader. A Lease that is free, or that this process has seen expire, is reported like a missing one.
+    /// Describes the leader. A Lease that is free, or that this process has seen expire, is reported as missing.
     pub(super) async fn inspect(&self, name: &str, options: RequestOptions) -> Result<Inspection, StepError> {
         let Some(observed) = self.read(name, options).await? else {
             return Ok(Inspection::default());
@@ -139,7 +153,7 @@ impl LeaseClient {
         Err(too_many_conflicts(name))
     }
 
-    /// Returns `None` if another client has created the Lease in between.
+    /// Reads the Lease, or creates it without a holder. Returns `None` if another client has created it in between.
     async fn read_or_create(&self, name: &str, options: RequestOptions) -> Result<Option<ObservedLease>, StepError> {
         if let Some(observed) = self.read(name, options).await? {
             return Ok(Some(observed));
@@ -170,6 +184,9 @@ impl LeaseClient {
     }
 
     /// Records a Lease from a reply or a watch event, and wakes this process's waiters if its holder has changed.
+    ///
+    /// `version_at_send` is the latest version that was known before the request. It shows whether a newer state has
+    /// overtaken the reply.
     pub(super) fn observe(&self, name: &str, lease: LeaseObject, version_at_send: Option<u64>) -> ObservedLease {
         let (observed, has_new_holder) = self.observations.record(name, lease, version_at_send, self.api.now());
         if has_new_holder && let Some(channel) = self.signals.get(name) {

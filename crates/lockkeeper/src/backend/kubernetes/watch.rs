@@ -1,10 +1,11 @@
 //! Watches a Lease for as long as a candidate or an observer of this process waits for it.
 //!
-//! The watch wakes the waiters when the holder changes. It also records each renewal, without waking anybody. A crashed
-//! leader is therefore replaced one lease after its last renewal, although the candidates seldom send a request.
+//! The watch wakes the waiters when the holder changes. It also records each renewal, without waking anybody. A
+//! candidate counts the leader's lease from the moment when this process saw the last renewal. The watch shows that
+//! renewal at once, so a crashed leader is replaced one lease after it, although the candidates seldom send a request.
 //!
-//! A watch is only an optimisation, and needs a permission that a Role may lack. While there is none, the channel is
-//! not live, which makes the waiters poll.
+//! A watch is only an optimisation, and needs a permission that a Role may lack. While no watch is running, the Lease's
+//! signal channel is marked as not *live*, which makes the waiters poll.
 
 use std::time::Duration;
 
@@ -25,16 +26,18 @@ impl LeaseClient {
         let (mut after_failure, mut after_denial) = (Backoff::new(), Backoff::after_denial());
         loop {
             let began = Instant::now();
-            // The server ends each watch. If it does not, the connection has fallen silent.
+            // The server ends each watch after `WATCH_DURATION`. If it does not, the connection has fallen silent.
             let watching = self.watch(channel, response_timeout);
             let ended = timeout(WATCH_DURATION + response_timeout, watching).await;
             if began.elapsed() >= WATCH_DURATION / 2 {
-                // The next watch begins with the current state, so the waiters miss nothing.
+                // The watch has lasted long, so its end is no failure, and the channel stays live. The next watch
+                // starts at once with the current state, so the waiters miss nothing.
                 after_failure.reset();
                 continue;
             }
             channel.set_live(false);
             let backoff = match ended {
+                // The server has refused the watch, as for a missing permission. Such pauses are longer.
                 Ok(Err(error)) if !error.is_transient() => &mut after_denial,
                 _ => &mut after_failure,
             };
@@ -42,7 +45,7 @@ impl LeaseClient {
         }
     }
 
-    /// Applies the events of one watch. Returns when it ends, or sends anything but a change of the Lease.
+    /// Applies the events of one watch. Returns when the watch ends, or when an event is not a change of the Lease.
     async fn watch(&self, channel: &Channel, response_timeout: Duration) -> Result<(), StepError> {
         let name = &**channel.name();
         let options = self.api.in_background(response_timeout, DEFAULT_LEASE);
@@ -59,6 +62,7 @@ impl LeaseClient {
                 buffer.drain(..=end);
                 let object = event.get_mut("object").map(Value::take).unwrap_or_default();
                 match (event["type"].as_str(), LeaseObject::parse(object, name)) {
+                    // An event belongs to no request, so there is no version from before its sending.
                     (Some("ADDED" | "MODIFIED"), Ok(lease)) => drop(self.observe(name, lease, None)),
                     (Some("DELETED"), _) => channel.signal(),
                     _ => return Ok(()),

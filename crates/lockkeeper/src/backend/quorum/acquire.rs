@@ -1,11 +1,15 @@
-//! Acquires a mutex on a majority of the nodes. This takes two rounds of requests.
+//! Acquires a mutex on a quorum, which consists of several independent Redis masters, the *nodes*.
+//!
+//! A node that grants the mutex stores a *record*: the mutex's key with the owner id. The caller needs a record on a
+//! majority of the nodes. This takes two rounds of requests:
 //!
 //! 1. The client sends the acquire to all nodes, under one owner id. Each node that grants it chooses a fencing token
 //!    of its own. If a majority grants, [`grants`](super::grants) picks one of those tokens for the hold.
 //! 2. The client writes that token back, until a majority has it. The majority of any later holder includes one of
 //!    these nodes, so that holder gets a higher token.
 //!
-//! If only a minority grants, the lock is busy. The records on that minority stay until the owner id is released.
+//! If only a minority grants, the lock is busy. The records on that minority stay until the owner id is released. A
+//! node is *clean* if it has no record of the owner id, and no request on its way can still create one.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -39,7 +43,10 @@ struct FirstRound {
 /// Performs both rounds, and returns the grant or a busy reply.
 pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquired, StepError> {
     let quorum = &call.quorum;
-    let in_flight = step.requests.acquiring(call.sent, u64::MAX)?;
+    // The nodes have no common clock, so the step as a whole has no use-by. The request to each node has its own.
+    let no_use_by = u64::MAX;
+    let in_flight = step.requests.acquiring(call.sent, no_use_by)?;
+    // The grants of a restarted node are ignored for at least the longest lease, so the quorum must know this one.
     quorum.note_lease(step.lease);
     let state = quorum.owners.track(&step.owner, &step.requests, quorum.nodes.len());
     state.was_busy.store(false, Ordering::Release);
@@ -53,10 +60,12 @@ pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquire
                 quorum.backoff.reset(&step.target.name);
                 // `in_flight` is deliberately not marked as answered. The services then retry the later release until
                 // no node can have a record of this owner id.
-                return Ok(Acquired::granted(*state.token.get_or_init(|| token), 1));
+                let token_count = 1;
+                return Ok(Acquired::granted(*state.token.get_or_init(|| token), token_count));
             }
             state.was_busy.store(true, Ordering::Release);
-            // Report the hold whose expiry would leave a majority free, counting the nodes that have granted.
+            // Report the time until a majority could be free. The nodes that have granted count as free, and the busy
+            // ones follow in the order in which their holds expire.
             let mut busy = busy_replies[quorum.majority - grants.count() - 1];
             let is_split = grants.count() > 0;
             busy.retry_after = Some(quorum.backoff.next_pause_ms(&step.target.name, is_split, call.sent));
@@ -66,8 +75,8 @@ pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquire
     };
     if state.is_clean() {
         in_flight.answered();
-        // If an earlier attempt was abandoned, the services will still revoke this owner id. That revocation needs the
-        // state, to see that all nodes are clean.
+        // If the client stopped waiting for an earlier attempt, `requests` is still open, and the services will revoke
+        // this owner id. That revocation needs the state, to see that all nodes are clean. Otherwise the state can go.
         if !step.requests.is_open() {
             quorum.owners.remove(&step.owner);
         }
@@ -102,9 +111,11 @@ async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>)
             Err(error) => tally.failed(node, &error),
         }
         let replied = grants.count() + busy_replies.len();
+        // Stop once a majority has granted, or so many nodes have failed that no majority can reply.
         if grants.count() >= majority || replied + broadcast.pending() < majority {
             break;
         }
+        // A majority has replied, but not all with a grant. The remaining nodes get only a short time.
         if replied >= majority {
             let is_busy = grants.count() + broadcast.pending() < majority;
             broadcast.limit_wait(if is_busy { BUSY_GRACE } else { UNDECIDED_GRACE });
@@ -123,17 +134,22 @@ async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>)
 
 /// Acquires on one node, provided that its grant would count towards a majority.
 ///
-/// It does not count if the node is in quarantine, is a duplicate of another, or restarts during the request.
+/// The grant does not count in three cases:
+///
+/// - The node is in *quarantine*: it has restarted so recently that a lock which it has lost may still be valid.
+/// - The node is the same server as another node.
+/// - The node restarts during the request.
 async fn vote(call: QuorumCall, node: usize, step: Acquire, state: Arc<OwnerState>) -> Result<Reply, StepError> {
     let quorum = &call.quorum;
     // Nothing has been sent yet. So if the owner id is revoked, stop at once instead of waiting for an unreachable
     // node.
+    // `run` numbers the node's server process, and changes with each restart.
     let run = tokio::select! {
         biased;
         run = quorum.nodes[node].check_uptime(&call) => run?,
         () = state.wait_until(OwnerState::is_revoked) => return Err(StepError::none(Cause::Revoked)),
     };
-    // `ready` checks for duplicates too, but misses the nodes that connect later.
+    // `Engine::ready` checks for duplicates too, but misses the nodes that connect later.
     if quorum.is_duplicate(node) {
         let cause = Cause::Refused(Refusal::Other, DUPLICATE_NODE.to_owned());
         return Err(StepError::none(cause));
@@ -157,15 +173,18 @@ pub(super) async fn acquire_on_node(
     if state.is_revoked() {
         return Err(StepError::none(Cause::Revoked));
     }
+    // The write-back covers a single token, so no block of tokens is reserved.
     step.block = 1;
-    // Do not ask for yields. The nodes would yield at different times, so holds would get only a bare majority.
+    // A caller that says that it polls makes releases yield. The nodes would yield at different times, and reply busy
+    // meanwhile, so holds would get only a bare majority.
     step.polls_for = 0;
+    // Use-bys are on each node's own clock, so the unanswered requests are tracked for each node.
     step.requests = Arc::clone(&state.nodes[node].requests);
     let answer = call.on_node(node, step.into()).await?.of::<Acquire>()?;
     if matches!(answer.reply, Acquired::Busy(_)) {
         state.nodes[node].note_busy();
     } else {
-        state.nodes[node].note_held(answer.stamp);
+        state.nodes[node].note_held(answer.stamp); // the node's time of the grant
     }
     Ok(answer.reply)
 }

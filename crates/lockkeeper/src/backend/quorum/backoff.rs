@@ -1,8 +1,10 @@
 //! The pauses between a client's attempts to acquire a busy mutex on a quorum.
 //!
-//! Competing clients may each get some of the nodes, and none a majority. Each of them then removes its records again.
-//! That clean-up publishes no signal, because it also happens while the lock is held, and would wake all waiters for
-//! nothing. So a client that finds the lock busy must retry on a timer.
+//! A quorum's lock needs a grant from a majority of its Redis masters, the *nodes*. Competing clients may each get some
+//! of the nodes, and none a majority. Each of them then releases its nodes again, which leaves the lock free.
+//!
+//! That clean-up publishes no signal. A client can also get a minority while another one holds the lock, and a signal
+//! would then wake all waiters for nothing. So a client that finds the lock busy must retry on a timer.
 //!
 //! The pause is random, so that the same clients do not collide again. It grows exponentially, so that a long wait
 //! costs few requests.
@@ -59,6 +61,7 @@ impl ContentionBackoff {
         streak.split = if is_split { streak.split + 1 } else { 0 };
         streak.unanimous += u32::from(!is_split);
         let count = if is_split { streak.split } else { streak.unanimous };
+        // The pause doubles with each attempt. `min(10)` only keeps the shift from overflowing.
         let pause = (FIRST_PAUSE_MS << (count - 1).min(10)).min(MAX_PAUSE_MS);
         fastrand::u64(pause / 4..=pause)
     }

@@ -1,4 +1,4 @@
-//! Sends requests to the nodes of a quorum concurrently, and yields their results as they arrive.
+//! Sends requests to the nodes (Redis masters) of a quorum concurrently, and yields the results as they arrive.
 //!
 //! A step usually knows its result once a majority has replied, and must not wait for a slow or dead node. So it can
 //! stop reading at any time, or give the remaining nodes only a short *grace*. Their requests are not cancelled, but
@@ -23,7 +23,8 @@ type NodeResult<T> = (usize, Result<T, StepError>);
 /// At most one request for each node, with the results in the order of their arrival.
 ///
 /// If this value is dropped, the pending requests finish in the background, and their results are discarded. So each
-/// request must record its effect in the owner state by itself.
+/// request must itself note what it has done on its node, in the `OwnerState` from which a later release learns where
+/// to clean up.
 pub(super) struct Broadcast<T: Send + 'static> {
     pending: FuturesUnordered<BoxFuture<'static, NodeResult<T>>>,
     began: Instant,
@@ -101,6 +102,7 @@ impl<T: Send + 'static> Broadcast<T> {
 
 impl<T: Send + 'static> Drop for Broadcast<T> {
     fn drop(&mut self) {
+        // The requests keep running, and only their results are dropped.
         self.detach(drop);
     }
 }

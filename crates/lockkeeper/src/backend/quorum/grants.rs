@@ -1,9 +1,9 @@
 //! Chooses the fencing token of a hold from the tokens that the nodes have granted.
 //!
-//! Each node grants a token from its own clock, so they differ. The chosen one must exceed the previous holder's token.
-//! That token was written back to a majority, and any two majorities share a node. So the highest token of *any*
-//! majority is high enough, and the client takes the lowest token that qualifies. If five nodes grant 10, 11, 12, 13
-//! and 99, it takes 12.
+//! Each node (a Redis master of the quorum) grants a token from its own clock, so the tokens differ. The chosen one
+//! must exceed the previous holder's token. That holder has *written its token back* to a majority, and those nodes
+//! grant only higher ones. Any two majorities share a node, so the highest token of *any* majority is high enough. The
+//! client takes the majority with the lowest tokens. If five nodes grant 10, 11, 12, 13 and 99, it takes 12.
 //!
 //! A node with a wrong clock or a corrupt key may grant a token that is far too high. If that token was chosen and
 //! written back, all nodes would stay that far ahead. So a token is used only if a majority has granted one that is
@@ -38,12 +38,15 @@ impl NodeGrants {
 
     /// The token of the hold, with the node that granted it. `None` until a majority confirms a token.
     pub(super) fn chosen(&self) -> Option<(u64, usize)> {
+        // The highest token of the lowest majority. Each token that is higher, or not much lower, confirms it.
         let &(token, node) = self.tokens.get(self.majority - 1)?;
         let near = self.tokens.iter().filter(|(other, _)| other + MAX_TOKEN_LEAD >= token);
         (near.count() >= self.majority).then_some((token, node))
     }
 
-    /// The number of grants that count. While no token can be chosen, this stays below a majority.
+    /// The number of grants that count.
+    ///
+    /// While no token can be chosen, this stays below a majority, so that the caller keeps waiting for further nodes.
     pub(super) fn count(&self) -> usize {
         match self.chosen() {
             Some(_) => self.tokens.len(),
@@ -53,8 +56,8 @@ impl NodeGrants {
 
     /// Whether a node has granted exactly this token, so that the token need not be written back to it.
     ///
-    /// A higher token is not enough. It may come from a corrupt key, and the node would fall back once that key is
-    /// removed.
+    /// A higher token is not enough. It may come from a corrupt key. Once that key is removed, the node could grant
+    /// tokens below the chosen one again.
     pub(super) fn has_granted(&self, node: usize, token: u64) -> bool {
         self.tokens.contains(&(token, node))
     }

@@ -1,7 +1,8 @@
 //! Inspects a name on a quorum, and looks up the processes of its holders.
 //!
-//! Each node has its own view of a lock, and the views can differ. This module asks all nodes and merges their replies.
-//! An owner counts as the holder only if a majority has its record. The result also lists the view of each node.
+//! Each node (a Redis master of the quorum) has its own view of a lock, and the views can differ. This module asks all
+//! nodes and merges their replies. An owner counts as the holder only if a majority has the lock's key with its owner
+//! id. The result also lists the view of each node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use crate::engine::{Holder, Inspect, Inspection, NodeInspection, ProcessList, Pr
 /// Inspects the name on all nodes, and merges their views. A majority must reply.
 pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspection, StepError> {
     let majority = call.quorum.majority;
+    // Once a majority has replied, the other nodes get at least `NO_REPLY_AFTER`, which is enough for a healthy one.
     let replies = call.on_all_nodes(step.into(), NO_REPLY_AFTER).await?;
     let mut merged = Inspection::default();
     let mut views = Vec::new();
@@ -33,13 +35,14 @@ pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspecti
     let tokens: Vec<_> = views.iter().filter_map(|view| view.token).collect();
     merged.token = reached_by(majority, &tokens, |token| *token).copied();
 
-    // An owner holds the lock for as long as a majority has its record, so that is the time left to report.
+    // An owner holds the lock for as long as a majority has its key. So report the longest TTL that a majority reaches.
     let mut records: Vec<Holder> = views.into_iter().flat_map(|view| view.holders).collect();
     records.sort_unstable_by(|one, next| one.owner.cmp(&next.owner));
     for same_owner in records.chunk_by(|one, next| one.owner == next.owner) {
         let holder = reached_by(majority, same_owner, |holder| holder.time_left.unwrap_or(Duration::MAX));
         merged.holders.extend(holder.cloned());
     }
+    // Whether the key only looks like a lock, and may be an application's data.
     merged.may_be_data = may_be_data(&merged);
     Ok(merged)
 }
@@ -54,6 +57,7 @@ pub(super) async fn processes(
     for (index, node) in quorum.nodes.iter().cloned().enumerate() {
         broadcast.send(index, async move { node.engine.processes(request, timeout).await });
     }
+    // The shortest wait for the remaining nodes, once a majority has replied.
     let grace = match request {
         ProcessRequest::Record(_) => CONNECT_GRACE,
         // The record was written to a majority, so any majority of replies includes it.

@@ -11,7 +11,7 @@
 //! - [`acquire`], [`renewal`], [`release`] and [`inspect`] perform the steps. They send requests to all nodes with a
 //!   [`broadcast`], and count the replies in a [`tally`].
 //! - [`grants`] chooses one fencing token from those that the nodes have granted.
-//! - [`owner_state`] tracks on which nodes an owner id may still have a record.
+//! - [`owner_state`] tracks on which nodes an owner id may still have a record. The other nodes are *clean*.
 //! - [`signals`] subscribes on all nodes, and [`backoff`] spreads the retries of competing clients.
 
 mod acquire;
@@ -57,7 +57,7 @@ use crate::error::Error;
 
 /// The shortest wait for the remaining nodes once a majority is connected.
 ///
-/// It lets `ready` notice right away if two nodes are the same server.
+/// A node reveals its identity when it connects. So this wait lets `ready` notice if two nodes are the same server.
 const CONNECT_GRACE: Duration = Duration::from_millis(50);
 
 const DUPLICATE_NODE: &str = "two nodes of the quorum are the same server";
@@ -84,7 +84,7 @@ struct Quorum {
     backoff: ContentionBackoff,
     /// The configured quarantine of a restarted node.
     min_quarantine: Duration,
-    /// The longest lease requested so far.
+    /// The longest lease that this keeper has requested so far. The quarantine lasts at least as long.
     longest_lease_ms: AtomicU64,
     /// Whether `connect` has run before. Only its first run logs the unreachable nodes.
     has_tried_connecting: AtomicBool,
@@ -128,6 +128,7 @@ impl QuorumEngine {
             has_tried_connecting: AtomicBool::new(false),
         });
         let weak = Arc::downgrade(&quorum);
+        // For each channel with a subscriber, a task merges the signals of all nodes.
         let relay = move |channel| signals::relay(weak.clone(), channel).boxed();
         let signals = SignalTable::with_tasks(&quorum.keeper, relay);
         Arc::new(Self { quorum, signals })
@@ -151,7 +152,7 @@ impl Quorum {
         broadcast.majority(&self, CONNECT_GRACE).await.map(drop)
     }
 
-    /// Records a requested lease, so that the quarantine lasts at least that long.
+    /// Notes a requested lease, so that the quarantine lasts at least that long.
     fn note_lease(&self, lease_ms: u64) {
         self.longest_lease_ms.fetch_max(lease_ms, Ordering::AcqRel);
     }
@@ -210,15 +211,17 @@ fn perform(
             quorum,
             connection_kind,
         };
+        // For a release: how much longer an unanswered request may still create a record. `None` makes it final.
         let mut open_for = None;
+        // For a release: whether a majority certainly has no record of the owner, so that others can acquire the lock.
         let mut outvotes_leftovers = false;
         let reply = match step {
             Step::Acquire(step) => Reply::Acquired(acquire::acquire(&call, &step).await?),
             Step::Renew(entries) => Reply::Renewed(renewal::renew(&call, entries).await),
             Step::Release(step) => {
                 let (released, is_final) = release::release(&call, &step).await?;
-                // A stray request expires by its node's own clock, so there is no common time at which the release
-                // becomes final. It stays open until all nodes are known to be clean.
+                // The use-by of an unanswered request is on its node's own clock, so there is no common time at which
+                // the release becomes final. `Duration::MAX` makes the services retry it until all nodes are clean.
                 open_for = (step.unanswered.is_some() && !is_final).then_some(Duration::MAX);
                 let state = call.quorum.owners.get(&step.owner);
                 outvotes_leftovers = state.is_some_and(|state| state.vacated_nodes() >= call.quorum.majority);
@@ -228,10 +231,12 @@ fn perform(
             Step::Operate(step) => return Err(StepError::not_offered(&step.target)),
             Step::Inspect(step) => Reply::Inspected(Box::new(inspect::inspect(&call, step).await?)),
         };
+        // The nodes have no common clock, so the reply has no server time.
+        let no_stamp = 0;
         Ok(Answer {
             open_for,
             outvotes_leftovers,
-            ..Answer::new(reply, call.sent, 0)
+            ..Answer::new(reply, call.sent, no_stamp)
         })
     })
 }
@@ -288,6 +293,7 @@ impl Engine for QuorumEngine {
     fn support(&self, target: &Target) -> Support {
         Support {
             unsupported: (target.spec.kind != ObjectKind::Mutex).then_some(ONLY_MUTEXES),
+            // The release on one node cannot grant the lock to a waiter, because a grant needs a majority.
             hands_off_remotely: false,
             ..Support::of(target.spec)
         }

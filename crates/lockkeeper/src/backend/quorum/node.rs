@@ -1,8 +1,8 @@
-//! One node of a quorum, and the check whether it has restarted.
+//! One node of a quorum, which is a Redis master, and the check whether it has restarted.
 //!
 //! A node that has restarted may have lost its locks, and would grant them a second time. So its grants do not count
-//! until it has been up for the quorum's *quarantine*. A *run* is the life of one server process, from its start to its
-//! exit.
+//! until it has been up for the quorum's *quarantine*, by when those locks would have expired anyway. A *run* is the
+//! life of one server process, from its start to its exit.
 
 use std::sync::Arc;
 
@@ -74,15 +74,15 @@ impl QuorumNode {
         }
     }
 
-    /// The `run_id` of the server process, if it is known.
+    /// The `run_id` that Redis reports for its server process, if it is known.
     pub(super) fn run_id(&self) -> Option<Arc<str>> {
         Some(self.engine.known_run().ok()??.id)
     }
 
     /// Connects if necessary, and checks that the node is not in quarantine.
     ///
-    /// Returns the number of its current run, which changes with each restart. The number is `None` for a node that is
-    /// configured as durable, whose restarts are not tracked.
+    /// Returns the number of its current run, which changes with each restart. The number is `None` if the URL says
+    /// `durable=true`. Such a node keeps its locks across a restart, so its restarts are not tracked.
     ///
     /// # Errors
     /// [`Cause::Quarantined`] if the node has restarted recently and may have lost locks, or the error of a failed

@@ -1,11 +1,14 @@
 //! Tracks on which nodes an owner id may still have a record, to decide when its release is final.
 //!
+//! The *nodes* are the Redis masters of a quorum, and a *record* is the mutex's key with this owner id on one of them.
+//!
 //! A step on a quorum returns once a majority has replied. The requests to the other nodes may then still be on their
 //! way, and can create a record after the release has passed there. Such a leftover would block that node until its
 //! lease expires. So the client keeps releasing until every node is *clean*. A node is clean if it never got a record
 //! of this owner id, or has run a release later than every request that could create one.
 //!
-//! Those times are on the node's own clock, so each node has its own [`InFlightRequests`].
+//! That is decided by comparing the time of the release with the use-bys of those requests. These times are on the
+//! node's own clock, so each node has its own [`InFlightRequests`].
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -33,7 +36,8 @@ pub(super) struct OwnerState {
     revoked: AtomicBool,
     /// Notified when the owner id is revoked and when a request ends.
     changed: Notify,
-    /// The services' record of this owner id's requests. Once they have dropped it, the owner id is abandoned.
+    /// The services' own summary of this owner id's requests. Once they have dropped it, the owner id is *abandoned*:
+    /// no further step will use it.
     in_use: Weak<InFlightRequests>,
 }
 
@@ -100,8 +104,8 @@ impl OwnerState {
 
     /// The number of nodes that have shown by a reply that they have no record of the owner.
     ///
-    /// Being clean is not enough. A dead node is clean if no request was sent to it, but no other client can acquire
-    /// there.
+    /// If they are a majority, another client can acquire the lock. For that, being clean is not enough. A dead node is
+    /// clean if no request was sent to it, but no other client can acquire there.
     pub(super) fn vacated_nodes(&self) -> usize {
         let has_vacated = |node: &&NodeState| {
             node.released_at.load(Ordering::Acquire) > 0
@@ -137,7 +141,7 @@ impl OwnerState {
 }
 
 impl NodeState {
-    /// Records that the node had a record of the owner at this time, as a grant or a renewal has shown.
+    /// Notes that the node had a record of the owner at this time, as a grant or a renewal has shown.
     pub(super) fn note_held(&self, server_time: u64) {
         self.held_at.fetch_max(server_time, Ordering::AcqRel);
     }
@@ -149,6 +153,7 @@ impl NodeState {
 
     /// Like [`held_at`](Self::held_at), but `None` while any request to the node may still run.
     pub(super) fn held_at_if_settled(&self) -> Option<u64> {
+        // `open_until` is the latest use-by of the requests, or 0 if all were answered.
         let is_settled = self.acquiring.load(Ordering::SeqCst) == 0 && self.requests.open_until() == 0;
         is_settled.then(|| self.held_at())
     }
@@ -169,12 +174,13 @@ impl NodeState {
 
     /// Whether the node has no record of the owner, and no earlier request can still create one.
     pub(super) fn is_clean(&self) -> bool {
-        // The order of the loads matters. A request records its result before it stops being counted, so one that ends
+        // The order of the loads matters. A request notes its result before it stops being counted, so one that ends
         // meanwhile shows in at least one of them.
         if self.acquiring.load(Ordering::SeqCst) > 0 {
             return false;
         }
         let open_until = self.requests.open_until();
+        // The latest time at which a record existed or can still be created. 0 if neither is the case.
         let latest = open_until.max(self.held_at.load(Ordering::Acquire));
         // The release must be strictly later, because the order of two requests within one microsecond is unknown.
         latest == 0 || latest < self.released_at.load(Ordering::Acquire)

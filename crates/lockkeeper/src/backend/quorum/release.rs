@@ -1,8 +1,13 @@
-//! Releases a mutex on the nodes of a quorum.
+//! Releases a mutex on the nodes of a quorum, which are independent Redis masters.
+//!
+//! A *record* is the mutex's key with the owner id on one node. A node is *clean* if it has no record, and no request
+//! on its way can still create one. An owner id is *tracked* if the engine has an [`OwnerState`] for it, which says
+//! which nodes are clean.
 //!
 //! A release has two jobs. It must tell the caller quickly whether the hold was released, for which a majority is
 //! enough. And it must remove the owner's record from every node, because a leftover would block that node until it
-//! expires. So a release returns early, and reports whether it is *final*. The services retry it until it is.
+//! expires. So a release returns early, and reports whether it is *final*, which means that no node needs another
+//! release. The services retry it until it is.
 //!
 //! The same step also cleans up after an attempt that got only a minority of the nodes.
 
@@ -41,7 +46,9 @@ pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Releas
     let quorum = &call.quorum;
     let tracked = quorum.owners.get(&step.owner);
     let is_tracked = tracked.is_some();
+    // An untracked owner id gets a temporary state, only for this step.
     let state = tracked.unwrap_or_else(|| OwnerState::new(quorum.nodes.len(), Weak::new()));
+    // Stop the acquires of this owner id that have not been sent yet.
     state.revoke();
     if state.is_releasing() {
         let earlier_releases = state.wait_until(|state| !state.is_releasing()).boxed();
@@ -71,9 +78,11 @@ pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Releas
             tally.set(node, NodeOutcome::Done);
         }
     }
+    // All nodes are clean already, so nothing is sent.
     if broadcast.pending() == 0 {
         quorum.owners.remove(&step.owner);
-        return Ok((freed_if(tally.has_majority(), 0), true));
+        let (receivers, is_final) = (0, true);
+        return Ok((freed_if(tally.has_majority(), receivers), is_final));
     }
 
     // The largest number of subscribers that any node has signalled.
@@ -82,9 +91,12 @@ pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Releas
     let mut has_reply = false;
     // The number of nodes that had no record, but where an earlier request with a lost reply may have removed it.
     let mut unclear = 0;
+    // `None` if too few nodes have replied.
     let outcome = loop {
         let freed = tally.count(&NodeOutcome::Done);
+        // Whether a majority agrees: it has either removed a record, or had none.
         let is_certain = tally.has_majority() || tally.is_gone();
+        // Whether a majority is free of this owner, in one way or another, so that others can acquire the lock.
         let is_available = freed + tally.count(&NodeOutcome::NotThere) + unclear >= quorum.majority;
         if is_available && was_busy() {
             break Some(freed_if(freed > 0, most_receivers));
@@ -93,6 +105,7 @@ pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Releas
         if is_certain && has_reply && is_tracked {
             break Some(freed_if(tally.has_majority(), most_receivers));
         }
+        // The remaining nodes get only a short time to make the outcome certain.
         if is_available {
             broadcast.limit_wait(NO_REPLY_AFTER);
         }
@@ -130,7 +143,7 @@ const fn freed_if(freed: bool, receivers: u64) -> Released {
     }
 }
 
-/// Releases on one node, and records the result in the owner state.
+/// Releases on one node, and notes the result in the owner state.
 async fn release_on_node(
     call: QuorumCall,
     node: usize,
@@ -139,7 +152,8 @@ async fn release_on_node(
 ) -> Result<Reply, StepError> {
     let _releasing = state.releasing(node);
     // The cheap release of an uncontended mutex reports no server time, so it cannot prove that it came after all other
-    // requests. It is allowed only if none of them can still run. It is then known to be later than `held_at`.
+    // requests. It is allowed only if none of them can still run. It is then known to be later than `held_at`, the last
+    // time at which the node was seen to have the record, and is dated just after that.
     let follows = state.nodes[node].held_at_if_settled();
     step.is_uncontended &= follows.is_some();
     let answer = call.on_node(node, step.into()).await?;

@@ -1,5 +1,7 @@
 //! Renews holds on a quorum, and restores their records on nodes that lack them.
 //!
+//! The *nodes* are the quorum's Redis masters, and a hold's *record* is the mutex's key with its owner id on one node.
+//!
 //! A batch of renewals goes to all nodes. A hold is renewed if a majority has renewed it, and lost if a majority has no
 //! record of it.
 //!
@@ -28,14 +30,16 @@ const RENEWAL_GRACE: Duration = Duration::from_millis(10);
 /// How many holds one task restores, one after another. Restoring all at once would delay the node's next renewals.
 const RESTORES_PER_TASK: usize = 32;
 
-/// The entries of one renewal, each with the state of its owner id.
+/// The holds of one batch. Each comes with the state that says on which nodes its owner id may have a record.
 type TrackedRenewals = Arc<[(Renew, Arc<OwnerState>)]>;
 
 /// Renews a batch of holds on all nodes, and returns one result for each hold.
 pub(super) async fn renew(call: &QuorumCall, entries: Vec<Renew>) -> Vec<Result<Renewed, StepError>> {
     let quorum = &call.quorum;
     let track = |entry: Renew| {
+        // The grants of a restarted node are ignored for at least the longest lease, so the quorum must know this one.
         quorum.note_lease(entry.lease);
+        // Dropping the request marks it as unanswered for good, because slow nodes may run it after this step.
         drop(entry.requests.sending(call.sent));
         let state = quorum.owners.track(&entry.owner, &entry.requests, quorum.nodes.len());
         (entry, state)
@@ -65,8 +69,8 @@ pub(super) async fn renew(call: &QuorumCall, entries: Vec<Renew>) -> Vec<Result<
         }
     }
 
-    // Restore only the holds that a majority has just confirmed. This also covers the nodes that reply after this step
-    // has returned.
+    // Restore only the holds that a majority has just confirmed. `restore_missing` handles one node's reply. It runs
+    // for the replies so far, and through `detach` for those that arrive after this step has returned.
     let confirmed: Vec<_> = tallies.iter().map(NodeTally::has_majority).collect();
     let call = call.clone();
     let restore_missing = move |(node, reply)| {
@@ -93,6 +97,8 @@ fn verdict(tally: &NodeTally<'_>) -> Option<Renewed> {
 }
 
 /// One node's result for the hold at `index`. If the whole request has failed, that is the error of every hold.
+///
+/// `None` if the reply is malformed and has no such result.
 fn entry_result(reply: &Result<Reply, StepError>, index: usize) -> Option<Result<&Renewed, &StepError>> {
     match reply {
         Ok(Reply::Renewed(results)) => results.get(index).map(Result::as_ref),
@@ -100,7 +106,7 @@ fn entry_result(reply: &Result<Reply, StepError>, index: usize) -> Option<Result
     }
 }
 
-/// Sends the batch to one node, and records in the owner states which holds it has.
+/// Sends the batch to one node, and notes in the owner states which holds that node has.
 async fn renew_on_node(call: QuorumCall, node: usize, batch: TrackedRenewals) -> Result<Reply, StepError> {
     let entries = batch.iter().map(|(entry, state)| Renew {
         requests: Arc::clone(&state.nodes[node].requests),

@@ -1,11 +1,11 @@
-//! Merges the signals of all nodes into one channel.
+//! Merges the signals of a quorum's nodes, which are independent Redis masters, into one channel.
 //!
 //! Each node that releases a lock publishes its own signal, so one release arrives several times. One task for each
 //! channel subscribes on all nodes, and relays a single signal for each release. A signal from any one node is enough
 //! for that.
 //!
-//! A release runs on a majority of the nodes, and any two majorities share a node. So the merged subscription misses no
-//! release, and counts as *live*, while the subscriptions on a majority are live.
+//! A release runs on a majority of the nodes, and any two majorities share a node. So while the subscriptions on a
+//! majority work, the merged one misses no release. It then counts as *live*, which tells waiters to rely on it.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -28,6 +28,7 @@ const SIGNAL_DEDUP_WINDOW: Duration = Duration::from_millis(20);
 /// The subscription to a channel on one node.
 struct NodeSubscription {
     subscription: Subscription,
+    /// The channel's count of signals at the last `update`.
     signals_seen: u64,
     is_live: bool,
     /// Whether the node has sent a signal that is not relayed yet.
@@ -60,7 +61,9 @@ pub(super) async fn relay(quorum: Weak<Quorum>, channel: Arc<Channel>) {
         duplicate_until: None,
     });
     let (mut nodes, majority): (Vec<_>, _) = (nodes.collect(), quorum.majority);
+    // This task must not keep the quorum alive.
     drop(quorum);
+    // Updates all nodes and the channel's liveness, and returns how many nodes have a signal that is not relayed yet.
     let count_signals = |nodes: &mut [NodeSubscription]| {
         nodes.iter_mut().for_each(NodeSubscription::update);
         channel.set_live(nodes.iter().filter(|node| node.is_live).count() >= majority);
@@ -76,7 +79,9 @@ pub(super) async fn relay(quorum: Weak<Quorum>, channel: Arc<Channel>) {
                 break;
             }
         }
+        // 0 is the message that a release publishes.
         channel.message(Some(0));
+        // The nodes that have not signalled this release yet may still do so.
         for node in &mut nodes {
             node.duplicate_until = (!node.has_signal).then(|| Instant::now() + SIGNAL_DEDUP_WINDOW);
             node.has_signal = false;

@@ -1,4 +1,4 @@
-//! Counts how one step has ended on each node of a quorum.
+//! Counts how one step has ended on each node (Redis master) of a quorum.
 //!
 //! The steps record each reply or error here, and ask whether a majority agrees. If none does, the tally builds the
 //! error for the caller, which lists the outcome on every node.
@@ -57,8 +57,10 @@ impl<'a> NodeTally<'a> {
         self.silences.extend(error.silence().map(|silence| (node, silence)));
         self.outcomes[node] = match &error.cause {
             Cause::Unreachable(detail) => NodeOutcome::Unreachable(detail.clone()),
+            // A healthy node can be silent for this short a time, so it is not reported as unreachable.
             Cause::NoReply(_, silence) if *silence < NO_REPLY_AFTER => NodeOutcome::Pending,
             Cause::NoReply(_, silence) => NodeOutcome::Unreachable(no_reply("answer", *silence)),
+            // The request came after its use-by, or its owner id was revoked before it could be sent.
             Cause::Late | Cause::Revoked => NodeOutcome::Unreachable("too slow".to_owned()),
             Cause::ResultLost => NodeOutcome::Unreachable("the reply was lost".to_owned()),
             Cause::Refused(refusal, detail) => NodeOutcome::Refused(*refusal, detail.clone()),
@@ -68,6 +70,7 @@ impl<'a> NodeTally<'a> {
             }
             Cause::Tls(fault, detail) => NodeOutcome::Unreachable(format!("{fault}: {detail}")),
             Cause::NotHeld => NodeOutcome::NotThere,
+            // The node has restarted and may have lost locks, so its grants do not count for the time `left`.
             Cause::Quarantined { left } => NodeOutcome::Restarted { counts_in: *left },
             &Cause::Unconfirmed { confirmed, wanted } => NodeOutcome::Unconfirmed { confirmed, wanted },
             Cause::Invalid(error) => NodeOutcome::Refused(Refusal::Other, error.to_string()),
@@ -84,7 +87,7 @@ impl<'a> NodeTally<'a> {
         self.count(&NodeOutcome::Done) >= self.quorum.majority
     }
 
-    /// Whether a majority has no record of the owner.
+    /// Whether a majority has replied that the owner does not hold the lock there.
     pub(super) fn is_gone(&self) -> bool {
         self.count(&NodeOutcome::NotThere) >= self.quorum.majority
     }
@@ -94,6 +97,7 @@ impl<'a> NodeTally<'a> {
     /// That is the case if the nodes that replied and the silent ones together are a majority. The services then treat
     /// the error as a timeout.
     fn decisive_silence(&self) -> Option<Duration> {
+        // `possible` counts the nodes that have replied or still might. A pending node has a silence of zero.
         let (mut possible, mut longest) = (0, None);
         for (node, outcome) in self.outcomes.iter().enumerate() {
             let timed_out = self.silences.iter().find(|(silent, _)| *silent == node);

@@ -51,7 +51,10 @@ pub(crate) trait Calls: Sync {
         &RENEW
     }
 
-    /// Builds one call that renews a batch of holds. They must have the same mode, lease and longest lease.
+    /// Builds one call that renews a batch of holds.
+    ///
+    /// The script gets some values only once, so all holds must agree in them: the hash's field `mode`, the lease, and
+    /// the *longest lease*. That is the longest ever requested for the hold. The script cuts a longer TTL to it.
     fn renew(&self, batch: &[&Renew], window: Window) -> ScriptCall {
         renew_locks_call(self.renewal(batch[0].target.spec), batch, window)
     }
@@ -77,7 +80,9 @@ pub(crate) trait Calls: Sync {
             }
             (Action::AwaitLatch { .. }, &[Value::Int(count), Value::Int(left)]) => Outcome::Latch {
                 count,
+                // -1 means that the latch has no TTL.
                 time_left: u64::try_from(left).ok(),
+                // On Redis, the server time of the reply tells the waiter's next request what it has already seen.
                 version: None,
             },
             _ => return None,
@@ -87,8 +92,11 @@ pub(crate) trait Calls: Sync {
 
 /// Builds the call of a script that grants through the function `grant` in `grant.lua`.
 ///
-/// That function expects three keys and five arguments, which come first. The script's own `keys` and `argument`
-/// follow.
+/// That function expects these first, and the script's own `keys` and `argument` follow:
+///
+/// - Three keys: the main key, the *clock key* that keeps the fencing tokens rising, and the key in which Redisson
+///   keeps its own fencing token (the *peer token*).
+/// - Five arguments: the owner id, the lease, the number of tokens to reserve, and the two of the window.
 pub(super) fn grant_call(
     script: &'static Script,
     step: &Acquire,
@@ -102,6 +110,9 @@ pub(super) fn grant_call(
 }
 
 /// Builds the call of a script that acquires an uncontended mutex through `uncontended.lua`.
+///
+/// It has the three keys of [`grant_call`], the key that records yields and priorities, and the key of the grant record
+/// if that is separate.
 pub(super) fn uncontended_call(script: &'static Script, step: &Acquire, window: Window) -> ScriptCall {
     let target = &*step.target;
     let keys = [
@@ -129,7 +140,8 @@ pub(super) fn counter_call(
 
 /// Builds the call of a script that renews a batch through `renewal.lua`.
 ///
-/// The arguments are the window and the two leases, then the script's own `arguments`, and then the owner ids.
+/// The arguments are the window, the lease and the longest lease. The script's own `arguments` follow, and then the
+/// owner ids.
 pub(super) fn renewal_call(
     script: &'static Script,
     batch: &[&Renew],
@@ -145,6 +157,7 @@ pub(super) fn renewal_call(
 /// Builds the call that renews a batch of locks. Grant records that have a key of their own are renewed too.
 pub(super) fn renew_locks_call(script: &'static Script, batch: &[&Renew], window: Window) -> ScriptCall {
     let spec = batch[0].target.spec;
+    // The expected field `mode` of the hashes. A plain mutex is a string, so `None` adds no argument for it.
     let mode = (spec.layout == Layout::Redisson).then(|| spec.mode());
     let mut keys: Vec<_> = batch.iter().map(|entry| entry.target.key()).collect();
     keys.extend(batch.iter().filter_map(|entry| entry.target.grant_key()));

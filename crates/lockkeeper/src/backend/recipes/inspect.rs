@@ -19,6 +19,7 @@ use crate::engine::{Holder, Inspection, Layout, NO_MARK, all_specs};
 /// Interprets the keys of one name.
 pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
     let grant = take_grant(&mut stored.content).or(stored.grant);
+    // The latest fencing token: the last one that the hold has reserved, or the one in Redisson's own key.
     let token = grant.map(GrantRecord::last).max(stored.peer_token).map(Token::new);
     let age = grant.and_then(|grant| stored.server_time.checked_sub(grant.since));
     let mark = stored.mark.unwrap_or(NO_MARK);
@@ -45,6 +46,7 @@ pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
     // library, the record is left over from an earlier hold, and its age does not apply.
     let is_shared = matches!(found.kind, Some(ObjectKind::RwLock | ObjectKind::Semaphore));
     for holder in &mut found.holders {
+        // `process_of` recognises only Lockkeeper's owner ids.
         if (holder.writes || !is_shared) && process_of(&holder.owner).is_some() {
             holder.held_for = age.map(Duration::from_micros);
         }
@@ -56,7 +58,9 @@ pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
     }
 }
 
-/// Whether a key that looks like a lock may be application data, because no lock library would write its holders.
+/// Whether a key that looks like a lock may be application data.
+///
+/// That is the case if its supposed holders do not look like the owner ids that a lock library writes.
 pub(crate) fn may_be_data(found: &Inspection) -> bool {
     let are_owners = || found.holders.iter().all(|holder| has_owner_shape(&holder.owner));
     let is_plain = |holder: &Holder| may_be_plain(&holder.owner, holder.time_left.is_some());
@@ -94,6 +98,7 @@ fn waited_for(stored: StoredKeys) -> Inspection {
 
 /// The holders in a hash, with their hold counts; `None` if the hash is not a lock.
 fn holders(fields: &BTreeMap<String, String>, time_left: Option<u64>) -> Option<Vec<Holder>> {
+    // A hash without expiry counts as a lock only if it has exactly the fields of a mutex.
     if time_left.is_none() && is_data(fields) {
         return None;
     }
@@ -130,6 +135,7 @@ fn number(text: &str, stored: &StoredKeys) -> Option<Inspection> {
     if text.parse::<i64>().is_err() || !is_known && stored.time_left.is_some() {
         return None;
     }
+    // Without leased permits or a kind record, as for Redisson's counters, the kind is just `Number`.
     let mut kinds = all_specs().map(|spec| spec.kind);
     let kind = match &stored.permits {
         Some(_) => ObjectKind::Semaphore,
@@ -144,6 +150,7 @@ fn number(text: &str, stored: &StoredKeys) -> Option<Inspection> {
     let number = parse_counter(text);
     match kind {
         ObjectKind::Semaphore => {
+            // Expired permits (`ended`) are available, although the stored counter does not include them yet.
             found.counts.available_permits = number.map(|number| number + permits.ended);
             found.counts.acquired_permits = number.and(Some(permits.held));
         }

@@ -18,7 +18,9 @@ use crate::engine::{Layout, ObjectSpec, Target, Topic};
 /// A listing must look for these keys too, or it would miss those objects.
 const REVEALING_PREFIXES: [&str; 2] = ["redisson_lock_queue:", "lockkeeper_mark:"];
 
-/// The start of the clock key, from which the fencing tokens come. The keeper's prefix follows.
+/// The start of the *clock key*, which many names share. It keeps their fencing tokens rising if the clock steps back.
+///
+/// The keeper's prefix follows, which is the optional text that a keeper puts before all its names.
 ///
 /// If the server requires all keys of a script to be in one slot, as a cluster does, the connection replaces the hash
 /// tag `aaaa` with one that has the slot of the lock's name.
@@ -74,6 +76,7 @@ impl Target {
     /// A quorum uses it to clean up after a failed attempt without waking any waiter.
     pub(crate) fn without_signal(&self) -> Self {
         let quiet = Self::new(self.spec, self.name.clone());
+        // Fill the copy's cache of keys in advance, with another channel.
         quiet.derived(|| ObjectKeys {
             channel: self.name.prefixed("lockkeeper_quiet"),
             ..ObjectKeys::new(self.spec, &self.name)
@@ -121,7 +124,7 @@ impl Target {
         &self.keys().queue
     }
 
-    /// The yield record, which says for which waiters a free object is kept (see `turns/record.rs`).
+    /// The yield record, which says for which waiters a free object is kept during a yield or a priority.
     pub(in crate::backend) fn yield_key(&self) -> &str {
         &self.keys().yielding
     }
@@ -184,7 +187,7 @@ impl Target {
         &self.keys().fair_queue
     }
 
-    /// The timeouts of the fair waiters, in milliseconds of server time.
+    /// The times at which the waiters of a fair mutex count as dead, in milliseconds of server time.
     pub(in crate::backend) fn timeout_key(&self) -> String {
         self.name.prefixed("redisson_lock_timeout")
     }
@@ -201,8 +204,9 @@ impl Target {
         self.name.suffixed("")
     }
 
-    /// The waiting writers of a read-write lock, each scored by the expiry of its intent in milliseconds of server
-    /// time.
+    /// The waiting writers of a read-write lock, which keep new readers out.
+    ///
+    /// Each is scored by when its entry expires, in milliseconds of server time.
     pub(in crate::backend) fn writers_key(&self) -> String {
         self.name.prefixed("lockkeeper_writer")
     }
@@ -244,12 +248,14 @@ impl Target {
 ///
 /// Returns `None` for most helper keys, because the scan finds their object by its main key.
 pub(crate) fn name_of(key: &str) -> Option<&str> {
+    // Helper keys have reserved forms, which no object's name may have.
     name_revealed_by(key).or_else(|| check_unreserved(key).is_ok().then_some(key))
 }
 
 /// Extracts the object's name from a helper key that can exist without its main key. `None` for any other key.
 pub(crate) fn name_revealed_by(key: &str) -> Option<&str> {
     let name = REVEALING_PREFIXES.iter().find_map(|prefix| key.strip_prefix(prefix))?;
+    // Remove the braces that were added as a hash tag. A name with a hash tag of its own got none.
     let bare = name.strip_prefix('{').and_then(|name| name.strip_suffix('}'));
     Some(bare.filter(|bare| !bare.contains(['{', '}'])).unwrap_or(name))
 }

@@ -21,7 +21,7 @@ const MAX_TOKEN_LEAD_MICROS: u64 = 60 * 60 * 1_000_000;
 pub(crate) enum Message {
     /// An ordinary signal. The meaning of the number depends on the object.
     Number(i64),
-    /// A yield has begun: the lock is left free for clients outside its queue. Redisson reads this as the number 0.
+    /// A yield has begun: the lock is left free for clients outside its queue.
     OutsideTurn,
     /// A payload in no known format.
     Unknown,
@@ -30,6 +30,9 @@ pub(crate) enum Message {
 }
 
 /// The payload of [`Message::OutsideTurn`].
+///
+/// Redisson reads it as the number 0, which means a release. Lockkeeper's queued waiters can tell it from `0`, and keep
+/// sleeping.
 pub(crate) const OUTSIDE_TURN: &str = "00";
 
 impl Message {
@@ -70,6 +73,8 @@ impl From<i64> for Message {
 
 impl QueueEntry {
     /// Parses a stored entry, which has the form `<ttl> <tokens> <owner id>`.
+    ///
+    /// A hand-off to this waiter gives the lock that TTL (`life`), and reserves that many fencing tokens (`block`).
     pub(in crate::backend) fn read(entry: &str) -> Option<(Owner, Self)> {
         let mut words = entry.splitn(3, ' ');
         let queue_entry = Self {
@@ -85,7 +90,9 @@ impl QueueEntry {
     }
 }
 
-/// The grant of a remote hand-off that expires at `ends`, in milliseconds of server time.
+/// The grant of a remote hand-off, with `block` fencing tokens from `first_token` on.
+///
+/// Its provisional lease has the length `life`, and expires at `ends`, in milliseconds of server time.
 pub(crate) fn remote_grant(first_token: u64, block: u32, ends: u64, life: Duration) -> RemoteGrant {
     RemoteGrant {
         first_token,
@@ -98,26 +105,30 @@ pub(crate) fn remote_grant(first_token: u64, block: u32, ends: u64, life: Durati
 
 /// Computes how long a handed-off lock lasts, counted from the waiter's last busy reply.
 ///
-/// `busy_at` is the server time of that reply in microseconds. Returns `None` if the waiter must not rely on the
-/// message, and has to confirm the grant with a request.
+/// The message may have been delayed, so the waiter cannot count from its arrival. But it knows both when it sent its
+/// last request, and the server time of the busy reply: `busy_at`, in microseconds.
+///
+/// Returns `None` if the waiter must not rely on the message, and has to confirm the grant with a request.
 fn outlasts(grant: &RemoteGrant, busy_at: u64) -> Option<Duration> {
     let expires_at = grant.ends.checked_mul(1_000)?;
     let granted_at = expires_at.saturating_sub(u64::try_from(grant.life.as_micros()).ok()?);
-    // Any client can publish on the channel, so reject values that the server would not send.
+    // Any client can publish on the channel, so reject values that the server would not send. A real token is at or
+    // slightly above the server time of its grant.
     let is_plausible = grant.first_token.checked_sub(granted_at)? <= MAX_TOKEN_LEAD_MICROS;
     // The message is stale in two cases:
     //
-    // - The hand-off came more than one and a half poll intervals after the busy reply. The clocks may have drifted so
-    //   far since then that too little time would be left for the first renewal.
-    // - The busy reply came after the hand-off, so that grant has already ended. The hand-off is dated in whole
-    //   milliseconds, hence the 1,000 microseconds.
+    // - The hand-off came more than one and a half poll intervals after the busy reply (the interval is in
+    //   milliseconds, hence 1,500). The waiter must allow for clock drift over all that time, so too little of the
+    //   lease might be left for the first renewal.
+    // - The busy reply came after the hand-off. The waiter did not hold the lock then, so that grant has already ended.
+    //   The hand-off is dated in whole milliseconds, hence the 1,000 microseconds.
     let is_stale = granted_at > busy_at + QUEUE_POLL_INTERVAL * 1_500 || granted_at + 1_000 <= busy_at;
     let left = Duration::from_micros(expires_at.checked_sub(busy_at)?);
     (is_plausible && !is_stale).then_some(left)
 }
 
 impl Notice {
-    /// Parses a payload. Returns `None` if it is not a hand-off message.
+    /// Parses `retry-after <ms>` or `granted <first token> <tokens> <expiry> <ttl> <owner id>`. `None` for other text.
     fn read(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
         let kind = words.next()?;

@@ -18,6 +18,7 @@ use crate::engine::{OwnerIds, StepError, Target};
 /// TTL of the kind record in milliseconds, from the last time the counter was set, added to or counted down.
 const KIND_RECORD_TTL: u64 = 24 * 60 * 60 * 1000;
 
+/// The Lua version of this file. `MAX_KIND_LEN` is the length of the longest valid kind record.
 pub(super) const NUMBER_LUA: LuaLibrary = library!("number.lua", KIND_RECORD_TTL, MAX_KIND_LEN);
 
 /// Returns the counter, or `None` if there is none. Fails if the keys hold another kind of object.
@@ -25,9 +26,11 @@ pub(super) fn read_counter(store: &mut Store<'_>, target: &Target) -> Result<Opt
     let exists = store.check_kind(target.key(), "string")?;
     let has_permits = store.check_kind(&target.permits_key(), "zset")?;
     let other = kind_on_record(store, target).filter(|known| known != target.spec.kind.name());
+    // Only the semaphore with leased permits has owner ids of the form `Permits`.
     if has_permits && target.spec.owner_ids != OwnerIds::Permits {
         return Err(wrong_kind(other.as_deref().unwrap_or("permits")));
     }
+    // A kind record without its counter is a leftover, and is ignored.
     if let Some(other) = other.filter(|_| exists && !has_permits) {
         return Err(wrong_kind(&other));
     }

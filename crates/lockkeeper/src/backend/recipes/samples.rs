@@ -18,8 +18,10 @@ use crate::engine::{
     Release, Renew, SEMAPHORE, Step, Target, Waiting,
 };
 
+/// The lease of the samples, in milliseconds.
 const LEASE: u64 = 5_000;
 
+/// The use-by and the timeout of the sample requests, in microseconds.
 pub(crate) const WINDOW: Window = Window {
     use_by: 1_700_000_000_000_000,
     timeout: 2_000_000,
@@ -33,12 +35,15 @@ pub(crate) fn target(spec: &'static ObjectSpec, name: Name) -> Arc<Target> {
 /// An owner id in the object's format.
 pub(crate) fn owner(spec: &ObjectSpec) -> Owner {
     Owner::from_text(match spec {
+        // One permit id, which has 32 hexadecimal digits.
         spec if spec == &SEMAPHORE => "61616161616161616161616161616161",
         _ => "asker:1",
     })
 }
 
 /// One sample of each operation of an object, ordered so that the later ones find state to work on.
+///
+/// The numbers in the samples are arbitrary valid values.
 pub(crate) fn operations(spec: &ObjectSpec) -> Vec<Action> {
     match spec.kind {
         ObjectKind::Mutex => vec![Action::RaiseToken {
@@ -100,8 +105,11 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
     let calls = calls_of(target.spec);
     let asking = Acquire::new(target, owner, LEASE);
     let mut steps = vec![Step::Inspect(Inspect(target.name.clone()))];
+    // Building the call fails for an object that cannot be acquired, such as a latch.
     if calls.acquire(&asking, WINDOW).is_ok() {
         let waiting = |waited| Waiting { waited, grace: 2_000 };
+        // Three acquires: a try, a caller that has just begun to wait, and one that has waited long. The two waiters
+        // also declare a total of 3 permits, which only a semaphore reads.
         steps.extend([None, Some(0), Some(LEASE)].map(|waited| {
             Step::Acquire(Acquire {
                 waiting: waited.map(waiting),
@@ -119,6 +127,7 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
             }]));
         }
         if target.spec.kind == ObjectKind::RwLock {
+            // An acquire with `from` replaces that owner's hold, so it is an upgrade or a downgrade.
             let other = Owner::from_text("asker:2");
             for (owner, from) in [(owner, &other), (&other, owner)] {
                 steps.push(Step::Acquire(Acquire {
@@ -131,7 +140,8 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
     }
     let mut changes = 0;
     for action in operations(target.spec) {
-        // Each change needs a new idempotency key, or it would count as a retry.
+        // Each change needs a new idempotency key, or it would count as a retry. The first change, and actions whose
+        // result is not stored, use the owner id itself.
         let idempotency_key = match changes {
             0 => owner.clone(),
             _ if action.is_change() => Owner::from_text(&format!("{}:{changes}", owner.as_str())),

@@ -44,6 +44,7 @@ pub(crate) enum HeldBy {
 
 /// Finds out whether `owner` holds the lock. Fails if the key is not a lock of the target's layout and mode.
 pub(crate) fn held_by(store: &mut Store<'_>, target: &Target, owner: &str) -> Result<HeldBy, StepError> {
+    // A mutex has the empty mode, which means that its hash must have no field `mode`.
     let mode = Some(target.spec.mode()).filter(|mode| !mode.is_empty());
     let is_caller = match (store.get(target.key()).map(|entry| &entry.value), target.spec.layout) {
         (None, _) => return Ok(HeldBy::Nobody),
@@ -63,7 +64,10 @@ pub(crate) fn renew_lock(store: &mut Store<'_>, target: &Target, entry: &Renew) 
     if held_by(store, target, entry.owner.as_str()) != Ok(HeldBy::Caller) {
         return Renewed::Gone;
     }
+    // The TTL rises to the lease. It is cut to the longest lease ever requested for this hold, which it can exceed only
+    // after the clock has stepped back.
     store.clamp_ttl(target.key(), entry.lease, entry.longest);
+    // A grant record that has a key of its own must last as long as the lock.
     token::extend_record(store, target, entry.lease);
     Renewed::Held
 }

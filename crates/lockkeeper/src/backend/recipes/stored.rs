@@ -11,7 +11,7 @@ use crate::base::random::HashMap;
 use crate::base::token::Token;
 use crate::engine::{Holder, MARK_LIMIT, ObjectSpec, OwnerIds, WRITER, all_specs};
 
-/// Tokens and counts stay below this, so that they are exact in Lua and JavaScript too.
+/// Tokens and counts stay below this bound, 2^53, so that they are exact in Lua and JavaScript too.
 pub(crate) const NUMBER_LIMIT: u64 = Token::LIMIT;
 
 /// The message of the error for a token that would reach [`NUMBER_LIMIT`].
@@ -39,11 +39,12 @@ pub(crate) fn grant_field(owner: &str) -> String {
 ///
 /// With this record, a retried acquire gets the same tokens again, and an inspection can report the age of the hold.
 ///
-/// The text must never be a single number. Redisson's read-write lock takes each number in the hash for a hold count,
-/// and would loop that many times if it was used on the same name.
+/// The text must never be a single number. Suppose that Redisson's read-write lock is used on a mutex's name by
+/// mistake. Its script takes each number in the hash for a count of re-entrant holds, and loops that many times. With a
+/// number as large as a token, that would block the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GrantRecord {
-    /// The first token of the block that was reserved for the hold.
+    /// The first token of the *block*, the consecutive tokens that were reserved for the hold and its local hand-offs.
     pub(crate) first: u64,
     /// The number of tokens in that block.
     pub(crate) size: u32,
@@ -79,7 +80,9 @@ pub(crate) fn parse_token(text: &str) -> Option<u64> {
 
 /// Whether a hash without expiry is application data rather than a mutex.
 ///
-/// The hash of a mutex has one owner id with a hold count, and at most that owner's grant record besides.
+/// A caller would wait forever for such data, and a forced release would destroy it. The hash of a mutex has one owner
+/// id with a *hold count*, the positive number of times that this owner has locked it. Its only other field can be that
+/// owner's grant record.
 pub(crate) fn is_data(fields: &BTreeMap<String, String>) -> bool {
     // The owner id sorts before the field of its record.
     let is_lock = |(owner, holds): (&String, &String)| {
@@ -170,7 +173,7 @@ pub(crate) struct StoredKeys {
     pub(crate) time_left: Option<u64>,
     /// The grant record, if it is stored in a separate key and not in the lock's hash.
     pub(crate) grant: Option<GrantRecord>,
-    /// The fencing token in Redisson's token key.
+    /// The value of the counter from which Redisson's fenced lock takes the tokens of this name.
     pub(crate) peer_token: Option<u64>,
     /// The server time at which the keys were read, in microseconds.
     pub(crate) server_time: u64,

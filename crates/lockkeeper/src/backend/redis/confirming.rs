@@ -5,8 +5,8 @@
 //! same connection*, and blocks that connection meanwhile. On a shared connection it would delay all other requests, so
 //! each such step gets a connection of its own from this pool.
 //!
-//! The user configures the number of replicas. Counting the connected ones would not be safe, because a failover may
-//! promote a replica that is not connected at the moment.
+//! The user configures the number of replicas. Waiting only for those that are currently connected would not be safe,
+//! because a failover may promote a disconnected one, which lacks the write.
 
 use std::sync::Arc;
 
@@ -49,6 +49,7 @@ impl ConfirmingPool {
     pub(super) const fn slots_for(&self, step: &Step) -> Option<&Semaphore> {
         match step {
             Step::Acquire(_) => Some(&self.acquires),
+            // Only the write of a job's mark needs this. It shares the limit of the acquires.
             Step::Operate(step) if needs_confirmation(step) => Some(&self.acquires),
             Step::Renew(_) => Some(&self.renewals),
             _ => None,
@@ -63,7 +64,7 @@ impl ConfirmingPool {
     ) -> Result<PoolCheckout<'a>, StepError> {
         let began = Instant::now();
         let checkout = async {
-            // The semaphore is never closed.
+            // Acquiring fails only on a closed semaphore, and this one is never closed. So `slot` is always `Some`.
             let slot = slots.acquire().await.ok();
             let connection = match self.pool.take() {
                 Some(connection) => connection,
@@ -71,12 +72,15 @@ impl ConfirmingPool {
             };
             Ok(self.wrap(connection, slot))
         };
+        // The error says what did not arrive in time.
         let missing = "free connection on which replicas could confirm";
         let timed_out = |_| StepError::none(Cause::NoReply(missing.to_owned(), began.elapsed()));
         timeout_at(until, checkout).await.map_err(timed_out)?
     }
 
-    /// Opens a new connection for a step whose first connection is silent. It needs no further permit.
+    /// Opens a new connection for a step whose first connection is silent. The step is then sent on both.
+    ///
+    /// The first connection has already taken the step's permit, so this one needs none.
     ///
     /// The idle connections are closed, because they may be dead too.
     pub(super) async fn checkout_new(&self) -> Result<PoolCheckout<'_>, StepError> {
@@ -99,6 +103,7 @@ impl ConfirmingPool {
 pub(super) struct PoolCheckout<'a> {
     pub(super) connection: Connection,
     pool: &'a Pool,
+    /// The permit, which is released when this value is dropped.
     _slot: Option<SemaphorePermit<'a>>,
 }
 

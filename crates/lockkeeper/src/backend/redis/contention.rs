@@ -10,7 +10,9 @@ use std::time::Duration;
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::name::Name;
 
-/// How long a name counts as contended after a sign of contention. It wastes at most one cheap request in this time.
+/// How long a name counts as contended after a sign of contention.
+///
+/// A name that stays contended thus wastes only about one cheap request in this time.
 const CONTENTION_TTL: Duration = Duration::from_secs(1);
 
 /// The size of the table. Names are hashed into it, and a collision only sends a name to the general scripts.
@@ -48,7 +50,8 @@ impl Contention {
 
     /// Records that the cheap acquire script has declined for a reason that concerns all names.
     ///
-    /// For example, it declines every request while the latest fencing token is ahead of the server's clock.
+    /// For example, that script uses the server's time as the fencing token. So it declines every request while the
+    /// latest token is ahead of that time.
     pub(super) fn note_for_all_acquires(&self, now: Moment) {
         self.of_all_acquires.raise(now.plus(CONTENTION_TTL));
     }

@@ -51,14 +51,16 @@ impl Drop for DriverConnection {
 
 /// Connects to `target` on the current runtime. The caller enforces the timeout.
 ///
-/// Error messages name `deployment`, and leave out its credentials. The future is boxed so that it is compiled only
-/// once.
+/// `deployment` is the configuration as the user gave it. It differs from `target` behind sentinels, where `target` is
+/// one sentinel or the current master. Error messages name `deployment`, and leave out its credentials. The future is
+/// boxed so that it is compiled only once.
 pub(super) fn connect<'a>(
     target: &'a RedisConfig,
     deployment: &'a RedisConfig,
     on_push: PushHandler,
 ) -> BoxFuture<'a, Result<DriverConnection, StepError>> {
     let settings = AsyncConnectionConfig::new()
+        // The driver's own timeouts are off, because the callers enforce theirs.
         .set_connection_timeout(None)
         .set_response_timeout(None)
         // The requests of many tasks should go out in one write. The default limits, 50 requests and 8 KiB, would split
@@ -71,6 +73,7 @@ pub(super) fn connect<'a>(
         });
     let failed = move |error| not_connected(deployment, &error);
     Box::pin(async move {
+        // Lockkeeper opens the stream for any TCP address, unless it comes with the driver's own certificates.
         let hosts = match target.info.addr() {
             ConnectionAddr::Tcp(host, port)
             | ConnectionAddr::TcpTls {
@@ -83,6 +86,7 @@ pub(super) fn connect<'a>(
         };
         let settings = &settings;
         let attempt = |address| async move { open(target, &address, settings.clone()).await.map_err(failed) }.boxed();
+        // A host name can resolve to several addresses. The search tries them, and takes the first that connects.
         HostSearch::of(&hosts).run(attempt).await
     })
 }

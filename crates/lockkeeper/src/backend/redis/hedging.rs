@@ -9,7 +9,8 @@
 //!    tries a further one after each quarter of the timeout.
 //! 3. The first reply to any of these requests is the result.
 //!
-//! It is harmless if several of the requests run, because each carries an owner id or an idempotency key.
+//! It is harmless if several of the requests run, because each carries an owner id or an idempotency key. The two
+//! exceptions, a forced release and leaving a barrier, are never hedged.
 
 use std::future::pending;
 use std::ops::Deref;
@@ -33,6 +34,9 @@ use crate::engine::{Action, Answer, BarrierAction, Cause, ForceRelease, Inspect,
 type HedgeResult = Result<Answer, StepError>;
 
 /// Performs one step within `timeout`.
+///
+/// Most steps use the shared `reconnecting` connection. A step that replicas must confirm takes a connection of its own
+/// from the pool `confirming`.
 pub(super) async fn perform(
     reconnecting: &Arc<ReconnectingConnection>,
     confirming: Option<&ConfirmingPool>,
@@ -51,6 +55,7 @@ pub(super) async fn perform(
     let connection = if let (None, Some(connection)) = (confirming, reconnecting.current()) {
         StepConnection::Shared(Checkout::new(reconnecting, connection))
     } else {
+        // `None` means that no connection has been found silent yet.
         let connection = hedge.connect(None).boxed().await?;
         sent = Instant::now();
         connection
@@ -65,8 +70,8 @@ pub(super) async fn perform(
 
 /// The hedge delay of a step: how long its first connection may be silent before a second one is tried.
 ///
-/// The second request must still fit into the timeout, and an acquire also into its lease. Steps that must not run
-/// twice get the whole timeout, so they are never hedged.
+/// The second request must still fit into the timeout, and an acquire also into its lease. So the delay is only a
+/// fraction of that time. Steps that must not run twice get the whole timeout, so they are never hedged.
 fn delay_of(step: &Step, timeout: Duration, is_confirmed: bool) -> Duration {
     let useful = match step {
         Step::Acquire(acquire) => timeout.min(Duration::from_millis(acquire.lease)),
@@ -127,17 +132,21 @@ impl<'a> HedgedStep<'a> {
             retry_after: self.delay.max(timeout / 4),
             timeout,
         };
+        // The id of the latest connection that got the request. While it is that of the first, nothing was resent.
         let latest_id = AtomicU64::new(before.0);
+        // Candidate 0 is the first request, and candidate 1 is the resending. The race restarts each candidate after
+        // `retry_after`. The first request exists only once, so its restarts just stay pending.
         let mut first = Some(first.map(Ok).boxed());
         let attempt = |candidate| match candidate {
             0 => first.take().unwrap_or_else(|| pending().boxed()),
             _ => self.resend(before, &latest_id).boxed(),
         };
         // The error reports the silence up to the end of the timeout. Measuring it afterwards would overstate it,
-        // because a busy client notices the timeout late.
+        // because an overloaded client notices the timeout late.
         let silence = Cause::no_reply("answer", self.reconnecting.server.description(), self.until - sent);
         match race.run(2, attempt).await {
             Ok(result) if latest_id.load(Ordering::Relaxed) == before.0 => result,
+            // The step was sent more than once, so another of its requests may have run too.
             Ok(result) => after_unanswered(result),
             Err(_) => Err(StepError::possible(silence)),
         }
@@ -155,6 +164,7 @@ impl<'a> HedgedStep<'a> {
             sleep(self.delay).await;
         }
         let connection = self.connect(Some(latest_id.load(Ordering::Relaxed))).await?;
+        // The silent connection has replied after all, so `connect` has returned it again.
         if latest_id.swap(connection.id, Ordering::Relaxed) == connection.id {
             return Err(StepError::not_sent("this connection has the request already"));
         }
@@ -176,6 +186,7 @@ impl<'a> HedgedStep<'a> {
             })));
         }
         let pace = ConnectPace {
+            // After this time, a further attempt to connect starts beside one that has not finished.
             stalled_after: self.delay.min(NO_REPLY_AFTER),
             // Only a renewal may shorten the backoff between attempts to connect. Otherwise many calls with short
             // timeouts would cause a flood of connections.
@@ -216,6 +227,7 @@ async fn send(connection: &Connection, step: &Step, until: Instant) -> HedgeResu
     }
 }
 
+/// Whether the request got no reply. For renewals, which have one result per hold, one such hold is enough.
 fn is_unanswered(outcome: &HedgeResult) -> bool {
     match outcome.as_ref().map(|answer| &answer.reply) {
         Ok(Reply::Renewed(results)) => results

@@ -26,6 +26,7 @@ pub(super) async fn inspect(connection: &Connection, name: &Name) -> Result<Answ
     let call = inspect_call(name.clone());
     let sent = connection.server.now();
     run(connection, &call, sent, &|reply| {
+        // The parser returns `None` for a malformed reply, and any other status counts as one.
         (reply.status == Status::Done).then_some(())?;
         let stored = read(reply.rest, reply.server_time)?;
         Some(Reply::Inspected(Box::new(recipes::inspect(stored))))
@@ -57,6 +58,9 @@ pub(super) fn inspect_call(name: Name) -> ScriptCall {
 /// Parses the script's reply after its status and `server_time`, which is in microseconds.
 fn read(rest: &[Value], server_time: u64) -> Option<StoredKeys> {
     let now = server_time / 1000;
+    // `kind`, `left` and `content` are the type, TTL and value of the main key. `record` is the grant record, `peer` is
+    // Redisson's fencing token, and `number_kind` is the kind record. `held` and `ended` count the live and the expired
+    // permits. `parties` are a barrier's participants, and `mark` is a job's mark.
     let [
         kind,
         left,
@@ -88,6 +92,7 @@ fn read(rest: &[Value], server_time: u64) -> Option<StoredKeys> {
         peer_token: text(peer).and_then(parse_token),
         server_time,
         number_kind: Some(any_text(number_kind)).filter(|kind| !kind.is_empty()),
+        // The script reports -1 if there is no set of leased permits.
         permits: (held >= 0).then_some(LeasedPermits { held, ended, holders }),
         read_holds: read_holds_of(content, read_holds)?,
         queue: queued(queue)?,
@@ -99,6 +104,7 @@ fn read(rest: &[Value], server_time: u64) -> Option<StoredKeys> {
     })
 }
 
+/// Converts the value of the main key. `kind` is its Redis type, as `TYPE` reports it.
 fn content_of(kind: &str, content: &Value) -> KeyContent {
     match (kind, content.as_map_iter()) {
         ("none", _) => KeyContent::Nothing,
@@ -137,7 +143,9 @@ fn timed(pairs: &Value, now: u64, member: fn(&Value) -> String) -> Option<Vec<Ho
         .map(|pair| {
             let [name, moment] = pair else { return None };
             let moment = text(moment).and_then(|moment| moment.parse::<f64>().ok());
+            // Formatting and parsing turns the float into an integer, and fails for one that is too large.
             let moment = moment.and_then(|moment| format!("{:.0}", moment.max(0.0)).parse::<u64>().ok());
+            // Redisson writes the expiry `NEVER` for a permit without a lease.
             let moment = moment.filter(|moment| *moment < NEVER.unsigned_abs());
             let left = moment.map(|moment| moment.saturating_sub(now));
             Some(Holder::new(member(name), left))

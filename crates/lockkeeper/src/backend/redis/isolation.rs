@@ -2,16 +2,19 @@
 //!
 //! In a network partition, a replica may be promoted while some clients still reach the old master. Both would then
 //! grant the same lock. The settings `min-replicas-to-write` and `min-replicas-max-lag` make the old master refuse
-//! writes. The doctor checks these settings, and so does a keeper behind sentinels when it connects.
+//! writes. The *doctor*, which examines a deployment, checks these settings. So does a keeper behind sentinels when it
+//! connects, unless replicas confirm its grants.
 
 use std::collections::BTreeMap;
 
 /// The highest `min-replicas-max-lag`, in seconds, with which an isolated master stops soon enough.
+///
+/// The old master should stop before a replica is promoted, which typically takes several seconds.
 const MAX_SAFE_LAG_SECS: u64 = 2;
 
 /// For how many seconds a master accepts writes after it has lost its replicas. `None` if it never stops.
 pub(crate) fn isolated_write_secs(settings: &BTreeMap<String, String>) -> Option<u64> {
-    // Redis turns this protection off if either setting is 0.
+    // Redis turns this protection off if either setting is 0. With both set, the result is the lag.
     let enabled = |name| settings.get(name)?.parse::<u64>().ok().filter(|value| *value > 0);
     enabled("min-replicas-to-write").and(enabled("min-replicas-max-lag"))
 }

@@ -23,9 +23,10 @@ use crate::error::Refusal;
 /// The `COUNT` of one `SCAN`. It is small, because the server serves no other client during the command.
 const KEYS_PER_STEP: u32 = 100;
 
-/// The pattern of the second pass. It matches the helper keys by the hash tag after their prefix.
+/// The pattern of the second pass. It matches helper keys such as `lockkeeper_mark:{name}`.
 ///
-/// Only two prefixes matter, but a pattern cannot list alternatives. So the client filters the keys itself.
+/// Only the prefixes of fair queues and of marks matter, but a pattern cannot list alternatives. So the client filters
+/// the keys itself.
 const HELPER_KEYS: &str = "*:*{*";
 
 /// The position of a listing, which the caller passes back as an opaque cursor.
@@ -67,6 +68,7 @@ pub(super) fn list<'a>(
 ) -> BoxFuture<'a, Result<Page, StepError>> {
     Box::pin(async move {
         let connection = reconnecting.checkout(until).await?;
+        // This count is `None` without sentinels. `at.failovers` is also `None` on the first page.
         let failovers = connection.server.failovers().map(|failovers| *failovers.borrow());
         if at.failovers.is_some() && at.failovers != failovers {
             return Err(master_replaced());
@@ -82,6 +84,8 @@ pub(super) fn list<'a>(
         let (cursor, mut keys) = parse_page(&reply).ok_or_else(not_understood)?;
         keys.retain(|key| !at.is_in_helper_keys || name_revealed_by(key).is_some());
         let keys = possible_objects(&connection, keys, pattern.includes_foreign, until).await?;
+        // The cursor 0 ends a pass. A pattern that matches everything has already found the helper keys, so it needs no
+        // second pass.
         let is_last = cursor == 0 && (at.is_in_helper_keys || pattern.is_everything());
         at.is_in_helper_keys |= cursor == 0;
         at.cursor = cursor;
@@ -95,6 +99,8 @@ pub(super) fn list<'a>(
 ///
 /// Most keys on a server are application data, and these checks cost about a twentieth of a full inspection. If the
 /// server refuses the check of a key, that key is kept.
+///
+/// `includes_foreign` also keeps the strings that could be plain locks of other libraries.
 async fn possible_objects(
     connection: &Connection,
     keys: Vec<&str>,
@@ -116,7 +122,7 @@ async fn possible_objects(
                 values.cmd("GETRANGE").arg(key).arg(0).arg(MAX_PLAIN_BYTES);
                 strings.push(key);
             }
-            // A list may be the queue of a fair mutex.
+            // A list may be the queue of a fair mutex. `None` means that the server has refused `TYPE`.
             Some("hash" | "list") | None => kept.push(key.to_owned()),
             Some(_) => {}
         }
@@ -125,6 +131,7 @@ async fn possible_objects(
     for (key, replies) in strings.into_iter().zip(values.chunks(2)) {
         if let [ttl, value @ Value::BulkString(_)] = replies {
             let value = any_text(value);
+            // Lockkeeper stores a string as a counter, as a job's mark, or as the owner id of a plain mutex.
             let may_be_own = value.parse::<i64>().is_ok() || is_own_id(&value);
             if !(may_be_own || includes_foreign && may_be_plain(&value, time_left(ttl).is_some())) {
                 continue;

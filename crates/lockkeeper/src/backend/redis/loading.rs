@@ -69,6 +69,7 @@ pub fn scripts() -> Vec<LuaScript> {
     };
     let mut scripts = Vec::new();
     for script in all() {
+        // The argument selects sharded pub/sub. A script that uses no pub/sub has the same source in both variants.
         let (plain, sharded) = (script.variant(false), script.variant(true));
         scripts.push(describe(script.name().to_owned(), plain));
         if sharded != plain {
@@ -82,11 +83,15 @@ pub fn scripts() -> Vec<LuaScript> {
 type LoadResults = Vec<(String, Result<(), Error>)>;
 
 /// Loads all [`scripts`] into each master and its connected replicas.
+///
+/// The replicas get them too, because a failover may promote one. A server that fails is reported in the results, and
+/// does not stop the others.
 #[inline]
 pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Result<LoadResults, Error>> {
     Box::pin(async move {
         let masters = match &deployment {
             Deployment::Cluster(seeds) => {
+                // The URL lists only some nodes, the seeds. The first of them that replies names all masters.
                 let masters = |seed| async move { Ok(SlotMap::read(seed).await?.masters_like(seed)) }.boxed();
                 select_ok::<Vec<BoxFuture<'_, Result<_, Error>>>>(seeds.iter().map(masters).collect())
                     .await?
@@ -107,6 +112,7 @@ pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Res
                         ));
                     }
                 }
+                // Behind sentinels there is only this one master, and without it no server's address is known.
                 Err(error) if node.has_sentinels() => return Err(error),
                 Err(error) => results.push((node.server(), Err(error))),
             }

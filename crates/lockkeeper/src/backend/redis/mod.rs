@@ -11,6 +11,8 @@
 //!
 //! [`server`] holds the state that all connections share. Its [`endpoint`] is a fixed address, or comes from
 //! [`sentinel`]. [`confirming`] has the connections that wait for replicas, and [`signals`] has the pub/sub connection.
+//!
+//! A parameter named `keeper` is the tokio runtime on the keeper's own thread.
 
 pub(crate) mod cluster;
 mod config;
@@ -86,7 +88,7 @@ pub(crate) struct RedisEngine {
     foreground: RwLock<Vec<Arc<ReconnectingConnection>>>,
     /// Set if replicas must confirm grants.
     confirming: Option<Arc<ConfirmingPool>>,
-    /// Whether `check_not_sharded` must still succeed before an acquire is sent.
+    /// Whether the engine must still rule out a sharding proxy (`check_not_sharded`) before it sends an acquire.
     needs_sharding_check: AtomicBool,
     signals: Arc<SignalTable>,
     updates: optimistic::Updates,
@@ -98,12 +100,14 @@ impl RedisEngine {
         Self::on(Server::new(config, clock), keeper)
     }
 
+    /// Like `new`, for a `Server` that the caller has prepared.
     fn on(server: Server, keeper: Handle) -> Arc<Self> {
         let server = Arc::new(server);
         let engine = Arc::new(Self {
             background: ReconnectingConnection::new(&server, keeper.clone()),
             foreground: RwLock::default(),
             confirming: ConfirmingPool::new(&server, &keeper).map(Arc::new),
+            // Only `WAIT` is affected by a sharding proxy, and a cluster or sentinels always name real servers.
             needs_sharding_check: AtomicBool::new(
                 server.config.replicas > 0 && !server.config.of_cluster && !server.config.has_sentinels(),
             ),
@@ -172,7 +176,11 @@ impl RedisEngine {
         find(&all)
     }
 
-    /// Connects if necessary, and returns the current run of the server process. `None` if restarts are not tracked.
+    /// Connects if necessary, and returns the current *run* of the server process, which lasts from one restart to the
+    /// next.
+    ///
+    /// A quorum uses it to notice that a node has restarted, and may have lost locks. `None` if restarts are not
+    /// tracked.
     pub(crate) async fn run(
         &self,
         connection_kind: ConnectionKind,
@@ -193,7 +201,8 @@ impl RedisEngine {
     /// Rejects `replicas=` if a proxy spreads the keys over several servers, because `WAIT` would reach only one of
     /// them.
     ///
-    /// A probe that fails proves nothing, so the next acquire tries it again.
+    /// The check is a *probe*, which writes a key and looks for it with requests that a proxy would route to different
+    /// servers. A probe that fails proves nothing, so the next acquire tries it again.
     async fn check_not_sharded(&self, timeout: Duration) -> Result<(), StepError> {
         if !self.needs_sharding_check.load(Ordering::Relaxed) {
             return Ok(());
@@ -206,6 +215,7 @@ impl RedisEngine {
             Ok(timeout_at(until, connection.probe()).await)
         });
         let timed_out = |_| StepError::none(Cause::no_reply("answer", config.server(), timeout));
+        // The three errors are a failure to connect, the probe's timeout, and the probe's own failure.
         if sharding.await?.map_err(timed_out)?? != Sharding::ByProxy {
             self.needs_sharding_check.store(false, Ordering::Relaxed);
             return Ok(());
@@ -292,8 +302,8 @@ impl Engine for RedisEngine {
 
     fn perform(&self, connection_kind: ConnectionKind, step: Step, mut timeout: Duration) -> StepFuture<'_> {
         Box::pin(async move {
-            // A lazy keeper sends steps before `ready` has succeeded, and even if it never does. So an acquire must
-            // make the check too.
+            // A keeper from `connect_lazy` sends steps before `ready` has succeeded, and even if it never does. So an
+            // acquire must make the check too.
             if matches!(step, Step::Acquire(_)) && self.needs_sharding_check.load(Ordering::Relaxed) {
                 let began = Instant::now();
                 Box::pin(self.check_not_sharded(timeout)).await?;
@@ -309,6 +319,8 @@ impl Engine for RedisEngine {
                     .await
             }?;
             if let Step::Release(release) = &step {
+                // An earlier acquire of this owner id may be unanswered. The reply says for how much longer that
+                // request could still run, so that the caller knows whether this release is final.
                 answer.open_for = steps::open_for(release, answer.stamp);
             }
             Ok(answer)
@@ -330,6 +342,7 @@ impl Engine for RedisEngine {
         })
     }
 
+    /// Finds out which of these mutexes are free, with one `PTTL` for each name.
     fn peek<'a>(&'a self, _: ConnectionKind, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
         peek_in_batches(names, PEEK_BATCH, move |batch| {
             let commands = Vec::from_iter(batch.iter().map(|name| ::redis::Cmd::pttl(name.stored())));
@@ -338,6 +351,7 @@ impl Engine for RedisEngine {
                 let until = Instant::now() + timeout;
                 let connection = background.connection(until).await?;
                 let replies = try_join_all(commands.iter().map(|command| connection.request(command, until))).await?;
+                // `PTTL` replies -2 for a missing key, which is a free mutex.
                 let found = |left| (left != ::redis::Value::Int(-2)).then(|| Occupied::until(reply::time_left(&left)));
                 Ok(replies.into_iter().map(found).collect())
             })
@@ -345,8 +359,8 @@ impl Engine for RedisEngine {
     }
 
     fn processes(&self, request: ProcessRequest, timeout: Duration) -> ProcessFuture<'_> {
-        // Prefer the foreground connection. An inspection has just shown that it is alive, and a long reply to
-        // `CLIENT LIST` delays no renewal there.
+        // Prefer the foreground connection. Such a request usually follows an inspection, which has just shown that
+        // this connection is alive, and a long reply to `CLIENT LIST` delays no renewal there.
         if let Some(connection) = self.choose(ConnectionKind::Foreground) {
             return Box::pin(async move { process::perform(&connection, request, Instant::now() + timeout).await });
         }

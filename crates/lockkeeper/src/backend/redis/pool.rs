@@ -1,7 +1,8 @@
 //! A pool of connections for commands that cannot share a connection.
 //!
-//! `WAIT` blocks its connection, and `WATCH` applies to all commands on it. So steps that replicas must confirm, and
-//! optimistic updates, each take a connection for themselves and put it back afterwards.
+//! `WAIT` blocks its connection, and `WATCH` applies to all commands on it. Steps that replicas must confirm use
+//! `WAIT`, and optimistic updates, the API that writes keys only if they are unchanged, use `WATCH`. So each of them
+//! takes a connection for itself, and puts it back afterwards.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -18,6 +19,7 @@ use crate::engine::StepError;
 /// Connections that are used by one caller at a time.
 pub(super) struct Pool {
     server: Arc<Server>,
+    /// The runtime on the keeper's thread, which drives the connections.
     keeper: Handle,
     idle: Mutex<Vec<Connection>>,
     /// The maximum number of idle connections to keep.
@@ -60,6 +62,7 @@ impl Pool {
         // Later callers on any runtime may use the connection. So the keeper's runtime drives it, which outlives
         // theirs.
         let opening = run_on(&self.keeper, async move { Connection::open(&server).await });
+        // The outer error means that the keeper's runtime has shut down. No step was sent, so it had no effect.
         opening.await.map_err(|_| StepError::none(keeper_ended().cause))?
     }
 }

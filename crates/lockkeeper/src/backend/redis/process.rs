@@ -1,8 +1,8 @@
 //! Finds out which process is behind an owner id, so that an inspection can name a lock's holder.
 //!
-//! An owner id contains only the id of its keeper. Each keeper therefore writes a *process record*: a key under that
-//! id, whose value has its program, host and pid. The keeper's connections have the same text as their name, so
-//! `CLIENT LIST` shows whether the process is still connected.
+//! An owner id contains the random id of its keeper, but nothing that a person would recognise. Each keeper therefore
+//! writes a *process record*: a key under that id, whose value has its program, host and pid. The keeper's connections
+//! have the same text as their name, so `CLIENT LIST` shows whether the process is still connected.
 
 use std::sync::Arc;
 
@@ -17,9 +17,10 @@ use crate::base::lease::whole_milliseconds;
 use crate::base::process::ProcessId;
 use crate::engine::{ProcessList, ProcessRecord, ProcessRequest, StepError};
 
-/// The second word of a record if the server has accepted the connection's name.
+/// Marks a record whose keeper could name its connection. A record is `<connection name> named`, or `... unnamed`.
 ///
-/// Only then can the process appear in `CLIENT LIST`.
+/// The server may refuse `CLIENT SETNAME`. The process then cannot be recognised in `CLIENT LIST`, so its absence from
+/// that list does not mean that it has disconnected.
 const NAMED: &str = "named";
 
 /// How much of a record is read. Another client may have written data of any size under that key.
@@ -54,7 +55,10 @@ pub(super) fn perform(
                 let record = any_text(&connection.request(cmd("GETRANGE").arg(arguments), until).await?);
                 let mut words = record.split(' ');
                 Ok(match words.next().and_then(parse_name) {
-                    Some((id, process)) => ProcessList::of(id, process, words.next() == Some(NAMED)),
+                    Some((id, process)) => {
+                        let is_listable = words.next() == Some(NAMED);
+                        ProcessList::of(id, process, is_listable)
+                    }
                     None => ProcessList::default(),
                 })
             }

@@ -28,8 +28,8 @@ type ConnectResult = Result<Arc<Connection>, StepError>;
 
 /// A connection that reconnects. One runtime drives it.
 ///
-/// During an outage, the pauses between the attempts to connect grow. [`hedging`](super::hedging) decides when a step
-/// has waited too long for a connection or an attempt, and asks for a new one.
+/// During an outage, the pauses between the attempts to connect grow. This type does not time a step's request.
+/// [`hedging`](super::hedging) does that, and calls `reconnect` when it finds the connection silent.
 pub(super) struct ReconnectingConnection {
     pub(super) server: Arc<Server>,
     pub(super) runtime: Handle,
@@ -46,6 +46,7 @@ struct ReconnectState {
     attempt: Weak<Instant>,
     /// Can be upgraded while a task pings the connection after an unanswered request. It prevents a second such task.
     probe: Weak<()>,
+    /// Yields the growing pauses between the attempts to connect.
     backoff: Backoff,
     /// When the last attempt began or failed, and the pause before the next one.
     pause: Option<(Instant, Duration)>,
@@ -137,6 +138,8 @@ impl ReconnectingConnection {
                 if let Some(connection) = self.current().filter(|connection| Some(connection.id) != silent) {
                     return Ok(connection);
                 }
+                // `due` is the end of the backoff, if that delays the next attempt. Otherwise an attempt is running,
+                // and the caller may wait for it until its timeout.
                 let due = self.start_connecting(silent, pace).unwrap_or(pace.until);
                 let now = Instant::now();
                 if now >= pace.until || (due > pace.until && last_error.borrow().is_some()) {
@@ -146,6 +149,8 @@ impl ReconnectingConnection {
                 }
                 let pause = pace.stalled_after.min(due.min(pace.until) - now);
                 if timeout(pause, last_error.changed()).await.is_ok() {
+                    // An attempt has ended, or a failover has reset the state. A failure is returned. After a success
+                    // the caller takes the current connection, even the formerly silent one, which has then replied.
                     last_error.borrow().clone().map_or(Ok(()), Err)?;
                     silent = None;
                 }
@@ -162,13 +167,14 @@ impl ReconnectingConnection {
     /// Drops the connection to the old master after a failover, and forgets its errors.
     pub(super) fn reset(&self) {
         let mut state = self.write();
+        // A connection to a former master counts as closed, so this drops it. One to the new master is kept.
         state.connection = state.open_connection();
         state.pause = None;
         state.backoff.reset();
         self.last_error.send_replace(None);
     }
 
-    /// Starts an attempt to connect, unless one is running or has just succeeded.
+    /// Starts an attempt to connect, unless one has just succeeded, or is running and has not stalled yet.
     ///
     /// If the backoff does not allow an attempt yet and none is running, returns the time at which the backoff ends.
     fn start_connecting(self: &Arc<Self>, silent: Option<u64>, pace: ConnectPace) -> Option<Instant> {
@@ -200,8 +206,10 @@ impl ReconnectingConnection {
         None
     }
 
+    /// Stores the result of an attempt, and wakes the callers that wait for it.
     fn finish_attempt(&self, began: Arc<Instant>, result: ConnectResult) {
         let mut state = self.write();
+        // This marks the attempt as ended, because `state.attempt` is a weak reference to `began`.
         drop(began);
         match &result {
             Ok(connection) => {
@@ -209,6 +217,7 @@ impl ReconnectingConnection {
                 state.pause = None;
                 state.backoff.reset();
             }
+            // After a failure, the pause counts from now.
             Err(_) => state.pause = state.pause.map(|(_, pause)| (Instant::now(), pause)),
         }
         self.last_error.send_replace(result.err());
@@ -241,8 +250,11 @@ impl ReconnectingConnection {
 /// So a server that is only slow keeps its connection.
 async fn connect_beside(silent: Option<Arc<Connection>>, server: &Arc<Server>) -> ConnectResult {
     let replies = silent.as_ref().map(|silent| silent.replies());
+    // Candidate 0 is the silent connection, if there is one, and the last candidate is the new connection. The outer
+    // `Ok` ends the race, so a failure to connect ends it too.
     let attempt = |candidate| match &silent {
-        // The ping is needed because the late reply to an abandoned request is not counted, and so would go unnoticed.
+        // The ping is needed because the late reply to an abandoned request is not counted in `replies`, and so would
+        // go unnoticed.
         Some(silent) if candidate == 0 => silent.ping().map(|()| Ok(Ok(Arc::clone(silent)))).boxed(),
         _ => Connection::open(server).map(|opened| Ok(opened.map(Arc::new))).boxed(),
     };

@@ -2,8 +2,8 @@
 //!
 //! The services need two facts about each error. The first is its class. For an error reply that is a [`Refusal`],
 //! which decides whether a retry can succeed. The second is its [`Effect`]: whether the request may have changed
-//! something, so that it must be undone. This module also adds advice to the messages, and keeps credentials out of
-//! them.
+//! something, in which case the caller may have to undo that. This module also adds advice to the messages, and keeps
+//! credentials out of them.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -82,7 +82,8 @@ fn classify(code: &str, detail: &str) -> (Refusal, Effect) {
     let Some(&(_, refusal)) = recognise(code, detail) else {
         return (Refusal::Other, Effect::Possible);
     };
-    // The first quoted word is the command. Later ones may be its arguments.
+    // In an error about a forbidden or unknown command, the first quoted word is that command. Later ones may be its
+    // arguments.
     let is_about_eval = (detail.split(['\'', '`']).nth(1)).is_some_and(|command| command.eq_ignore_ascii_case("eval"));
     match refusal {
         // The client uses `EVAL` only as the last way to run a script that the server lacks. So the real problem is the
@@ -135,9 +136,12 @@ pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepErr
         ErrorKind::Server(_) | ErrorKind::Extension => {
             let code = error.code().unwrap_or_default();
             match classify(code, detail).0 {
+                // While connecting, an unknown command or protocol means that the server lacks `HELLO 3`.
                 Refusal::Unsupported => without_resp3(config),
                 // Before a login, Valkey 9 replies like this to any command that it does not know, here to `HELLO`.
                 _ if config.sends_password() && detail.starts_with("Authentication required") => without_resp3(config),
+                // The reply to a login may quote the password, so it is not shown. A failed `SELECT` comes after the
+                // login, and its reply is safe to show.
                 refusal if config.sends_password() && !error.to_string().starts_with(SELECT_FAILED) => {
                     Cause::Refused(refusal, format!("{}: {}", config.server(), login_refused(code, detail)))
                 }
@@ -147,6 +151,8 @@ pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepErr
         }
         ErrorKind::AuthenticationFailed => Cause::Refused(Refusal::Permission, config.scrub(&error.to_string())),
         kind => {
+            // The server accepted the TCP connection, but then closed it or sent something unreadable. That suggests
+            // that it expects another protocol.
             let is_dropped = error.is_connection_dropped() && !error.is_connection_refusal();
             let cut = kind == ErrorKind::Parse || is_dropped;
             let hint = if cut && !config.is_encrypted() {

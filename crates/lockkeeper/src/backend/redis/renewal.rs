@@ -5,7 +5,7 @@
 //! others as lost, although they exist on other servers.
 //!
 //! So a hold that a batch reports as lost is renewed once more, alone, before it counts as lost. If that succeeds, the
-//! client knows of the proxy, and from then on puts only the holds of one name into a batch.
+//! client knows that there is such a proxy, and from then on puts only the holds of one name into a batch.
 
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
@@ -35,6 +35,7 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
         // Whether the hold at this index of the batch must be renewed again, alone. The batch is routed by its first
         // key, so a result for that key is reliable.
         let is_doubtful = |place: &usize| match &answer {
+            // The batch was already split by slot or by name, so its results are reliable.
             _ if scope != BatchScope::Together => false,
             Ok(answer) => {
                 answer.reply[*place] == Ok(Renewed::Gone) && holds[*place].target.key() != holds[0].target.key()
@@ -45,6 +46,7 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
         let send_alone = async |place: usize| {
             let alone = renew_batch(connection, &holds[place..=place], until).await;
             if answer.is_ok() && alone.as_ref().is_ok_and(|alone| alone.reply != [Ok(Renewed::Gone)]) {
+                // The batch reported this hold as lost, but alone it was not. So a proxy spreads the keys over servers.
                 connection.server.note_spread();
             }
             (vec![batch[place]], alone)
@@ -58,6 +60,7 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
     // A deadline counts from when its request was sent. The earliest of these times is safe for all holds.
     let now = connection.server.now();
     let sent = answers.iter().flatten().map(|answer| answer.sent).fold(now, Ord::min);
+    // A stamp is the server's time in a reply. If no batch got a reply, it is estimated below.
     let stamp = answers.iter().flatten().map(|answer| answer.stamp).min();
     let mut results = vec![Ok(Renewed::Gone); entries.len()];
     for (batch, answer) in batches.into_iter().zip(answers) {
@@ -95,7 +98,9 @@ impl BatchScope {
 
 /// The key by which holds are sorted into batches.
 ///
-/// Holds can share a batch if the `scope` allows it, and they have the same script, mode, lease and longest lease.
+/// Holds can share a batch if the `scope` allows it, and if the script's arguments fit them all. So they need the same
+/// script, `mode` field, lease and longest lease. The *longest lease* is the longest that was ever requested for a
+/// hold, and the script cuts any TTL above it.
 fn batch_key(entry: &Renew, scope: BatchScope) -> impl Ord {
     let (spec, key) = (entry.target.spec, entry.target.key());
     let group = match scope {
@@ -143,23 +148,28 @@ fn renew_once<'a>(
         let sent = connection.server.now();
         let window = Window::of(connection, sent, until);
         let call = calls_of(batch[0].target.spec).renew(batch, window);
+        // Each hold records this request before it is sent, so that a revocation knows until when it can still run.
         let requests: Vec<_> = batch
             .iter()
             .map(|entry| entry.requests.sending_until(sent, window.use_by))
             .collect();
+        // The `WAIT` that follows the script, if replicas must confirm.
         let wait = || wait_command(&connection.server.config, until).into_iter().collect();
         let parse = |reply: &ScriptReply<'_>| {
             let mut results = vec![Ok(Renewed::Held); batch.len()];
+            // The script lists the lost holds by their positions in the batch, counted from 1.
             for lost in reply.rest {
                 *results.get_mut(place(lost)?)? = Ok(Renewed::Gone);
             }
             (reply.status == Status::Done).then_some(Reply::Renewed(results))
         };
         let result = run_with(connection, &call, &wait, sent, &parse).await;
+        // A request that was answered, or never sent, cannot run later. Any other stays on record as unanswered.
         if result.as_ref().err().is_none_or(StepError::is_final) {
             requests.into_iter().for_each(|request| request.answered());
         }
         let (answer, confirmed) = result?;
+        // This narrows the general reply to that of a renewal: one result for each hold.
         let mut answer = answer.of::<Vec<Renew>>()?;
         if let Err(cause) = check_confirmed(&connection.server.config, confirmed.first()) {
             for result in answer.reply.iter_mut().filter(|result| **result == Ok(Renewed::Held)) {

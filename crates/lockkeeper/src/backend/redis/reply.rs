@@ -62,7 +62,8 @@ impl<'a> ScriptReply<'a> {
     }
 }
 
-/// The error for a malformed reply. The request may have had an effect, but it cannot run any later.
+/// The error for a malformed reply. The request may have had an effect. But the server has replied to it, so unlike an
+/// unanswered request, it cannot still run in the future.
 pub(super) fn not_understood() -> StepError {
     let message = "the server's reply was not understood".to_owned();
     StepError::possible(Cause::Refused(Refusal::Other, message))
@@ -87,7 +88,7 @@ pub(crate) fn time_reply(reply: &Value) -> Option<u64> {
     let [seconds, microseconds] = reply.as_sequence()? else {
         return None;
     };
-    // Dragonfly replies with integers.
+    // Redis replies with two strings, but Dragonfly, a compatible server, replies with integers.
     let number = |value| number(value).or_else(|| text(value)?.parse().ok());
     number(seconds)?
         .checked_mul(1_000_000)?
@@ -111,7 +112,8 @@ pub(crate) fn place(value: &Value) -> Option<usize> {
     usize::try_from(number(value)?).ok()?.checked_sub(1)
 }
 
-/// Parses the reply to `PTTL`. Returns `None` for a key without expiry, and 0 for a key that has just expired.
+/// Parses the reply to `PTTL`, in milliseconds. Returns `None` for a key without expiry, for which Redis replies -1.
+/// Returns 0 for a key that has just expired, for which Redis replies -2.
 pub(crate) fn time_left(value: &Value) -> Option<u64> {
     match value {
         Value::Int(-1) => None,

@@ -21,15 +21,18 @@ use crate::engine::StepError;
 pub(super) struct Server {
     pub(super) config: RedisConfig,
     pub(super) clock: Arc<dyn Clock>,
-    /// The server's restarts. They are tracked only if [`RedisConfig::learns_uptime`] is true.
+    /// The server's restarts. They are tracked only for a node of a quorum that may lose its locks in a restart (see
+    /// [`RedisConfig::learns_uptime`]).
     pub(super) uptime: Uptime,
+    /// The mutexes that were recently contended. Their steps skip the cheap requests for an uncontended mutex.
     pub(super) contention: Contention,
     /// How long the last attempt to connect took, which decides the timeout of the next one.
     pub(super) connect_pace: ReplyPace,
-    /// Notified when a connection for requests breaks. The masters of a cluster share it.
+    /// Notified when a connection for requests breaks. The server may have restarted, so the keeper then checks its
+    /// holds. The masters of a cluster share this one `Notify`.
     pub(super) disconnections: Arc<Notify>,
     sentinels: Option<Arc<Sentinels>>,
-    /// Whether a proxy is known to spread the keys over several servers.
+    /// Whether the address is known to be a sharding proxy, which spreads the keys over several servers.
     is_spread: AtomicBool,
     round_trips: AtomicU64,
     /// Counts the error replies that have shown the server to be a replica, and so no longer the master.
@@ -74,7 +77,7 @@ impl Server {
         }
     }
 
-    /// Counts failovers. Returns `None` for a fixed address.
+    /// Returns a receiver for the number of failovers so far. It is `None` for a fixed address.
     pub(super) fn failovers(&self) -> Option<watch::Receiver<u64>> {
         Some(self.sentinels()?.failovers.subscribe())
     }
@@ -98,7 +101,10 @@ impl Server {
         self.is_spread.load(Ordering::Relaxed)
     }
 
-    /// Records that a proxy spreads the keys. No later probe overrules this, because a probe can miss a server.
+    /// Records that a proxy spreads the keys.
+    ///
+    /// This is never undone. The client tests for such a proxy by sending scripts with random keys, and a later test
+    /// could by chance reach only one of the servers.
     pub(super) fn note_spread(&self) {
         self.is_spread.store(true, Ordering::Relaxed);
     }

@@ -4,8 +4,9 @@
 //! compares the channels in use with the subscriptions that the server has confirmed, and sends the differences in one
 //! pipeline. After a lost connection, it reconnects and subscribes to all channels again.
 //!
-//! A channel is *live* while the server has confirmed its subscription, and only this task sets that state. Messages do
-//! not pass through this task. The task of the `redis` crate (*the driver*) delivers them directly to their channel.
+//! A channel is *live* while the server has confirmed its subscription, so that waiters can expect its signals. Only
+//! this subscriber task sets that state. Messages do not pass through it. The `redis` crate has a task of its own that
+//! reads the connection, the *driver*, which delivers them directly to their `Channel` in the table.
 //!
 //! The connection carries nothing but subscriptions and pings.
 
@@ -36,7 +37,8 @@ const MAX_BATCH: usize = 500;
 /// The task connects when the first channel is used, and ends when the table is dropped.
 pub(super) fn start(server: &Arc<Server>, keeper: &Handle) -> Arc<SignalTable> {
     let (sender, changes) = mpsc::unbounded_channel();
-    // Sending fails only after the keeper's runtime has shut down. The channel then never becomes live.
+    // The table reports its changes to the task. That fails only after the keeper's runtime has shut down, and the
+    // pub/sub channel then never becomes live.
     let table = Arc::new(SignalTable::new(move |change| drop(sender.send(change))));
     let subscriber = Subscriber {
         server: Arc::clone(server),
@@ -111,6 +113,7 @@ impl Subscriber {
         }
     }
 
+    /// Records that a channel has got its first local subscriber (`First`), or has lost its last one (`Last`).
     fn apply(&mut self, change: SignalChange) {
         let (SignalChange::First(channel) | SignalChange::Last(channel)) = &change;
         self.dirty.insert(Arc::clone(channel.name()));
@@ -123,7 +126,10 @@ impl Subscriber {
     /// Keeps the subscriptions of one connection up to date. It returns only when the connection must be replaced, or
     /// when the table is dropped.
     ///
-    /// `demotions` is the value of `Server::demotions` from before the connection was opened.
+    /// The result is always `None`. It is an `Option` only so that the body can use `?`.
+    ///
+    /// `Server::demotions` counts the error replies that have shown the server to be a replica. `demotions` is that
+    /// count from before the connection was opened.
     async fn serve(&mut self, connection: &Connection, pushes: &PushState, demotions: u64) -> Option<()> {
         let mut next_heartbeat = Instant::now() + PING_INTERVAL;
         self.subscribed.clear();
@@ -143,10 +149,12 @@ impl Subscriber {
                 () = sleep_until(next_heartbeat), if !self.wanted.is_empty() => {
                     next_heartbeat = Instant::now() + PING_INTERVAL;
                     // Another connection has found that the server is now a replica. A replica still replies and relays
-                    // most messages, but the new master does not count its subscribers. So reconnect.
+                    // most messages. But the new master does not see the replica's subscribers, so it would take this
+                    // process for crashed, and skip it in remote hand-offs. So reconnect.
                     if demotions != self.server.demotions() {
                         return None;
                     }
+                    // If nothing has arrived since the last heartbeat, check that the connection still works.
                     if !pushes.had_traffic.swap(false, Ordering::AcqRel) {
                         connection.request(&redis::cmd("PING"), next_heartbeat).await.ok()?;
                     }
@@ -162,6 +170,7 @@ impl Subscriber {
     fn next_batch(&mut self) -> Vec<Arc<str>> {
         let now = Instant::now();
         let mut batch = Vec::new();
+        // The closure returns true to keep a channel dirty for a later batch, and false once it is dealt with.
         self.dirty.retain(|name| {
             if batch.len() == MAX_BATCH {
                 return true;
@@ -169,6 +178,7 @@ impl Subscriber {
             match (self.wanted.get(name), self.subscribed.contains(name)) {
                 // The channel is in use again, and the client has not unsubscribed from it yet.
                 (Some(channel), true) => channel.set_live(true),
+                // The server has refused this subscription, and its retry is not due yet.
                 (Some(_), false) if self.refused.get(name).is_some_and(|(retry, _)| *retry > now) => {}
                 (Some(_), false) | (None, true) => batch.push(Arc::clone(name)),
                 (None, false) => drop(self.refused.remove(name)),
@@ -181,6 +191,7 @@ impl Subscriber {
     /// Sends one command for each channel and records the replies. Returns `None` if the connection is unusable.
     async fn send_batch(&mut self, connection: &Connection, pushes: &PushState, batch: Vec<Arc<str>>) -> Option<()> {
         let config = &self.server.config;
+        // The command for a channel, and the kind of push that confirms it. `sharded` selects sharded pub/sub.
         let command_for = |name: &str| match (self.wanted.contains_key(name), config.sharded) {
             (true, false) => ("SUBSCRIBE", PushKind::Subscribe),
             (true, true) => ("SSUBSCRIBE", PushKind::SSubscribe),
@@ -210,6 +221,7 @@ impl Subscriber {
                 (None, _) if is_confirmed => drop(self.subscribed.remove(&name)),
                 (Some(_), Value::ServerError(error)) => {
                     let backoff = Backoff::after_denial();
+                    // `until` is only a placeholder, which the next line overwrites.
                     let (retry, backoff) = self.refused.entry(name).or_insert((until, backoff));
                     *retry = Instant::now() + backoff.next();
                     if !std::mem::replace(&mut self.has_warned, true) {
@@ -244,6 +256,7 @@ impl PushState {
         self.had_traffic.store(true, Ordering::Release);
         match push.kind {
             PushKind::Message | PushKind::SMessage => {
+                // The parts of a message are the channel's name and the payload.
                 let part = |index| push.data.get(index).and_then(text);
                 if let (Some(table), Some(name)) = (table.upgrade(), part(0)) {
                     Message::parse(part(1).unwrap_or_default()).deliver(&table, name);

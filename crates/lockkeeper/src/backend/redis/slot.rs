@@ -1,8 +1,11 @@
 //! Computes the cluster slot of a key or a step, and the name of each slot's clock key.
 //!
 //! A cluster divides all keys into 16,384 slots, and one script may use only the keys of one slot. A script that grants
-//! a lock also uses the *clock key*, from which the fencing tokens come. So on a cluster each slot needs its own clock
-//! key, with a hash tag that puts it into that slot.
+//! a lock also uses the *clock key*. Fencing tokens come from the server's clock, and this shared key remembers the
+//! latest time that was used, in case the clock steps back. So on a cluster each slot needs its own clock key, with a
+//! hash tag that puts it into that slot.
+//!
+//! A keeper may put a *prefix* before all its names. Each prefix has its own clock keys.
 
 use std::sync::LazyLock;
 
@@ -32,9 +35,10 @@ fn tag_of(key: &str) -> &str {
 static SLOT_TAGS: LazyLock<Vec<[u8; 4]>> = LazyLock::new(|| {
     let mut tags = vec![[0; 4]; SLOTS.into()];
     // The words that start with `a` to `e` are enough to reach all slots. The loops run backwards, so that the first
-    // word of each slot is written last.
+    // word of each slot is written last, and overwrites the others.
     for first in (b'a'..=b'e').rev() {
         for rest in (0..26_u16.pow(3)).rev() {
+            // `rest` encodes the last three letters as a number in base 26.
             let letter = |place: u16| b'a' + (rest / place % 26) as u8;
             let tag = [first, letter(26 * 26), letter(26), letter(1)];
             tags[usize::from(CHECKSUM.checksum(&tag) % SLOTS)] = tag;

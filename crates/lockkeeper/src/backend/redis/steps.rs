@@ -29,7 +29,7 @@ use crate::engine::{
 };
 
 impl Window {
-    /// Computes the window of a request that is sent at `sent`.
+    /// Computes the *window* of a request that is sent at `sent`: its use-by and its timeout, both in microseconds.
     ///
     /// Its use-by is the estimated server time at `until`, when the caller stops waiting for the reply.
     pub(super) fn of(connection: &Connection, sent: Moment, until: Instant) -> Self {
@@ -43,6 +43,9 @@ impl Window {
 }
 
 /// Returns the current time. Fails if it is [too late](InFlightRequests::send_by) to send another request of this step.
+///
+/// That can happen after the machine was suspended. The server may have forgotten the step's earlier request by then,
+/// so a retry could run the step twice.
 fn sending_time(connection: &Connection, requests: &InFlightRequests) -> Result<Moment, StepError> {
     let now = connection.server.now();
     if now > requests.send_by.get() {
@@ -51,16 +54,21 @@ fn sending_time(connection: &Connection, requests: &InFlightRequests) -> Result<
     Ok(now)
 }
 
-/// Performs an acquire. A grant that too few replicas confirm is an error, and is marked to be undone.
+/// Performs an acquire. A grant that too few replicas confirm is an error, and its owner id is marked for revocation.
 pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Instant) -> Result<Answer, StepError> {
     let sent = sending_time(connection, &step.requests)?;
     let window = Window::of(connection, sent, until);
+    // Record the request as in flight. This fails if the revocation of the owner id has already begun.
     let request = step.requests.acquiring(sent, window.use_by)?;
     let wait = || wait_command(&connection.server.config, until).into_iter().collect();
+    // `None` means that the cheap script was skipped or has declined. That script is never followed by `WAIT`, so its
+    // result comes with no further replies.
     let result = match uncontended::acquire(connection, step, window, sent).await.transpose() {
         Some(result) => result.map(|answer| (answer, Vec::new())),
         None => acquire_in_general(connection, step, window, &wait, sent).await,
     };
+    // After a *final* error, the request cannot run any more. After any other, such as a timeout, it stays on record as
+    // unanswered.
     match &result {
         Ok(_) => request.answered(),
         Err(error) if error.is_final() => request.refused(error.effect),
@@ -77,7 +85,8 @@ pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Inst
     Ok(answer)
 }
 
-/// Runs the object's general acquire script. Also returns the replies to the `follow_ups`.
+/// Runs the object's general acquire script. Also returns the replies to the `follow_ups`, the commands such as `WAIT`
+/// that are pipelined behind the script.
 async fn acquire_in_general(
     connection: &Connection,
     step: &Acquire,
@@ -89,6 +98,7 @@ async fn acquire_in_general(
     let parse = |reply: &ScriptReply<'_>| parse_acquired(reply).map(Reply::Acquired);
     let (answer, after) = run_with(connection, &call, follow_ups, sent, &parse).await?;
     if let Reply::Acquired(Acquired::Busy(_)) = answer.reply {
+        // Remember that the name is contended, so that its next steps skip the cheap requests.
         connection.server.contention.note(&step.target.name, sent);
     }
     Ok((answer, after))
@@ -96,9 +106,13 @@ async fn acquire_in_general(
 
 fn parse_acquired(reply: &ScriptReply<'_>) -> Option<Acquired> {
     Some(match (reply.status, reply.rest) {
+        // Granted, with the first fencing token and the number of reserved tokens.
         (Status::Done, [first, size]) => Acquired::granted(number(first)?, number(size)?.try_into().ok()?),
+        // Granted without a token: a read hold, or permits.
         (Status::Done, []) => Acquired::WITHOUT_TOKEN,
+        // A semaphore whose number of permits is not set.
         (Status::Not, []) => Acquired::Busy(Busy::UNSET),
+        // Busy, with the milliseconds that the current hold has left, and perhaps those within which to retry.
         (Status::Not, [left, optional @ ..]) if optional.len() <= 1 => Acquired::Busy(Busy {
             retry_after: optional.first().and_then(time_left),
             ..Busy::until(time_left(left))
@@ -109,7 +123,8 @@ fn parse_acquired(reply: &ScriptReply<'_>) -> Option<Acquired> {
 
 /// Builds the `WAIT` that follows a grant or a renewal. `None` if no replicas need to confirm.
 ///
-/// Its timeout is half of the response timeout, and ends before `until` so that its reply can still arrive.
+/// Its timeout is at most half of the response timeout. It also leaves an eighth of the time before `until` unused, so
+/// that the reply can still arrive.
 pub(super) fn wait_command(config: &RedisConfig, until: Instant) -> Option<Cmd> {
     (config.replicas > 0).then(|| {
         let left = until.saturating_duration_since(Instant::now());
@@ -157,6 +172,8 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<A
 /// Such a request can run until its use-by. `None` if there is none, or if its use-by has passed.
 pub(super) fn open_for(step: &Release, server_time: u64) -> Option<Duration> {
     let use_by = step.unanswered.as_ref()?.open_until();
+    // `use_by` is 0 if all requests were answered, and `server_time` is 0 if the release has not reported one. `max(1)`
+    // makes the result `None` if both are 0.
     use_by.checked_sub(server_time.max(1)).map(Duration::from_micros)
 }
 
@@ -176,14 +193,15 @@ pub(super) async fn operate(connection: &Connection, step: &Operation, until: In
         let outcome = calls.outcome(step.action, reply.rest)?;
         (reply.status == Status::Done).then_some(Reply::Operated(outcome))
     };
-    let (config, is_confirmed) = (&connection.server.config, needs_confirmation(step));
-    let wait = || Vec::from_iter(wait_command(config, until).filter(|_| is_confirmed));
+    let (config, must_confirm) = (&connection.server.config, needs_confirmation(step));
+    let wait = || Vec::from_iter(wait_command(config, until).filter(|_| must_confirm));
     let result = run_with(connection, &call, &wait, sent, &parse).await;
+    // After a reply or a final error, the request cannot run any more.
     if result.as_ref().err().is_none_or(StepError::is_final) {
         request.answered();
     }
     let (answer, after) = result?;
-    if is_confirmed {
+    if must_confirm {
         check_confirmed(config, after.first()).map_err(StepError::possible)?;
     }
     Ok(answer)
@@ -206,6 +224,7 @@ pub(super) async fn run(
     sent: Moment,
     parse: &ReplyParser<'_>,
 ) -> Result<Answer, StepError> {
+    // `&Vec::new` builds an empty list of follow-up commands.
     Ok(run_with(connection, call, &Vec::new, sent, parse).await?.0)
 }
 

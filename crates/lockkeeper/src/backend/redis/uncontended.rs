@@ -1,7 +1,8 @@
 //! The cheap requests for a mutex that no other client wants.
 //!
 //! Most locks are uncontended, and the general scripts spend much of their time on waiters that do not exist. So
-//! `steps.rs` first tries the requests here.
+//! `steps.rs` first tries the requests here, unless `server.contention` remembers that the name was contended within
+//! the last second.
 //!
 //! An acquire runs a small script, and so does a release in the plain layout. In any unusual case that script
 //! *declines*: it leaves the lock as it is, and the general script follows.
@@ -29,23 +30,29 @@ pub(super) async fn acquire(
     sent: Moment,
 ) -> Result<Option<Answer>, StepError> {
     let (contention, name) = (&connection.server.contention, &step.target.name);
-    // With replicas, each request is followed by `WAIT`, so even a declined one would have to wait for them. And a
-    // retry may find the lock held by its own first request, which the small script would decline.
+    // The small script is skipped if replicas must confirm grants. Each request is then followed by `WAIT`, so even a
+    // declined one would have to wait for them. It is also skipped after an unanswered request. That request may have
+    // acquired the lock, and the small script declines whenever the lock is held.
     let replicas = connection.server.config.replicas;
     let is_worth_trying = step.is_uncontended() && replicas == 0 && !step.requests.has_unanswered();
+    // The small script requires a lease of at least 1 ms.
     if !is_worth_trying || step.lease == 0 || contention.affects_acquire(name, sent) {
         return Ok(None);
     }
     let Some((script, command)) = calls_of(step.target.spec).acquire_uncontended(step, window) else {
         return Ok(None);
     };
+    // `&Vec::new` builds the commands to pipeline behind the script, of which there are none.
     let (reply, _) = connection.evaluate(script, &command, &Vec::new).await?;
     let now = connection.server.now();
     match reply {
-        // The script has declined: with 0 because of this name, and with -1 for a reason that may concern all names.
+        // The script has declined: with 0 because of this name, and with -1 because of the server's clock, memory or
+        // permissions, which may concern all names. The affected acquires skip it for a while.
         Value::Int(0) => contention.note(name, now),
         Value::Int(-1) => contention.note_for_all_acquires(now),
         _ => {
+            // Granted. The reply is the server's time. It corrects the client's estimate of that clock, and is also the
+            // hold's only fencing token.
             let server_time = number(&reply).ok_or_else(not_understood)?;
             connection.offset.learn(server_time, sent, now);
             let granted = Reply::Acquired(Acquired::granted(server_time, 1));
@@ -57,16 +64,20 @@ pub(super) async fn acquire(
 
 /// Releases a hold that seems to have no waiters. Returns `None` if the general script must follow.
 ///
-/// The result has no server time. Only the revocation of unanswered requests needs that, and it never takes this path.
+/// The result has 0 in place of the server's time. Only the revocation of unanswered requests needs that time, and a
+/// revocation never takes this path.
 pub(super) async fn release(connection: &Connection, step: &Release) -> Result<Option<Answer>, StepError> {
     let (server, sent) = (&connection.server, connection.server.now());
-    // While a slot migrates, each command needs its own `ASKING`, so a pipeline of several commands would not work.
+    // `config.asking` is set while a cluster's slot migrates to this server. Then each command needs its own `ASKING`,
+    // so a pipeline of several commands would not work.
     if !step.may_skip_general_script()
         || server.config.asking
         || server.contention.affects_release(&step.target.name, sent)
     {
         return Ok(None);
     }
+    // How many subscribers got the release's signal. The plain layout's script declines with -1, which `number` turns
+    // into `None`.
     let receivers = if step.target.spec == &PLAIN_MUTEX {
         let (script, command) = plain_mutex::release_uncontended_call(step);
         number(&connection.evaluate(script, &command, &Vec::new).await?.0)
@@ -80,11 +91,13 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<O
 async fn release_natively(connection: &Connection, step: &Release) -> Result<Option<u64>, StepError> {
     let commands = mutex::native_release(step, connection.server.config.sharded);
     let replies = connection.send_all(&commands).await?;
+    // The replies are those of `HDEL`, `PUBLISH` and `EXISTS`. The last counts the keys that only exist with waiters.
     let (receivers, keys_of_waiters) = match &replies[..] {
         [Value::Int(1..), receivers, keys_of_waiters] => (number(receivers).unwrap_or(0), keys_of_waiters),
         [Value::ServerError(error), ..] if error.code() != "WRONGTYPE" => {
             // The error may come from a proxy that has lost the reply to a successful `HDEL`. The general script would
-            // then wrongly report that the hold was gone. So it follows only if the error had no effect.
+            // then wrongly report that the hold was gone. So that script follows only if the error proves that `HDEL`
+            // has not run.
             let error = server_refused(&connection.server.config, error);
             return if error.effect == Effect::None {
                 Ok(None)
@@ -92,6 +105,7 @@ async fn release_natively(connection: &Connection, step: &Release) -> Result<Opt
                 Err(error)
             };
         }
+        // The owner id has no hold, or the key has another type. The general script finds out which.
         _ => return Ok(None),
     };
     if *keys_of_waiters == Value::Int(0) {

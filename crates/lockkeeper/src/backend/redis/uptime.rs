@@ -1,8 +1,9 @@
 //! Tracks the restarts and the uptime of a quorum's node.
 //!
-//! A node that has restarted may have lost its locks, and would then grant them a second time. So the quorum ignores
-//! its grants until it has been up for longer than any lease. The handshake of each new connection reads `INFO server`,
-//! and records here which *run* of the server process it has reached, and for how long that has been up.
+//! A node that has restarted may have lost its locks, and would then grant them a second time. So unless the nodes are
+//! configured as durable, the quorum ignores a node's grants until it has been up for longer than any lease. The
+//! handshake of each new connection reads `INFO server`, and records here which *run* of the server process it has
+//! reached, and for how long that has been up.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

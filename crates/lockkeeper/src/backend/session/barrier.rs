@@ -1,5 +1,5 @@
-//! The barrier on a store with sessions. The record writer (`operation/`) calls this module to apply operations to a
-//! draft.
+//! The barrier on a store with sessions. This module applies operations to a *draft*, a copy of the barrier's state in
+//! memory. Its caller, the *record writer* task (`operation/`), then stores the draft with a compare-and-set.
 //!
 //! A barrier is stored as a record with the current round and its number of arrivals, and one entry for each waiting
 //! participant. The owner id of such an entry ends with `:<round>`.
@@ -12,6 +12,10 @@
 //!
 //! A barrier is *vacant* if it is not broken and has no participants. If the barrier has an action, the last
 //! participant to arrive is *acting*: it runs the action, and then opens the round.
+//!
+//! A participant's id is the idempotency key of its operations. `draft.waiters.seats` has the seats of this keeper's
+//! own participants. An arrival is *in doubt* if the keeper cannot find out whether it was stored, and its seat then
+//! has no entry. An outcome of `Ok(None)` means that the operation must run again on the next draft.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,6 +64,7 @@ pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> 
     let is_ageing = record.time_left(draft.now) < Some(Duration::from_millis(BARRIER_IDLE_TTL / 2));
     let has_changed = before != (round.barrier.fields(), round.arrived) || is_vacant != record.has("vacant");
     if has_changed || (is_ageing && !is_vacant && !draft.waiters.seats.is_empty()) {
+        // These fields are stored only while they apply, so writing the new fields would not overwrite them.
         for field in ["broken", "acting", "vacant"] {
             record.remove(field);
         }
@@ -104,6 +109,7 @@ fn create(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
         }
         BarrierAction::Query => Outcome::Barrier(BarrierState::default()),
         BarrierAction::Leave { .. } if !had_seat => Outcome::ParticipantState(ParticipantState::Left),
+        // The participant has arrived earlier, but the record of its round is gone.
         _ => Outcome::ParticipantState(ParticipantState::Broken),
     }))
 }
@@ -121,6 +127,8 @@ impl CurrentRound {
             let barrier = parse(&record.fields).ok_or_else(malformed)?;
             (barrier, record.get("arrived")?)
         } else {
+            // The record is still as `create` wrote it, without arrivals. The number of the first round is `created`,
+            // the version at which the record was first written.
             (BarrierRecord::new(record.get("parties")?, record.get("created")?), 0)
         };
         Ok(Self {
@@ -143,6 +151,7 @@ impl CurrentRound {
         if self.has_lost_participant && action != BarrierAction::Query {
             self.break_round();
         }
+        // One write can start only one round, and add only a limited number of entries.
         let is_draft_full = self.is_new || draft.joining.len() >= MAX_ENTRIES_PER_COMMIT;
         let state = match (action, draft.waiters.seats.get(participant)) {
             (BarrierAction::Query, _) => return Ok(Some(Outcome::Barrier(self.state()))),
@@ -153,11 +162,13 @@ impl CurrentRound {
                 }
                 self.start_next_round(draft);
                 self.barrier.parties = parties;
+                // A reset always succeeds, and replies with 1.
                 return Ok(Some(Outcome::Number(1)));
             }
             (BarrierAction::Arrive { parties, acts, .. }, None) => self.arrive(draft, operation, parties, acts),
             (BarrierAction::Leave { .. }, None) => ParticipantState::Left,
             (_, None) => ParticipantState::Broken,
+            // The participant's arrival is in doubt.
             (_, Some(LocalSeat { seat, entry: None, .. })) => self.end_doubt(action, *seat),
             (_, Some(local)) => self.proceed(draft, action, participant, local.seat),
         };
@@ -204,6 +215,7 @@ impl CurrentRound {
         seat: BarrierSeat,
     ) -> ParticipantState {
         let is_acting = self.barrier.acting.as_deref() == Some(participant.as_str());
+        // If the participant's round has already opened or broken, report that. Otherwise apply the action.
         self.barrier.end_of(seat).unwrap_or_else(|| match action {
             BarrierAction::Leave { .. } => {
                 self.break_round();
@@ -221,9 +233,10 @@ impl CurrentRound {
     /// Ends the wait of a participant whose arrival may or may not have been stored. It is always told that the round
     /// broke.
     ///
-    /// That participant will not come back, so the others must not keep waiting for it. The current round is therefore
-    /// broken, even if the participant's own round has opened or is unknown. There are two exceptions. Nothing changes
-    /// if its own round has already broken, and a participant that is leaving breaks only its own round.
+    /// A participant that is told so does not arrive for further rounds, and the others must not keep waiting for it.
+    /// The current round is therefore broken, even if it is a later one than the round of `seat`. There are two
+    /// exceptions. Nothing changes if its own round has already broken, and a participant that is leaving breaks only
+    /// its own round.
     fn end_doubt(&mut self, action: BarrierAction, seat: BarrierSeat) -> ParticipantState {
         let has_broken = self.barrier.broken || self.barrier.broken_rounds.contains(&seat.round);
         if !has_broken && (seat.round == self.barrier.round || !matches!(action, BarrierAction::Leave { .. })) {
@@ -234,13 +247,15 @@ impl CurrentRound {
 
     fn break_round(&mut self) {
         self.barrier.record_broken();
-        self.dismiss(true);
+        let is_broken = true;
+        self.dismiss(is_broken);
     }
 
     fn start_next_round(&mut self, draft: &RecordDraft<'_>) {
         self.barrier.round = self.barrier.round.max(draft.version()) + 1;
         self.is_new = true;
-        self.dismiss(false);
+        let is_broken = false;
+        self.dismiss(is_broken);
     }
 
     /// Clears the arrivals of a round that has ended, and records whether the barrier is broken afterwards.

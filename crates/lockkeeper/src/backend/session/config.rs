@@ -18,7 +18,8 @@ pub(crate) struct SessionConfig {
     #[cfg(any(feature = "etcd", feature = "zookeeper"))]
     pub(crate) root: String,
     pub(crate) options: ConnectOptions,
-    /// Whether elections are shared with Curator's `LeaderSelector` instead of its `LeaderLatch`.
+    /// Whether elections are shared with the `LeaderSelector` of Curator, the Java library, instead of its
+    /// `LeaderLatch`.
     #[cfg(feature = "zookeeper")]
     pub(crate) uses_selector: bool,
     /// ZooKeeper's `tickTime`, if the URL states it.
@@ -44,13 +45,14 @@ impl SessionConfig {
     /// Validates the settings. It runs after the keeper's builder has added its credentials to those of the URL.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let ConnectOptions { login, credentials, .. } = &self.options;
+        // `credentials` is the application's provider of logins, which may still supply the user.
         if login.password.is_some() && login.user.is_none() && credentials.is_none() {
             return Err(invalid("a password needs a user; write user@ before the hosts"));
         }
         self.options.check(&self.servers(), self.is_local())
     }
 
-    /// Whether all members are on this machine.
+    /// Whether all members are on this machine. A host that starts with a slash is the directory of a Unix socket.
     pub(crate) fn is_local(&self) -> bool {
         self.members
             .iter()

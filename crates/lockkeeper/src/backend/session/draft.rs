@@ -1,8 +1,9 @@
 //! A working copy of the state of a semaphore, a latch or a barrier, to which operations are applied in memory.
 //!
-//! The record writer (`operation/`) reads a snapshot of the name and makes a *draft* from it. It applies a batch of
-//! operations to the draft, and then stores the result with one compare-and-set. If another process has changed the
-//! record in the meantime, the writer discards the draft and starts again.
+//! The *record writer* (`operation/`) is the task that performs one keeper's operations on such an object. It reads a
+//! snapshot of the name and makes a *draft* from it. It applies a batch of operations to the draft, and then stores the
+//! result with one compare-and-set. If another process has changed the record in the meantime, the writer discards the
+//! draft and starts again.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -40,11 +41,11 @@ pub(super) struct RecordDraft<'a> {
 pub(super) struct LocalWaiters {
     /// The participants of a barrier, by their idempotency keys.
     pub(super) seats: HashMap<Owner, LocalSeat>,
-    /// Whether a caller is subscribed to the name.
+    /// Whether a local caller is subscribed to the name's signals, as a caller that waits for a latch is.
     pub(super) is_watched: bool,
     /// The owner id of the one entry that all local waiters of a latch share.
     pub(super) latch_entry: Option<Owner>,
-    /// How the latch last ended (opened or removed), and the version that its record had just before.
+    /// How the latch last ended (`LATCH_OPENED` or `LATCH_REMOVED`), and the version that its record had just before.
     pub(super) latch_end: Option<(i64, u64)>,
 }
 
@@ -99,6 +100,7 @@ impl<'a> RecordDraft<'a> {
         let entry = |owner| NewEntry::new(owner, Role::Participant);
         (self.record != self.stored || !self.joining.is_empty()).then(|| NameChange {
             add: self.joining.iter().map(entry).collect(),
+            // `Some(None)` deletes the record.
             record: Some(self.record.as_ref().map(RecordFields::to_string)),
             is_record_ephemeral: self.is_ephemeral,
             ..NameChange::based_on(self.snapshot)

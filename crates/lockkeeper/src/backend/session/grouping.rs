@@ -67,6 +67,8 @@ impl<C> Grouping<C> {
 
     /// Decides whether a free sender takes another group. If this returns false, the sender is no longer counted and
     /// must end.
+    ///
+    /// There can be more than `max_senders`, because a caller of `push` may pass a higher limit to start an extra one.
     pub(super) fn keeps_sender(&mut self, max_senders: usize) -> bool {
         let is_needed = !self.waiting.is_empty() && self.senders <= max_senders;
         self.senders -= usize::from(!is_needed);

@@ -1,6 +1,7 @@
 //! The background work of an open session: sending heartbeats, and closing the session when it is idle or lost.
 //!
-//! The session pool (`pool.rs`) runs `maintain` for each session. A session is *lost* when the servers report that it
+//! The session pool (`pool.rs`) keeps each session in a *slot*, and runs `maintain` for it. To *retire* a session is to
+//! take it out of the pool, so that new callers get another one. A session is *lost* when the servers report that it
 //! has ended, or when its `SessionProof` runs out because no heartbeat has succeeded in time.
 
 use tokio::time::{sleep, timeout};
@@ -15,14 +16,15 @@ use crate::engine::SessionProof;
 
 /// How many heartbeats are sent within one session timeout.
 ///
-/// On ZooKeeper, a heartbeat proves only the one before it. With six, the proof is at most a third of the timeout old.
+/// On ZooKeeper, the reply to a heartbeat proves only that the one before it has counted. So the proof can be two
+/// intervals old. With six heartbeats, that is a third of the timeout.
 const HEARTBEATS_PER_TIMEOUT: u32 = 6;
 
 impl SessionEngine {
     /// Sends heartbeats right after a session has opened, if opening has used up half of its timeout.
     ///
-    /// The first proof counts from before the login. After a slow login, the first holds would otherwise reach their
-    /// deadlines before the first regular heartbeat.
+    /// The session's first proof counts from before the login, so a slow login leaves little of it. Without these
+    /// heartbeats, the first holds could then reach their deadlines before the first regular heartbeat.
     pub(super) async fn refresh_after_opening(&self, session: &dyn Session) {
         let proof = session.proof();
         let is_old = || proof.since().plus(proof.timeout / 2) < self.now();
@@ -38,16 +40,19 @@ impl SessionEngine {
             () = self.closed.wait() => return,
             () = self.retire_when_idle(slot, session) => {}
             () = self.keep_alive(session) => {
+                // `keep_alive` returns only when the session is lost, so retire the session unconditionally.
                 self.retire_if(slot, || true);
                 tracing::warn!(server = %self.config.servers(), detail = %why_lost(session.proof(), self.now()), "session lost");
                 self.lost_sessions.send_modify(|count| *count += 1);
                 self.session_lost.notify_waiters();
             }
+            // Removes released entries that a restored backup has brought back. It never returns.
             never = self.undo_restores(session) => match never {},
         }
-        // Close even a lost session, because the servers may still have its entries, which block other callers. A new
-        // leader restarts the timeouts of all sessions. And on etcd, a session may have several leases, and counts as
-        // lost as soon as one of them has expired.
+        // Close even a lost session, because the servers may still have its entries, which block other callers. For
+        // example, a newly elected leader of the servers restarts the timeouts of all sessions. And on etcd, a session
+        // may briefly have several etcd leases. It counts as lost as soon as one of them has expired, while the others
+        // may still have entries.
         let mut backoff = Backoff::new();
         let give_up = self.now().plus(session.proof().timeout);
         while self.now() < give_up && session.close().await.is_err() {
@@ -61,6 +66,8 @@ impl SessionEngine {
         let first_sweep = self.now().plus(FIRST_SWEEP_DELAY);
         while !self.retire_if(slot, is_idle) {
             sleep(slot.closes_in(self.now())).await;
+            // Sweep before an idle session closes, and also in a session that stays in use for long. The call does
+            // nothing unless a sweep is due.
             if (is_idle() || first_sweep <= self.now()) && self.is_alive(session) {
                 self.sweep_in_background(session).await;
             }
@@ -91,6 +98,8 @@ impl SessionEngine {
                 return;
             }
             due = self.now().plus(interval);
+            // `proof.heartbeats` only notes how the heartbeats fare, to explain a loss. `session.heartbeat` extends the
+            // proof.
             proof.heartbeats.sending(self.now());
             match timeout(proof.time_left(self.now()), session.heartbeat()).await {
                 Ok(Ok(())) => {

@@ -1,7 +1,8 @@
 //! The steps for operators: inspecting a name, finding the process of a holder, and releasing a lock by force.
 //!
-//! These steps work directly on a snapshot of the name, and need no contender. This file also stores the description of
-//! this process (host, pid and program), which other keepers read when they inspect its locks.
+//! These steps work directly on a snapshot of the name, and need no contender. This file also stores the *process
+//! record*, a description of this process (host, pid and program), which other keepers read when they inspect its
+//! locks. Despite its name, it is stored as an entry. A plain "record" is that of a semaphore, a latch or a barrier.
 
 use std::sync::Arc;
 
@@ -23,22 +24,26 @@ use crate::engine::{Busy, Holder, Inspection, Occupied, ProcessList, StepError, 
 impl SessionEngine {
     pub(super) async fn inspect(self: &Arc<Self>, name: &Name) -> Result<Inspection, StepError> {
         let access = self.access().await?;
+        // The name may be that of a job, whose mark is stored under a separate name.
         let (snapshot, marks) = try_join(access.inspect(name), access.inspect(&mark_name(name))).await?;
         let found = if record::has_expired(&snapshot, access.unix_time()) {
             Inspection::default()
         } else {
+            // A record that Lockkeeper cannot parse is reported as another application's data, of the kind `string`.
             inspect_record(&snapshot).unwrap_or_else(|_| ObjectKind::Other("string").into())
         };
         Ok(found.with_mark(mark_in(&marks)))
     }
 
     /// Removes the entries with which `owner` holds the object. Without an owner, it removes those of all holders. For
-    /// a read-write lock, that means the holders on the target's side. Returns whether it removed any.
+    /// a read-write lock, that means all readers or the writer, depending on which of the two `target` describes.
+    /// Returns whether it removed any.
     pub(super) async fn force_release(
         self: &Arc<Self>,
         target: &Target,
         owner: Option<&Owner>,
     ) -> Result<bool, StepError> {
+        // `access` is a connection for calls that store nothing. It needs no session on most stores.
         let (access, role) = (self.access().await?, Role::of(target.spec));
         let snapshot = access.read(&target.name).await?;
         if record::has_expired(&snapshot, access.unix_time()) {
@@ -74,6 +79,7 @@ impl SessionEngine {
 /// The busy reply that an acquire of this mutex would get. `None` if the name has no entries.
 pub(super) fn occupied(snapshot: &Snapshot) -> Option<Occupied> {
     let mut entries = snapshot.entries.iter().peekable();
+    // `turn` only has to change with each new holder, which the position of the first entry does.
     let turn = Some(entries.peek()?.position.cast_unsigned());
     let busy = Busy::until(entries.find_map(|entry| entry.time_left).map(whole_milliseconds));
     Some(Occupied { busy, turn })
@@ -100,6 +106,7 @@ fn inspect_entries(snapshot: &Snapshot) -> Inspection {
     };
     for entry in &snapshot.entries {
         if snapshot.is_holder(entry) {
+            // Another library may store its host's address as the entry's text, as Curator does.
             let foreign_text = entry.text.as_ref().filter(|_| entry.is_foreign);
             found.holders.push(Holder {
                 writes: entry.role == Role::Writer,
@@ -126,7 +133,9 @@ pub(super) async fn read_process(access: &dyn NameAccess, id: ProcessId) -> Resu
     let parse = |entry: &Entry| {
         let mut words = entry.text.as_ref()?.split(' ');
         let process = Process::new(words.next()?, words.next()?.parse().ok()?, words.next()?);
-        Some(ProcessList::of(id, process, false))
+        // These stores cannot list the connections of a process.
+        let is_listable = false;
+        Some(ProcessList::of(id, process, is_listable))
     };
     let snapshot = access.inspect(&record_name(id)).await?;
     Ok(snapshot.entries.iter().find_map(parse).unwrap_or_default())

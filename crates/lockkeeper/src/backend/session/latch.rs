@@ -1,7 +1,8 @@
-//! The latch on a store with sessions. The record writer (`operation/`) calls this module to apply operations to a
-//! draft.
+//! The latch on a store with sessions. This module applies operations to a *draft*, a copy of the latch's state in
+//! memory. Its caller, the *record writer* task (`operation/`), then stores the draft with a compare-and-set.
 //!
-//! A latch is stored as a record with the count, and one entry for each process that has waiters.
+//! A latch is stored as a record with the count, and one entry for each process that has waiters. It is *closed* while
+//! its count is above 0, and opens when the count reaches 0.
 //!
 //! A latch *ends* when it is opened or removed, and the waiters must learn which of the two has happened. So the record
 //! stays, with the count 0, for as long as any process still has its entry. Its field `end` says how the latch ended,
@@ -19,6 +20,7 @@ use crate::engine::{Action, Inspection, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED,
 pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> Vec<DraftOutcome> {
     remember_end(draft);
     let outcomes = operations.iter().map(|operation| apply(draft, operation)).collect();
+    // The latch has ended or does not exist. This process needs no entry, and the record can go once all entries have.
     if count_of(draft.record.as_ref()) == Ok(0) {
         draft.waiters.latch_entry = None;
         if !draft.has_participants() {
@@ -28,11 +30,14 @@ pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> 
     outcomes
 }
 
+/// Applies one operation. `SetCount` and `RemoveLatch` return 1 if they changed the latch, and otherwise 0. `CountDown`
+/// and `Count` return the remaining count.
 fn apply(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
     let count = count_of(draft.record.as_ref())?;
     Ok(Some(Outcome::Number(match operation.action {
         Action::SetCount(wanted) if count == 0 && wanted > 0 => {
             record(draft).set("count", wanted);
+            // Remove the expiry that an earlier end of the latch may have left in the record.
             record(draft).persist();
             1
         }
@@ -50,7 +55,7 @@ fn apply(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
         }
         Action::Count => count,
         // The reply has the version of the state that the waiter has seen. A changed draft has no version until it is
-        // stored, so the waiter runs again after that.
+        // stored, so `Ok(None)` makes the operation run again after that.
         Action::AwaitLatch { .. } if draft.record != draft.stored => return Ok(None),
         Action::AwaitLatch { since } => {
             return Ok(Some(Outcome::Latch {
@@ -72,11 +77,13 @@ fn wait(draft: &mut RecordDraft<'_>, waiter: &Owner, count: i64, since: u64) -> 
         if let Some((how, _)) = draft.waiters.latch_end.filter(|(_, after)| *after >= since) {
             return Ok(how);
         }
+        // The record that the waiter saw is gone, or a newer one has replaced it, and it is unknown how it ended.
         if count == 0 || record(draft).get::<u64>("created")? > since {
             return Ok(LATCH_GONE);
         }
     } else if count == 0 || !draft.waiters.is_watched {
-        // The caller will not wait, so it needs no entry.
+        // The latch is open, or no local caller has subscribed to its signals. So the caller will not wait, and needs
+        // no entry.
         return Ok(count);
     }
     let entry = draft.waiters.latch_entry.as_ref();
@@ -93,6 +100,7 @@ fn end(draft: &mut RecordDraft<'_>, how: i64) {
     record.set("count", 0);
     record.set("end", how);
     record.set("end_after", version);
+    // The record counts as expired at once, but is not deleted while any process has an entry.
     record.expire_after(Duration::ZERO, now);
     remember_end(draft);
 }

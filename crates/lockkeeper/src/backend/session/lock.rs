@@ -1,8 +1,9 @@
 //! How a contender acquires a mutex, a read-write lock or the leadership of an election.
 //!
-//! The contender adds an entry to the name's queue, and reads the queue in the same transaction. The entries ahead that
-//! conflict with its own are its *blockers*. Without blockers, it holds the lock. Otherwise it watches the last
-//! blocker, or removes its entry again if the caller will not wait.
+//! The contender is the task that owns the entries of one owner id, and its `Standing` says whether it holds or waits.
+//! It adds an entry to the name's queue, and reads the queue in the same transaction. The entries ahead that conflict
+//! with its own are its *blockers*. Without blockers, it holds the lock. Otherwise it watches the last blocker, or
+//! removes its entry again if the caller will not wait.
 
 use std::sync::Arc;
 
@@ -35,6 +36,7 @@ impl Contender {
             snapshot.check_kind(Role::of(self.step.target.spec).kind())?;
             let own = snapshot.entry_of(&owner);
             let blockers: Vec<_> = snapshot.blockers(own).collect();
+            // No blockers, and exactly one entry of this owner id: the lock is granted.
             if let ([], [entry]) = (&blockers[..], &self.entries[..]) {
                 return Ok(self.holding(entry, &snapshot));
             }
@@ -43,15 +45,18 @@ impl Contender {
             self.remove(self.entries.iter().filter(is_surplus).cloned().collect())
                 .await?;
             is_queued = own.is_some();
+            // Without blockers, the owner id had either no entry or too many. The next transaction decides.
             let Some(&last) = blockers.last() else { continue };
+            // `None`: it is unknown how much time the holder has left.
             let busy = Busy::until(None);
             if self.step.waiting.is_none() {
                 return self.give_up(busy).await;
             }
             if let Some(own) = own {
                 self.watch = Some(self.session.watch(&snapshot, vec![last.clone(), own.clone()]));
-                // The removal of the only blocker grants the lock, if that blocker is a mutex or a candidate. A reader
-                // or a writer may be replaced by another entry at the same position, as in a downgrade.
+                // `is_next` lets the removal of the only blocker grant the lock without another read. That is safe only
+                // if the blocker is a mutex or a candidate. A reader or a writer may be replaced by another entry at
+                // the same position, as in a downgrade.
                 let is_next = blockers.len() == 1 && matches!(last.role, Role::Mutex | Role::Candidate);
                 return Ok(Standing::Waiting { busy, is_next });
             }
@@ -81,6 +86,7 @@ impl Contender {
         let (target, owner) = (Arc::clone(&self.step.target), self.step.owner.clone());
         let role = Role::of(target.spec);
         let mut change = NameChange::of(&target.name);
+        // The first pass only reads, and prepares the new entry. The second adds it, and releases the old hold.
         for _ in 0..2 {
             let (_, snapshot) = self.commit(&change).await?;
             let Some(old) = snapshot.entry_of(from) else { break };
@@ -110,6 +116,8 @@ impl Contender {
         // so an old state never grants too early. The watch then reports the later changes.
         change.may_lag = !needs_entry;
         if needs_entry {
+            // A try adds its entry only if the name is unused, which saves removing it from a busy lock. A reader
+            // cannot do that, because it may share the lock with other readers.
             change.if_empty = self.step.waiting.is_none() && role != Role::Reader;
             change.add.push(NewEntry {
                 text: self.step.candidate.clone(),
@@ -127,6 +135,7 @@ impl Contender {
             // A writer's tokens come from the revision at its grant. An upgrade overtakes waiting writers, so tokens
             // that were fixed when a writer joined the queue could be lower than those of the previous holder.
             Role::Writer => self.session.tokens_at(snapshot.revision),
+            // Some stores fix the tokens when they add the entry.
             _ => entry.token.unwrap_or_else(|| self.session.tokens_at(snapshot.revision)),
         })
     }

@@ -1,7 +1,8 @@
 //! Reads, raises and clears the mark of a scheduled job, on a store with sessions.
 //!
 //! The mark is stored as an entry that belongs to no session, and expires by the servers' clock. The entry's `position`
-//! field holds the value of the mark.
+//! field holds the value of the mark: the start of the latest period whose run has succeeded, as a Unix time in
+//! milliseconds.
 //!
 //! The entry lies under a separate name: the job's name with `MARK_SUFFIX`. Under the job's own name, other libraries
 //! would take it for a holder, and wait for it. Both names start alike, so a listing by prefix finds both.
@@ -21,14 +22,16 @@ use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::engine::{Action, NO_MARK, Operation, Outcome, StepError};
 
 impl SessionEngine {
-    /// Reads or raises the mark.
+    /// Reads or raises the mark. A read returns the mark, and a write returns 0.
     pub(super) async fn operate_on_mark(&self, step: &Operation) -> Result<Outcome, StepError> {
         let name = mark_name(&step.target.name);
         Ok(Outcome::Number(match step.action {
+            // The read before locking only saves a late caller the wait, so a plain read is enough.
             Action::ReadMark { holds_lock: false } => mark_in(&self.access().await?.read(&name).await?),
             Action::ReadMark { holds_lock: true } => {
-                // This read decides whether the job runs, so it must be durable. After a PostgreSQL failover, the old
-                // primary still serves plain reads, although it lacks the mark of the last run.
+                // This read decides whether the job runs, so it must be durable: no failover may undo what it returns.
+                // After a PostgreSQL failover, the old primary still serves plain reads, although it lacks the mark of
+                // the last run.
                 let read = NameChange {
                     must_be_durable: true,
                     ..NameChange::of(&name)
@@ -47,6 +50,7 @@ impl SessionEngine {
     async fn raise_mark(&self, name: &Name, start: i64, ttl: Duration) -> Result<(), StepError> {
         let session = self.any_session().await?;
         session.add_mark(name, start, ttl).await?;
+        // The mark outlasts the session, so a sweep must delete it once it has expired. This call makes one due.
         self.note_lasting_write(name);
         // The new mark is stored, so the rest is only clean-up. It runs as a task, which may continue after the reply.
         // If it fails, the job's next write removes the old marks.

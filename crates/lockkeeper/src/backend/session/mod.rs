@@ -90,7 +90,9 @@ type Contenders = HashMap<(Name, Owner), ContenderHandle>;
 /// The engine of one keeper on etcd, ZooKeeper or PostgreSQL.
 #[derive(Debug)]
 pub(crate) struct SessionEngine {
+    /// Lets methods give a reference to the engine to the tasks that they start.
     this: Weak<Self>,
+    /// The servers of the store.
     ensemble: Arc<dyn Ensemble>,
     clock: Arc<dyn Clock>,
     /// The keeper's thread, on which all requests run.
@@ -114,8 +116,10 @@ pub(crate) struct SessionEngine {
     /// Heartbeats do not count. They store nothing under a name, so they may succeed while the callers' requests fail.
     last_reply: AtomicU64,
     contenders: Mutex<Contenders>,
-    /// Limits how many holders read their entries at the same time. See `MAX_HOLDER_CHECKS`.
+    /// Limits how many holders read their entries at the same time, as each does to notice a forced release. A burst of
+    /// such reads would delay the heartbeats.
     holder_checks: Semaphore,
+    /// The requests for a semaphore's permits that wait to share a transaction.
     merge_queues: Mutex<MergeQueues>,
     record_writers: Mutex<RecordWriters>,
     /// The signal channel of each waiter, by owner id. A contender signals its waiter when the lock has been granted.
@@ -201,8 +205,9 @@ impl SessionEngine {
     }
 
     /// Sends an acquire to the contender of its owner id, and starts that task if necessary. Returns the result and its
-    /// stamp (see `Contender::stamp`).
+    /// *stamp*, a number that orders the waiters of a name like their entries in the queue.
     async fn acquire(&self, step: Acquire) -> Result<(Acquired, u64), StepError> {
+        // Record the request as in flight. `u64::MAX` means that it has no use-by.
         let request = step.requests.acquiring(self.now(), u64::MAX)?;
         let (sender, reply) = oneshot::channel();
         let start = || {
@@ -221,6 +226,7 @@ impl SessionEngine {
                 .send(acquire),
         );
         let result = reply_of(reply).await;
+        // After a *final* error, the request cannot run any more. After any other, it stays on record as unanswered.
         match &result {
             Ok(_) => request.answered(),
             Err(error) if error.is_final() => request.refused(error.effect),
@@ -231,9 +237,9 @@ impl SessionEngine {
 
     /// Renews one hold.
     ///
-    /// A background renewal sends no request, because the session's heartbeats keep the entries alive. It only
-    /// postpones the time at which the contender would remove them. A foreground renewal also checks on the servers
-    /// that the entries still exist.
+    /// A background renewal, which is the keeper's automatic one, sends no request, because the session's heartbeats
+    /// keep the entries alive. It only postpones the time at which the contender would remove them. A foreground
+    /// renewal, which is made on behalf of a caller, also checks on the servers that the entries still exist.
     async fn renew(
         &self,
         step: Renew,
@@ -263,11 +269,12 @@ impl SessionEngine {
         // servers.
         self.start(async move |engine| {
             let was_held = engine.force_release(&step.target, Some(&step.owner)).await?;
+            // `Some(0)` reports a released hold with no pub/sub receivers, and `None` that there was no hold.
             Ok(Released::of(was_held.then_some(0)))
         })
     }
 
-    /// Performs one step.
+    /// Performs one step. Only the answer to an acquire has a stamp, and the others have 0 in its place.
     ///
     /// A release never has to be sent again to revoke its owner id, as it is on Redis. The contender finishes or
     /// invalidates its earlier requests before it releases, so a release that got a reply is final.
@@ -306,8 +313,9 @@ impl SessionEngine {
             Step::Operate(step) => self.operate(step).map_ok(Reply::Operated).boxed(),
         };
         let reply = self.within(timeout, reply).await?;
-        // Only these two replies count here. A contender calls `note_reply` itself, because it completes some steps
-        // without a request. An inspection does not count, because a store that cannot commit may still serve reads.
+        // Record which replies show that the store is working. For the steps of a contender, that task calls
+        // `note_reply` itself, because it completes some of them without a request. An inspection does not count,
+        // because a store that cannot commit may still serve reads.
         if matches!(reply, Reply::Operated(_) | Reply::ForceReleased(_)) {
             self.note_reply();
         }
@@ -321,8 +329,11 @@ impl SessionEngine {
         };
         loop {
             let changed = async {
+                // `access` is a connection for calls that store nothing. It needs no session on most stores.
                 let access = this.start(async |engine| engine.access().await).await?;
-                let seen = access.look(std::slice::from_ref(&name), true).await?.remove(0);
+                // This read may miss the latest writes of other clients, because the watch then reports them.
+                let may_lag = true;
+                let seen = access.look(std::slice::from_ref(&name), may_lag).await?.remove(0);
                 this.note_reply();
                 // The signal makes the subscribers read the name, and they see a state at least as new as `seen`. The
                 // watch reports every change after `seen`, so they miss none.
@@ -363,10 +374,12 @@ impl Engine for SessionEngine {
     }
 
     fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, timeout: Duration) -> Listing<'a> {
+        // The stores can list only by prefix, so use the part of the pattern before its first special character.
         let literal_start = pattern.as_str().split(['*', '?', '[', '\\']).next();
         let prefix = literal_start.unwrap_or_default().to_owned();
         let page = self.start(async move |engine| {
             let (mut names, next) = engine.access().await?.list(&prefix, cursor).await?;
+            // A job's mark is stored under the job's name with a suffix. Report it as the job.
             for name in &mut names {
                 name.truncate(name.strip_suffix(MARK_SUFFIX).unwrap_or(name).len());
             }
@@ -380,6 +393,7 @@ impl Engine for SessionEngine {
     fn peek<'a>(&'a self, connection_kind: ConnectionKind, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
         peek_in_batches(names, PEEK_BATCH, move |batch| {
             let batch = batch.to_vec();
+            // A read in the background may miss the latest writes, because their signals follow.
             let may_lag = connection_kind == ConnectionKind::Background;
             let read = self.start(async move |engine| engine.access().await?.look(&batch, may_lag).await);
             (self.within(timeout, read)).map_ok(|snapshots| snapshots.iter().map(inspect::occupied).collect())
@@ -387,6 +401,7 @@ impl Engine for SessionEngine {
     }
 
     fn processes(&self, request: ProcessRequest, timeout: Duration) -> ProcessFuture<'_> {
+        // These stores can only read the description of one process, and have no result for the other requests.
         let ProcessRequest::Read(id) = request else {
             return Box::pin(async { Ok(ProcessList::default()) });
         };
@@ -398,10 +413,12 @@ impl Engine for SessionEngine {
         match topic {
             Topic::Change { waiter: Some(owner) } => {
                 let subscription = self.waiter_signals.subscribe(owner.as_str());
+                // A local contender sends these signals, so the subscription is in effect (*live*) at once.
                 subscription.channel().set_live(true);
                 subscription
             }
             Topic::Change { waiter: None } => self.name_signals.subscribe(target.name.as_str()),
+            // This engine has no remote hand-offs, so nothing ever signals this channel.
             Topic::Handoff { process } => self.waiter_signals.subscribe(process),
         }
     }

@@ -21,6 +21,7 @@ pub(crate) fn escape(name: &str) -> String {
 /// Returns the name that is stored as `part`. Returns `None` if `escape` turns no name into `part`.
 pub(crate) fn unescape(part: &str) -> Option<String> {
     let name = percent_decode_str(part).decode_utf8().ok()?;
+    // `%41` decodes to `A`, but that name is stored as `A`. So escape the name again, and compare.
     (escape(&name) == part).then(|| name.into_owned())
 }
 
@@ -29,6 +30,7 @@ pub(super) fn is_valid_part(part: &str) -> bool {
     !matches!(part, "" | "." | "..") && !part.contains(is_forbidden)
 }
 
+/// Whether a character cannot appear in a part: the separator `/`, or a character that ZooKeeper rejects in a path.
 fn is_forbidden(character: char) -> bool {
     character.is_control() || matches!(character, '/' | '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..)
 }

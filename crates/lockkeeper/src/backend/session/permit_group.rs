@@ -1,7 +1,9 @@
 //! Merges one keeper's concurrent requests for a semaphore's permits into one transaction: a [group](super::grouping).
 //!
-//! Separate transactions would be wasteful in two ways. Each would return a snapshot of all permits. And if a hundred
-//! local callers saw the same free permit, they would all add their own, and all but one would have to remove it again.
+//! Separate transactions would be wasteful in two ways. Each would return a snapshot of all permits. Also, a caller
+//! acquires a permit by adding an entry for it, and removes that entry again if the semaphore turns out to be full. If
+//! a hundred local callers saw the same free permit, they would all add an entry, and all but one would have to remove
+//! theirs.
 //!
 //! So a keeper has only one such transaction in flight for each name and session. The changes that arrive meanwhile
 //! share the next transaction and its snapshot. That transaction adds only as many permits as the callers have seen
@@ -25,7 +27,8 @@ use crate::base::random::HashMap;
 use crate::base::{lock, task};
 use crate::engine::StepError;
 
-/// The changes that wait for a transaction. A key is in the map for as long as its sending task runs.
+/// The changes that wait for a transaction. Each key has one task that sends its transactions (`send_merged`), and is
+/// in the map for as long as that task runs.
 pub(super) type MergeQueues = HashMap<MergeKey, Grouping<PendingChange>>;
 
 /// A name and the timeout of a session. Callers with different leases cannot share a transaction.
@@ -78,6 +81,7 @@ impl SessionEngine {
             free,
             reply,
         };
+        // The 1 is the most sending tasks for this queue. `push` returns true if that task must be started.
         if queue.push(pending, 1) {
             task::spawn(&self.runtime, self.shared().send_merged(key));
         }
@@ -96,6 +100,7 @@ impl SessionEngine {
     fn next_transaction(&self, key: &MergeKey) -> Option<MergedTransaction> {
         let mut queues = lock(&self.merge_queues);
         let queue = queues.get_mut(key)?;
+        // The queue's only sending task ends when no change waits.
         if !queue.keeps_sender(1) {
             queues.remove(key);
             return None;
@@ -103,6 +108,7 @@ impl SessionEngine {
         let transaction = MergedTransaction {
             session: Arc::clone(&queue.waiting.front()?.session),
             change: NameChange {
+                // The read may be out of date only if every caller allows that. `add` clears this otherwise.
                 may_lag: true,
                 ..NameChange::of(&key.0)
             },
@@ -116,6 +122,8 @@ impl SessionEngine {
 impl Group for MergedTransaction {
     type Call = PendingChange;
 
+    /// A change can join if it has the same session, does not require another version of the record, and does not make
+    /// the transaction too large.
     fn has_room_for(&self, next: &PendingChange) -> bool {
         let (own, other) = (writes(&self.change), writes(&next.change));
         let versions = self.change.if_record.zip(next.change.if_record);
@@ -131,10 +139,14 @@ impl Group for MergedTransaction {
         }: PendingChange,
     ) {
         let merged = &mut self.change;
+        // A release is always included, and new permits only while they fit into `free`. A mere read has no writes to
+        // include.
         let is_included = match change.add.len() {
             0 => !change.remove.is_empty(),
             added => merged.add.len() + added <= free,
         };
+        // `excerpt_for` is the caller's owner id. It tells the store which permits the snapshot must list, because a
+        // store may merely count the older ones.
         self.ids.extend(change.excerpt_for.iter().map(Owner::as_str));
         merged.may_lag &= change.may_lag;
         if is_included {
@@ -163,6 +175,8 @@ impl MergedTransaction {
             let committed = session.commit(from_ref(&change)).await;
             committed.map(|committed| (committed.is_applied, committed.snapshots.into()))
         };
+        // The reply for the callers whose writes were not included. Nothing of theirs was applied, so even an error had
+        // no effect for them.
         let read = result
             .clone()
             .map(|(_, snapshots)| (false, snapshots))

@@ -1,4 +1,4 @@
-//! The sessions of one keeper, one for each lease in use.
+//! The sessions of one keeper: about one for each lease in use, because similar leases share one (`timeouts.rs`).
 //!
 //! A session is opened at its first use, and closed after it has been idle for a while. The pool has a *slot* for each
 //! session, from the moment when opening begins. So concurrent callers with the same lease wait for the same attempt.
@@ -42,7 +42,8 @@ pub(super) struct SessionSlot {
     /// The timeout that was asked for.
     timeout: Duration,
     opened: SetOnce<Result<Arc<dyn Session>, StepError>>,
-    /// Is set after the attempt to store the description of this process in the session, even if that attempt failed.
+    /// Is set after the attempt to store the process record (host, program and pid) in the session, even if that
+    /// attempt failed. Callers of `session` wait for that attempt.
     has_record: OnceCell<()>,
     /// The value that all current uses share. It cannot be upgraded while the slot is idle.
     users: Mutex<Weak<SlotUsers>>,
@@ -73,6 +74,8 @@ pub(super) struct AccessUse {
 impl SessionPool {
     /// Returns the slot that serves a lease. If none does, `Err` has the timeout of the session to open.
     fn choose(&self, lease: Duration) -> Result<&Arc<SessionSlot>, Duration> {
+        // The servers may grant another timeout than was asked for. Until the session is open, assume that they will
+        // not.
         let granted = |slot: &SessionSlot| slot.session().map_or(slot.timeout, |session| session.proof().timeout);
         let all = self.slots.iter().map(|slot| (slot.timeout, granted(slot)));
         timeouts::choose(all, lease).map(|index| &self.slots[index])
@@ -135,6 +138,7 @@ impl SessionEngine {
     pub(crate) async fn session(&self, lease: Duration) -> Result<SessionUse, StepError> {
         let session = self.use_slot(Some(lease))?.opened().await?;
         let timeout = session.proof().timeout;
+        // A crashed holder's lock is freed only when its session expires, which is then later than its lease says.
         if timeout > timeouts::rounded(lease) && !replace(&mut lock(&self.pool).has_warned, true) {
             tracing::warn!(?lease, ?timeout, "the session is longer than the lease");
         }
@@ -145,8 +149,9 @@ impl SessionEngine {
 
     /// Returns a session of any timeout: the oldest one, or a new one if the pool is empty.
     ///
-    /// Always choosing the oldest keeps a watch and the read that follows it in the same session. That read then cannot
-    /// return an older state than the watch has seen.
+    /// Always choosing the oldest keeps a watch and the read that follows it in the same session. A session never reads
+    /// an older state than it has already seen, whereas another session might be connected to a server that lags
+    /// behind.
     pub(super) async fn any_session(&self) -> Result<SessionUse, StepError> {
         self.use_slot(None)?.opened().await
     }
@@ -172,16 +177,17 @@ impl SessionEngine {
         pool.slots.iter().filter_map(|slot| slot.session()).cloned().collect()
     }
 
-    /// Whether a hold with this lease must first wait for its session to open.
+    /// Whether an acquire with this lease must first wait for its session to open.
     ///
-    /// It returns false if the last attempt to open a session failed, because the next one is then not worth waiting
-    /// for.
+    /// It returns false if the last attempt to open a session failed, because the next attempt will probably fail too,
+    /// and is not worth waiting for.
     pub(super) fn expects_opening(&self, lease: Duration) -> bool {
         let pool = self.live_pool();
         !pool.is_failing && !pool.choose(lease).is_ok_and(|slot| slot.has_record.initialized())
     }
 
-    /// Locks the pool, and takes the lost sessions out of it.
+    /// Locks the pool, and takes the lost sessions out of it: those that have ended, or whose heartbeats have not
+    /// succeeded in time.
     fn live_pool(&self) -> MutexGuard<'_, SessionPool> {
         let mut pool = lock(&self.pool);
         pool.slots
@@ -196,6 +202,7 @@ impl SessionEngine {
         if self.closed.initialized() {
             return Err(StepError::not_sent("the keeper is closed"));
         }
+        // `Err` means that no slot fits, and has the timeout for a new one.
         let found = match lease {
             Some(lease) => pool.choose(lease),
             None => pool.slots.first().ok_or(DEFAULT_LEASE),
@@ -229,12 +236,16 @@ impl SessionEngine {
         lock(&self.pool).is_failing = opened.is_err();
         match opened {
             Ok(session) => {
+                // Opening counts as a reply, so that waiting callers do not take the servers for silent.
                 self.note_reply();
+                // If the login was slow, send a heartbeat before any hold depends on the session.
                 self.refresh_after_opening(&*session).await;
                 drop(slot.opened.set(Ok(Arc::clone(&session))));
+                // This sends the heartbeats, and returns when the session is idle or lost, or the keeper closes.
                 self.maintain(&slot, &*session).await;
             }
             Err(error) => {
+                // Remove the slot unconditionally, so that the next caller makes a new attempt.
                 self.retire_if(&slot, || true);
                 // The request for the session may have had an effect. But the caller's step was never sent, so its
                 // error reports none.

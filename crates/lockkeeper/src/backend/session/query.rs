@@ -1,7 +1,8 @@
 //! Serves the read-only operations on a semaphore, a latch or a barrier, such as reading a latch's count.
 //!
-//! The record writer (`operation/`) calls this module. A query runs the same code on a draft as any other operation
-//! does, but the draft is never stored.
+//! Such an operation is a *query*. The task that performs a keeper's operations on one name (`operation/`) calls this
+//! module. Every operation is applied to a *draft*, a copy of the object's record in memory. A query runs the same code
+//! as any other operation, but its draft is never stored.
 
 use super::draft::{DraftOutcome, LocalWaiters, RecordDraft};
 use super::snapshot::Role;
@@ -11,8 +12,9 @@ use crate::base::name::Name;
 use crate::engine::{Operation, StepError};
 
 impl SessionEngine {
-    /// Performs operations that only read. They need no session. An expired record counts as missing, but is not
-    /// deleted.
+    /// Performs operations that only read. They open no session, except on ZooKeeper, where every connection has one.
+    ///
+    /// An expired record counts as missing, and so do the permits of an expired semaphore. Neither is deleted.
     pub(super) async fn query(
         &self,
         name: &Name,
@@ -20,13 +22,15 @@ impl SessionEngine {
         operations: &[Operation],
     ) -> Result<Vec<DraftOutcome>, StepError> {
         let access = self.access().await?;
-        let mut snapshot = access.look(std::slice::from_ref(name), false).await?.remove(0);
+        let may_lag = false; // The read must include every confirmed write.
+        let mut snapshot = access.look(std::slice::from_ref(name), may_lag).await?.remove(0);
         let now = access.unix_time();
         if record::has_expired(&snapshot, now) {
             snapshot.record = None;
             snapshot.entries.retain(|entry| entry.role != Role::Permit);
         }
         snapshot.check_kind(kind)?;
+        // The draft has no local waiters, because a query neither adds nor changes any.
         apply(
             kind,
             &mut RecordDraft::new(&snapshot, LocalWaiters::default(), now)?,

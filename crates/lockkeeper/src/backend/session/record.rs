@@ -1,7 +1,8 @@
 //! Parses, writes and expires the *record*: the text that stores the state of a semaphore, a latch or a barrier.
 //!
-//! A record has the object's kind and a list of fields, as in `latch count=3, created=17`. The field `created` is the
-//! version at which the record was first written.
+//! A record has the object's kind and a list of fields, as in `latch count=3, created=17`. The store gives the record a
+//! *version*, a number that rises with every write. The field `created` is the version of the first write. It lets a
+//! waiter notice that the object was deleted and created again.
 //!
 //! The servers do not expire records, so the clients do. A record with a TTL has the field `expires`, a Unix time in
 //! milliseconds by the clock of the client that wrote it. A call that only reads treats an expired record as missing,
@@ -102,7 +103,8 @@ pub(super) fn time_left(snapshot: &Snapshot, now: Duration) -> Option<Duration> 
 
 /// Whether the record is due for deletion: its TTL has run out, and the name has no participants.
 ///
-/// A participant keeps the record alive, because it has yet to read there how its wait has ended.
+/// A *participant* is the entry of a caller that waits at a barrier, or of a process that waits for a latch. It keeps
+/// the record alive, because that waiter has yet to read from the record how its wait has ended.
 pub(super) fn has_expired(snapshot: &Snapshot, now: Duration) -> bool {
     time_left(snapshot, now) == Some(Duration::ZERO) && snapshot.with_role(Role::Participant).next().is_none()
 }
@@ -112,9 +114,12 @@ pub(super) async fn purge(session: &dyn Session, mut snapshot: Snapshot) -> Resu
     // The permits go first, in batches, and the record goes last. The loop ends even if other clients purge too: an
     // expired semaphore grants no new permits, so each round leaves fewer of them.
     while has_expired(&snapshot, session.unix_time()) {
+        // The change applies only if the record is still the same. Either way, the commit returns the new state.
         let mut change = NameChange::based_on(&snapshot);
         let permits = snapshot.with_role(Role::Permit).take(MAX_ENTRIES_PER_COMMIT);
         change.remove = permits.cloned().collect();
+        // `Some(None)` deletes the record. That is due once no permit is left, including those that the snapshot has
+        // only counted and not listed (`older_permits`).
         change.record = (change.remove.is_empty() && snapshot.older_permits == 0).then_some(None);
         snapshot = session.commit_one(change).await?;
     }

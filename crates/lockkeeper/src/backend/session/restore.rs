@@ -4,10 +4,13 @@
 //! still alive, its heartbeats keep the restored entry. No task knows of that entry, so it would block its name for as
 //! long as the keeper runs.
 //!
-//! The keeper therefore compares the session's entries with its running tasks, the contenders and the record writers. A
-//! task starts before the first request for an entry, and ends only after the entry's removal. So an entry without a
-//! task can safely be removed. If the store can detect a restore, the comparison runs only after one. Otherwise it runs
-//! regularly.
+//! The keeper therefore compares the session's entries with the running tasks that own entries. A *contender* owns the
+//! entries of one owner id. A *record writer* owns the participants' entries at one latch or barrier. Such a task
+//! starts before the first request for an entry, and ends only after the entry's removal. So an entry without a task
+//! can safely be removed.
+//!
+//! Each session has a regular *check*. If the store can detect a restore, a check makes the comparison only after one.
+//! Otherwise every check makes it.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -22,12 +25,13 @@ use crate::base::name::Name;
 use crate::base::random::HashSet;
 use crate::engine::StepError;
 
+/// How many checks run within one session timeout.
 const CHECKS_PER_TIMEOUT: u32 = 3;
 
 /// The longest time between two checks, however long the session's timeout is.
 ///
-/// On PostgreSQL, any crash can restore an entry. A session there also keeps its removals in memory until the next
-/// check.
+/// The cap is for PostgreSQL. Releases there do not wait for the disk, so any crash of the server can restore an entry.
+/// A session there also keeps its removals in memory until the next check, so rare checks would cost memory.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl SessionEngine {
@@ -44,14 +48,17 @@ impl SessionEngine {
         }
     }
 
-    /// Runs one check. `undone` is the value that [`Session::restores`] had at the last complete check.
+    /// Runs one check.
+    ///
+    /// [`Session::restores`] returns a number that starts at 0 and rises after a restore, or `None` if the store cannot
+    /// tell. `undone` is its value at the last complete check, so an equal number means that there is nothing to do.
     async fn remove_revived(&self, session: &dyn Session, undone: &mut u64) -> Result<(), StepError> {
         let restores = session.restores().await?;
         if restores == Some(*undone) {
             return Ok(());
         }
-        // Most entries without a task were simply released after the list was made. No key is used twice, so removing
-        // them again is harmless.
+        // Most entries without a task were simply released after the servers listed them. Removing those again is
+        // harmless, because a removal names the entry's key, and no later entry gets the same key.
         let entries = self.without_task(session.entries().await?);
         if !entries.is_empty()
             && let count @ 1.. = session.remove(&entries).await?
@@ -66,6 +73,7 @@ impl SessionEngine {
     /// skipped.
     fn without_task(&self, mut entries: Vec<(Name, Entry)>) -> Vec<Entry> {
         let owners: Vec<_> = lock(&self.contenders).keys().map(|(_, owner)| owner.clone()).collect();
+        // An entry is stored with its owner id, or at a semaphore with one of the permit ids in that owner id.
         let ids = owners.iter().flat_map(|owner| owner.permits().chain([owner.as_str()]));
         let ids: HashSet<_> = ids.collect();
         let written: HashSet<_> = lock(&self.record_writers)

@@ -1,14 +1,16 @@
 //! The semaphore on a store with sessions.
 //!
 //! A semaphore is stored as a record with the total number of permits, and one entry for each held permit. A caller
-//! that waits is an *applicant*, with one entry in a queue. The first half of this file is how a contender acquires
-//! permits. The second half has the operations that the record writer (`operation/`) applies, such as setting the
-//! total.
+//! that waits is an *applicant*, with one entry in a queue.
+//!
+//! The first half of this file acquires permits. It runs in the `Contender`, the task that owns the entries of one
+//! owner id. The second half has the operations, such as setting the total. Another task (`operation/`) applies those
+//! to a *draft*, a copy of the record in memory, and then stores the draft with a compare-and-set.
 //!
 //! A caller first adds its permits, and then reads the name. It holds the permits only if they are all among the oldest
 //! `total`. Otherwise it removes them again. This rule alone keeps the limit: the holder of the newest permit has
-//! counted the permits of all other holders, and has found room. Curator follows the same rule, so both can share a
-//! semaphore.
+//! counted the permits of all other holders, and has found room. Curator, the Java library for ZooKeeper, follows the
+//! same rule, so both can share a semaphore.
 //!
 //! The queue of applicants only decides which waiter tries next. It plays no part in keeping the limit, so it need not
 //! be read at the same instant as the permits.
@@ -29,8 +31,8 @@ use crate::base::token::Token;
 use crate::engine::{Action, Busy, Inspection, Operation, Outcome, StepError};
 use crate::error::{Effect, Refusal};
 
-/// The most transactions for one acquire. A hold of 1,000 permits needs a third of them, and the rest allow for lost
-/// races.
+/// The most transactions for one acquire. A hold of 1,000 permits is added in ten transactions. Three times as many
+/// leave room for lost races.
 const MAX_ROUNDS: usize = 3 * 1_000 / MAX_ENTRIES_PER_COMMIT;
 
 /// A field of the record that a *drain* sets before it counts. A drain removes all available permits.
@@ -41,9 +43,11 @@ const MAX_ROUNDS: usize = 3 * 1_000 / MAX_ENTRIES_PER_COMMIT;
 const COUNTING: &str = "counting";
 
 impl Contender {
-    /// Acquires all permits of the owner id, or waits in the queue without any.
+    /// Acquires all permits of the owner id, or waits in the queue without any. The returned `Standing` says which.
     pub(super) async fn acquire_permits(&mut self) -> Result<Standing, StepError> {
         let standing = self.apply_for_permits().await;
+        // After an error, some of the permits may be stored. Becoming idle makes the contender remove them, so that
+        // they do not block other callers.
         if standing.is_err() && !self.own_permits().is_empty() {
             self.set_standing(Standing::Idle);
         }
@@ -57,14 +61,17 @@ impl Contender {
         let ids: Vec<_> = self.step.owner.permits().map(Owner::from_text).collect();
         let (declared, will_wait) = (self.step.total_permits.map(i64::from), self.step.waiting.is_some());
         let mut change = NameChange::of(&self.step.target.name);
-        // Only a caller's first attempt stores the total that it declares. If each retry did, two waiters with
-        // different totals would overwrite the record in turn, and wake each other forever.
+        // A caller may *declare* the semaphore's total along with its acquire. If it finds the semaphore busy, only its
+        // first attempt overwrites a different total. If each retry did, two waiters with different totals would
+        // overwrite the record in turn, and wake each other forever.
         let mut must_declare = self.entries.is_empty();
-        // The first read may be out of date, because it only decides whether to try. If a waiter misses a release in
-        // this way, its watch reports the release.
+        // For a caller that respects the queue (it will wait, or it `yields` to waiters), the first read may be out of
+        // date. That read only decides whether to add permits. If it misses a release, a waiter's watch reports that
+        // release.
         change.may_lag = will_wait || self.step.yields;
         let mut free = 0;
         for _ in 0..MAX_ROUNDS {
+            // This lets the store merely count the permits that are older than the caller's, in `older_permits`.
             change.excerpt_for = Some(self.step.owner.clone());
             let (is_applied, snapshots) = self.commit_for_permits(&change, free).await?;
             must_declare &= !(is_applied && change.record.is_some());
@@ -84,6 +91,8 @@ impl Contender {
             let stored = RecordFields::of(snapshot)?;
             let stored_total = total_of(stored.as_ref())?;
             let total = declared.or(stored_total).unwrap_or(0);
+            // The reply in case the caller gets no permits: either no total is set, or the semaphore is busy for an
+            // unknown time.
             let busy = declared.or(stored_total).map_or(Busy::UNSET, |_| Busy::until(None));
 
             let applicant = self.entries.iter().find(|entry| entry.role != Role::Permit).cloned();
@@ -109,27 +118,33 @@ impl Contender {
                 let next = ids[own.len()..].iter().chain(&ids).filter(is_missing);
                 let next = next.take(missing.min(MAX_ENTRIES_PER_COMMIT));
                 change.add = next.map(|id| NewEntry::new(id, Role::Permit)).collect();
+                // The transaction that adds the last permits also takes the caller out of the queue.
                 change.remove.extend(applicant.filter(|_| change.add.len() == missing));
                 free = usize::try_from(total - needed).unwrap_or(0) + change.add.len();
             } else if !own.is_empty() {
+                // Other callers were faster, so this caller's permits exceed the total.
                 self.remove(own).await?;
             } else if declared.is_some() && declared != stored_total && (must_declare || stored.is_none()) {
+                // No permit is available, but the declared total must be stored anyway.
                 change = declaration(snapshot, stored.as_ref(), total);
             } else if !will_wait {
                 return self.give_up(busy).await;
             } else if let Some(applicant) = applicant {
                 // If the applicants ahead want all permits, no release can help this caller until one of them has left
-                // the queue. It then watches only one of them. Otherwise it watches the whole name.
+                // the queue. The caller then watches only its own entry and the nearest applicant ahead that wants no
+                // more permits than it does. Otherwise `watched` is empty, which watches the whole name.
                 let blocker = ahead.iter().rfind(|(_, wanted)| *wanted <= signed(missing));
                 let blocker = blocker.filter(|_| wanted_ahead >= total);
                 let watched = blocker.map_or_else(Vec::new, |(entry, _)| vec![(*entry).clone(), applicant]);
                 self.watch = Some(self.session.watch(snapshot, watched));
                 return Ok(Standing::Waiting { busy, is_next: false });
             } else {
+                // Join the queue. The next round starts the watch.
                 let role = Role::Applicant(missing.try_into().unwrap_or(u32::MAX));
                 change.add.push(NewEntry::new(&ids[0], role));
             }
         }
+        // Too many races were lost. Leave the queue with a busy reply, after which a waiter retries soon.
         self.give_up_for_now().await
     }
 
@@ -146,6 +161,7 @@ impl Contender {
             .engine
             .commit_merged(&self.session.session, change.clone(), free)
             .await;
+        // As `commit` does, keep track of the entries that this owner id has, or may have after a failure.
         let (is_applied, snapshots) = merged.inspect_err(|error| self.note_failure(change, error))?;
         self.engine.note_reply();
         self.note_entries(&snapshots[0]);
@@ -154,12 +170,14 @@ impl Contender {
 
     /// Tries to remove the held permits in a transaction that is shared with other local callers.
     ///
-    /// Permits that may still exist stay in `entries`, so that `leave` removes them afterwards.
+    /// Permits that may still exist stay in `entries`, and the contender's release removes them next, with a request of
+    /// its own.
     pub(super) async fn release_permits(&mut self) -> Result<(), StepError> {
         self.set_standing(Standing::Idle);
         if self.entries.len() <= MAX_ENTRIES_PER_COMMIT {
             let mut change = NameChange::of(&self.step.target.name);
             change.remove.clone_from(&self.entries);
+            // A release adds no permits, so it reports 0 as free. The `true` in the reply means that it was applied.
             match self.engine.commit_merged(&self.session.session, change, 0).await {
                 Ok((true, _)) => {
                     self.engine.note_reply();
@@ -225,7 +243,9 @@ fn total_of(record: Option<&RecordFields>) -> Result<Option<i64>, StepError> {
 
 /// The permits that are really held.
 ///
-/// The first waiting Curator client adds its permit before there is room for it. That permit is left out.
+/// The first waiting Curator client adds its permit before there is room for it. That permit is left out. It is
+/// recognized by three signs: there are too many permits, and both the first applicant and the newest permit are
+/// *foreign*, which means written by another library.
 fn held(snapshot: &Snapshot, total: Option<i64>) -> Vec<&Entry> {
     let mut permits: Vec<_> = snapshot.with_role(Role::Permit).collect();
     let first_applicant = snapshot.entries.iter().find(|entry| entry.role != Role::Permit);
@@ -241,9 +261,12 @@ pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> 
     operations.iter().map(|step| apply(draft, step.action)).collect()
 }
 
+/// Applies one operation. `Ok(None)` means that it must run again, on the draft after this one.
+///
+/// Unless the outcome is a count of permits, it is 1 if the operation took effect, and 0 if not.
 fn apply(draft: &mut RecordDraft<'_>, action: Action) -> DraftOutcome {
-    // An earlier operation of this batch has removed the semaphore. Wait for the next draft, so that the old permits
-    // are deleted before a new semaphore is created.
+    // A TTL of zero in a changed draft means that an earlier operation of this batch has removed the semaphore. Wait
+    // for the next draft, so that the old permits are deleted before a new semaphore is created.
     let time_left = draft.record.as_ref().and_then(|record| record.time_left(draft.now));
     if time_left == Some(Duration::ZERO) && draft.record != draft.stored {
         return Ok(None);
@@ -277,6 +300,7 @@ fn apply(draft: &mut RecordDraft<'_>, action: Action) -> DraftOutcome {
             set_total(&mut draft.record, acquired);
             return Ok(Some(Outcome::Number(available)));
         }
+        // Removing lets the record expire at once. The usual clean-up then deletes the permits and the record.
         (Action::RemovePermits, Some(record)) => record.expire_after(Duration::ZERO, draft.now),
         _ => return Ok(Some(Outcome::Number(0))),
     }

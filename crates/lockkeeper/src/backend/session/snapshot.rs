@@ -3,10 +3,12 @@
 //! Every read of a store returns a `Snapshot`. It has two parts:
 //!
 //! - The *entries* form a queue, with one entry for each holder and each waiter. An entry is removed when its session
-//!   ends.
+//!   ends, at the latest. A few other things are stored as entries too (see `Role`), and of those a job's mark belongs
+//!   to no session.
 //! - The *record* is a short text with the state of a semaphore, a latch or a barrier. Locks have no record.
 //!
-//! An entry is *foreign* if another library has written it, such as Curator or etcd's Go client.
+//! An entry is *foreign* if another library has written it, such as Curator or etcd's Go client. An *upgrade* turns a
+//! read hold into a write hold, and a *downgrade* does the reverse.
 
 use std::time::Duration;
 
@@ -33,8 +35,10 @@ pub(crate) struct Snapshot {
     pub(crate) revision: u64,
     /// Ordered by position.
     pub(crate) entries: Vec<Entry>,
-    /// How many permits were only counted, and are missing from `entries`. They are all older than the permits of the
-    /// owner id for which the name was read (`NameChange::excerpt_for`).
+    /// How many permits were only counted, and are missing from `entries`.
+    ///
+    /// A caller that acquires permits needs only the number of the permits before its own. So if a read names that
+    /// caller's owner id (`NameChange::excerpt_for`), the store may count those older permits instead of listing them.
     pub(crate) older_permits: usize,
     pub(crate) record: Option<ObjectRecord>,
 }
@@ -65,12 +69,13 @@ pub(crate) struct Entry {
     /// The fencing tokens, if the store fixed them when it added the entry. Otherwise they are computed from the name's
     /// revision at the time of the grant.
     ///
-    /// Only two kinds of snapshot report them reliably: that of the commit which adds the entry, and that of an
-    /// inspection.
+    /// An ordinary read may leave this `None`. Only the snapshot of the commit which adds the entry, and that of an
+    /// inspection, report it reliably.
     pub(crate) token: Option<TokenBlock>,
-    /// The stored text. Only an inspection reports it reliably.
+    /// The stored text, such as a candidate's description. Only an inspection reports it reliably.
     pub(crate) text: Option<String>,
-    /// The lease or session, as the store's own tools print it. Only an inspection reports it reliably.
+    /// The entry's session (on etcd, its lease), as the store's own tools print it. Only an inspection reports it
+    /// reliably.
     pub(crate) session: Option<String>,
     /// The time until the entry expires, if the store has reported it. For a mark, zero means that it has certainly
     /// expired.
@@ -90,9 +95,10 @@ impl TokenBlock {
     /// The grant of a read hold or of permits, which have no token.
     pub(super) const NONE: Self = Self { first: 0, size: 1 };
 
-    /// The tokens for the transaction with this number: a revision on etcd, or a zxid on ZooKeeper.
+    /// The tokens for the transaction with this number: a revision on etcd, or a transaction id (zxid) on ZooKeeper.
     ///
-    /// The size of the block is part of the stored formats. A client with a smaller size would issue lower tokens.
+    /// The size of the block is part of the stored formats. The first token is the number times the size, so a client
+    /// with a smaller size would issue lower tokens than earlier holders got.
     #[cfg(any(feature = "etcd", feature = "zookeeper"))]
     pub(crate) const fn of_transaction(number: u64) -> Self {
         const SIZE: u32 = 64;
@@ -120,7 +126,8 @@ pub(crate) enum Role {
     Permit,
     /// A participant of a barrier, or a process that waits for a latch.
     Participant,
-    /// The description of a keeper's process, or the receipt for one of its writes (see `operation/receipt.rs`).
+    /// A keeper's process record (host, program and pid), or the receipt for one of its writes. Neither holds or awaits
+    /// anything.
     Process,
 }
 
@@ -215,6 +222,7 @@ impl Snapshot {
         self.entries.iter().take_while(is_ahead).filter(is_in_the_way)
     }
 
+    /// Whether an entry holds the name. Every stored permit counts, because this function does not know the total.
     pub(super) fn is_holder(&self, entry: &Entry) -> bool {
         match entry.role {
             Role::Permit => true,
@@ -236,6 +244,7 @@ impl Snapshot {
                 let mut kinds = ours.map(|entry| entry.role.kind());
                 kinds.find(|kind| is_exclusive(*kind)).unwrap_or(wanted).name()
             }
+            // A participant's entry counts as a barrier's, but the waiters of a latch have the same role.
             (_, Some(first)) if first.role == Role::Participant && wanted == ObjectKind::Latch => wanted.name(),
             (_, Some(first)) => first.role.kind().name(),
             _ => wanted.name(),
@@ -248,7 +257,8 @@ impl Snapshot {
     }
 }
 
-/// The error for a record that Lockkeeper did not write.
+/// The error for a record that Lockkeeper did not write. It reports that the name holds a plain string, instead of the
+/// wanted kind of object.
 pub(super) fn malformed() -> StepError {
     StepError::none(Cause::WrongKind(ObjectKind::Other("string")))
 }

@@ -1,7 +1,10 @@
 //! The traits that a store with sessions implements: what the engine needs from etcd, ZooKeeper or PostgreSQL.
 //!
 //! An `Ensemble` stands for the servers, and opens sessions. A `Session` adds entries in transactions, and watches
-//! them. `NameAccess` has the calls that store nothing. Reads return a `Snapshot`, which `snapshot.rs` describes.
+//! them. `NameAccess` has the calls that add nothing, and so need no session of their own.
+//!
+//! Reads return a `Snapshot`: a name's entries, its record, and its *revision*, a number that rises with every change
+//! of the entries. Each entry has a *key*, a string that the store never uses for another entry.
 //!
 //! These rules hold for every implementation:
 //!
@@ -42,8 +45,9 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
 
     /// The longest timeout of a session in which callers wait.
     ///
-    /// A waiter with a longer lease waits in a session with this timeout, and its entry [moves](NameChange::moving) at
-    /// its turn. `None` if the store cannot move entries between sessions.
+    /// A killed waiter blocks the queue until its session expires. So a waiter with a longer lease waits in a session
+    /// with this timeout. When it gets the lock, its entry [moves](NameChange::moving) to the session of its lease.
+    /// `None` if the store cannot move entries between sessions.
     fn max_waiting_timeout(&self) -> Option<Duration> {
         Some(DEFAULT_LEASE)
     }
@@ -55,7 +59,8 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
 
     /// When a slow server last showed progress during a call that takes several round trips.
     ///
-    /// The services count this as a reply, so that they do not take a slow server for a silent one.
+    /// The services count this as a reply, so that they do not take a slow server for a silent one. `Moment::ZERO`
+    /// means never.
     fn last_progress(&self) -> Moment {
         Moment::ZERO
     }
@@ -64,7 +69,7 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
     fn round_trips(&self) -> u64;
 }
 
-/// The calls that store nothing: reading, watching, listing and removing.
+/// The calls that add nothing to the store: reading, watching, listing and removing.
 ///
 /// They also work on a server that is out of space. The reads also work for a user without the right to write.
 pub(crate) trait NameAccess: fmt::Debug + Send + Sync + 'static {
@@ -74,7 +79,8 @@ pub(crate) trait NameAccess: fmt::Debug + Send + Sync + 'static {
     /// Reads a name like [`read`](Self::read), and also fills in the optional fields of its entries where possible.
     fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot>;
 
-    /// Reads several names, and leaves out the entries of expired sessions. For `may_lag`, see [`NameChange::may_lag`].
+    /// Reads several names, and leaves out the entries of expired sessions. With [`may_lag`](NameChange::may_lag), the
+    /// result may miss the latest writes of other clients.
     fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>>;
 
     /// Waits for any change under a name since the snapshot `seen`, which must come from [`look`](Self::look).
@@ -103,7 +109,7 @@ pub(crate) trait Session: NameAccess {
     /// Whether this session has added the entry, judging by the entry's key.
     fn has_added(&self, entry: &Entry) -> bool;
 
-    /// Records that these entries have moved to another session. If a failover undoes the move and restores the old
+    /// Notes that these entries have moved to another session. If a failover undoes the move and restores the old
     /// entries, this session removes them.
     fn note_moved(&self, _entries: &[Entry]) {}
 
@@ -117,7 +123,8 @@ pub(crate) trait Session: NameAccess {
     /// Detects restores: the number starts at 0, and rises when a restored backup may have brought back removed
     /// entries.
     ///
-    /// `None` if the store cannot detect that. See `restore.rs`.
+    /// After each rise, the engine looks for such entries and removes them again (`restore.rs`). `None` if the store
+    /// cannot detect a restore, and the engine then looks regularly.
     fn restores(&self) -> SessionFuture<'_, Option<u64>> {
         Box::pin(async { Ok(None) })
     }
@@ -141,7 +148,8 @@ pub(crate) trait Session: NameAccess {
     /// A read after this call therefore shows for certain whether such a commit was applied.
     fn settle(&self) -> SessionFuture<'_, ()>;
 
-    /// Adds a [`Role::Mark`] with the position `start`. It outlives the session, and lasts at least `ttl`.
+    /// Adds the mark of a job, as an entry with [`Role::Mark`]. Its position is `start`, the start of the period that
+    /// has run. It outlives the session, and lasts at least `ttl`.
     ///
     /// The store may instead replace a mark that is not higher, and may store nothing if the name has a higher one.
     fn add_mark<'a>(&'a self, name: &'a Name, start: i64, ttl: Duration) -> SessionFuture<'a, ()>;
@@ -192,9 +200,9 @@ pub(crate) struct NameChange {
     pub(crate) must_be_durable: bool,
     /// Allows a shorter snapshot, with only the entries that matter to this owner id.
     ///
-    /// For a name without a record, the snapshot may be an [excerpt](super::snapshot::excerpt). For a semaphore, the
-    /// store may [count](Snapshot::older_permits) the permits that are older than those of the owner id, instead of
-    /// listing them.
+    /// For a name without a record, the snapshot may be an [excerpt](super::snapshot::excerpt): the owner id's own
+    /// entries, those directly ahead of them, and the first few of the queue. For a semaphore, the store may
+    /// [count](Snapshot::older_permits) the permits that are older than those of the owner id, instead of listing them.
     pub(crate) excerpt_for: Option<Owner>,
     /// A condition: the record has this version. `Some(None)` requires that there is no record.
     pub(crate) if_record: Option<Option<u64>>,
@@ -205,7 +213,8 @@ pub(crate) struct NameChange {
     /// keep the old key, and only assign it to the committing session.
     #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "only etcd keeps the keys"))]
     pub(crate) is_move: bool,
-    /// The new text of the record, where `Some(None)` deletes it. It requires `if_record`.
+    /// The new text of the record, where `Some(None)` deletes it. `None` leaves the record as it is. A change that sets
+    /// this must also set `if_record`.
     pub(crate) record: Option<Option<String>>,
     /// Whether the new record is deleted when this session ends. A later write of the record replaces this setting.
     pub(crate) is_record_ephemeral: bool,
@@ -249,7 +258,7 @@ impl NameChange {
         }
     }
 
-    /// The same read, without the writes and their conditions.
+    /// A change that reads the same name as this one, but has none of its writes and conditions.
     #[cfg(feature = "postgres")]
     pub(super) fn only_reading(&self, must_be_durable: bool) -> Self {
         Self {
@@ -280,8 +289,9 @@ impl NameChange {
             add: entries.iter().map(replacement).collect(),
             remove: entries.to_vec(),
             is_move: true,
-            // If the first request has moved the entries to new keys, the condition of a retry fails. The retry's
-            // snapshot is then the only evidence of the move, so no crash may undo what it shows.
+            // Suppose that a move gives the entries new keys, and its reply is lost. The retry is then not applied,
+            // because the old entries are gone. The caller learns of the move only from the retry's snapshot, and
+            // starts its hold. So no crash may undo what that snapshot shows.
             must_be_durable: true,
             ..Self::for_owner(name, owner)
         }
@@ -307,8 +317,8 @@ pub(crate) struct NewEntry {
     pub(crate) role: Role,
     /// The candidate of an election, or the description of a process.
     pub(crate) text: Option<Arc<str>>,
-    /// The position to take in the queue, such as that of the entry which an upgrade replaces. `None` is the queue's
-    /// end.
+    /// The position to take in the queue, such as that of the reader's entry which a writer replaces in an upgrade.
+    /// `None` is the queue's end.
     pub(crate) position: Option<i64>,
 }
 
@@ -346,8 +356,9 @@ pub(crate) struct Committed {
 pub(crate) enum WatchEvent {
     /// The first of the watched entries was removed, while the others still existed.
     ///
-    /// `revision` is the name's revision at the removal. It may be 0 if the other entries have tokens of their own,
-    /// because it only serves to compute the tokens of a grant.
+    /// `revision` is the name's revision at the removal. If the removal grants the lock to the waiter, its fencing
+    /// tokens are computed from that revision. Some entries got their tokens when they were added, and for such a
+    /// waiter `revision` may be 0.
     FirstRemoved {
         revision: u64,
         /// Whether the store knows that no entry is left ahead of the last watched one.

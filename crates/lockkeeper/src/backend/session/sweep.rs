@@ -7,7 +7,8 @@
 //! requests. It sweeps in the background, and briefly when it closes.
 //!
 //! Keepers do not coordinate their sweeps. Each visits names in a random order, and stops early if it finds little to
-//! remove. A keeper visits more names than it has written to, so the leftovers stay in proportion to the names in use.
+//! remove. Each write can leave at most one name behind, and pays for visits to several names, up to a cap. So while
+//! leftovers are common, sweeps remove them faster than writes add them.
 
 use std::mem::take;
 use std::time::Duration;
@@ -28,13 +29,14 @@ pub(super) const FIRST_SWEEP_DELAY: Duration = Duration::from_secs(30);
 /// The shortest time between two background sweeps of one keeper.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
 
-/// How many names are visited concurrently.
+/// How many names are visited concurrently. Such a group of visits is a *round*.
 const NAMES_PER_ROUND: usize = 8;
 
+/// The pause before each round of a background sweep, which spreads its load on the servers.
 const PAUSE_PER_ROUND: Duration = Duration::from_millis(80);
 
-/// A sweep ends after this many *fruitless* visits: names that had nothing to remove. Each listed page also counts as
-/// one.
+/// A background sweep ends after at most this many *fruitless* visits: names that had nothing to remove. Listing a page
+/// of names also counts as one such visit.
 const MAX_FRUITLESS_VISITS: usize = 100;
 
 /// The timeout of the sweep that runs when a keeper closes. That sweep needs about four round trips.
@@ -55,7 +57,7 @@ pub(super) struct SweepState {
 }
 
 impl SessionEngine {
-    /// Records that this keeper has written a mark or a record, which can outlast its session. That makes a sweep due.
+    /// Notes that this keeper has written a mark or a record, which can outlast its session. That makes a sweep due.
     pub(super) fn note_lasting_write(&self, name: &Name) {
         let mut state = lock(&self.sweep_state);
         state.writes = state.writes.saturating_add(1);
@@ -73,6 +75,8 @@ impl SessionEngine {
             state.last_sweep = Some(now);
             take(&mut state.writes)
         };
+        // Each write since the last sweep allows one round of fruitless visits. Visits that remove something are not
+        // limited.
         let max_fruitless = writes.saturating_mul(NAMES_PER_ROUND).min(MAX_FRUITLESS_VISITS);
         if let Err(error) = self.sweep(session, max_fruitless).await {
             tracing::debug!(?error, "cannot remove what has ended");
@@ -93,6 +97,7 @@ impl SessionEngine {
         let mut fruitless = 0;
         while fruitless < max_fruitless {
             let cursor = take(&mut lock(&self.sweep_state).cursor);
+            // The empty prefix lists all names. After the last page, the cursor starts again at the first.
             let (names, next) = session.list("", cursor).await?;
             let is_last = next.is_none();
             lock(&self.sweep_state).cursor = next.unwrap_or_default();
@@ -116,16 +121,18 @@ impl SessionEngine {
 ///
 /// It visits one round of names for each of the keeper's `writes`, and stops early after a round that removes nothing.
 async fn sweep_around(session: &dyn Session, own: &Name, writes: usize) -> Result<(), StepError> {
-    // Without pages, a listing of many names is expensive. So a keeper sweeps only with a probability of 1 in
-    // `processes`, and then visits that many times more names.
-    let processes = 1 + session.count_unpaged().await? / NAMES_PER_EXIT;
-    if fastrand::usize(..processes) > 0 {
+    // ZooKeeper cannot list in pages, so listing many names is expensive there. Only one in `one_in` closing keepers
+    // therefore sweeps, and makes up for the others by visiting that many times more names. On other stores the count
+    // is 0, so every keeper sweeps.
+    let one_in = 1 + session.count_unpaged().await? / NAMES_PER_EXIT;
+    if fastrand::usize(..one_in) > 0 {
         return Ok(());
     }
     let (mut names, next) = session.list("", Cursor::default()).await?;
     if next.is_some() {
-        // There are several pages, and all processes would sweep only the first. So list a random prefix of the
-        // keeper's own name instead. Earlier runs of the same application have probably left similar names.
+        // There are several pages. A closing keeper has time for only one, and if all keepers took the first, the
+        // others would never be swept. So list the names that start with a random prefix of `own`. Earlier runs of the
+        // same application have probably left similar names.
         let length = fastrand::usize(..own.as_str().chars().count());
         let prefix = String::from_iter(own.as_str().chars().take(length));
         names = session.list(&prefix, Cursor::default()).await?.0;
@@ -133,7 +140,7 @@ async fn sweep_around(session: &dyn Session, own: &Name, writes: usize) -> Resul
     names.retain(|name| name != own.as_str());
     for round in shuffled(&names)
         .chunks(NAMES_PER_ROUND)
-        .take(writes.saturating_mul(processes))
+        .take(writes.saturating_mul(one_in))
     {
         if visit(session, round).await? == round.len() {
             break;
@@ -166,16 +173,18 @@ async fn visit(session: &dyn Session, names: &[Name]) -> Result<usize, StepError
 ///
 /// It skips a name that has a holder, a waiter or a valid mark, because the callers of that name will clean it up.
 async fn remove_ended(session: &dyn Session, name: &Name) -> Result<bool, StepError> {
+    // A name with a long queue is in use. Counting its entries is cheaper than reading them.
     if session.is_crowded(name).await? {
         return Ok(false);
     }
-    // The read may be out of date. No key is used twice, and a record is deleted only if it still has the version that
-    // was read. So an old state cannot lead to removing something new.
+    // The read may be out of date. An entry is removed by its key, which no later entry gets, and a record is deleted
+    // only if it still has the version that was read. So an old state cannot lead to removing something new.
     let read = NameChange {
         may_lag: true,
         ..NameChange::of(name)
     };
     let snapshot = session.commit_one(read).await?;
+    // Only a job's mark can be an expired entry. Any other entry shows that the name is in use.
     if !snapshot.entries.iter().all(Entry::has_expired) {
         return Ok(false);
     }

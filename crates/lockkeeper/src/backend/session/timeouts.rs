@@ -1,4 +1,5 @@
-//! Chooses which session serves a lease, or which session timeout to ask for. The session pool calls it.
+//! Chooses which session serves a lease, or which session timeout to ask for. The keeper's pool of sessions (`pool.rs`)
+//! calls it.
 //!
 //! The servers expire only whole sessions, so a hold needs a session whose timeout matches its lease. An application
 //! that computes its leases could thus open any number of sessions. To prevent that, leases are rounded up to whole
@@ -14,8 +15,8 @@ use crate::base::lease::{MAX_LEASE, whole_milliseconds};
 /// ZooKeeper grants one.
 const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Once this many sessions are open, further leases are rounded up to a coarse timeout. That adds at most nine
-/// sessions.
+/// Once this many sessions are open, further leases are rounded up to a coarse timeout. There are nine coarse timeouts
+/// up to the maximum lease of 24 hours, so that adds at most nine sessions.
 const MAX_EXACT_SESSIONS: usize = 6;
 
 /// The factor between two coarse timeouts.
@@ -35,6 +36,7 @@ pub(super) fn choose(
     sessions: impl ExactSizeIterator<Item = SessionTimeouts>,
     lease: Duration,
 ) -> Result<usize, Duration> {
+    // Any timeout from `shortest` to `longest` will do. The two are equal until too many sessions are open.
     let shortest = rounded(lease).clamp(MIN_SESSION_TIMEOUT, MAX_LEASE);
     let mut longest = shortest;
     if sessions.len() >= MAX_EXACT_SESSIONS {

@@ -36,10 +36,12 @@ impl UrlSyntax {
 }
 
 impl SessionConfig {
-    /// Parses `scheme://user:password@host:port,host/root?parameters`. A scheme that ends in `s` selects TLS.
+    /// Parses `scheme://user:password@host:port,host/root?parameters`. The scheme with an added `s`, such as `etcds`,
+    /// selects TLS.
     pub(crate) fn from_url(url: &str, syntax: &UrlSyntax) -> Result<Self, Error> {
         let url = ServerUrl::parse(url, syntax.parameters)?;
         let parameters = &url.parameters;
+        // The caller has chosen `syntax` by the scheme, so a scheme other than the plain one is its TLS variant.
         let mut tls = TlsSettings::read(parameters, syntax.scheme, url.scheme != syntax.scheme)?;
         if let Some(tls) = &mut tls {
             tls.alpn = syntax.alpn;
@@ -49,18 +51,22 @@ impl SessionConfig {
         Ok(Self {
             root: parse_root(url.path)?,
             #[cfg(feature = "zookeeper")]
+            // Curator, the Java client, has two recipes for elections: `LeaderLatch` and `LeaderSelector`. This chooses
+            // the one with which elections are shared.
             uses_selector: match parameters.get("election") {
                 None | Some("latch") => false,
                 Some("selector") => true,
                 Some(_) => return Err(invalid("election must be latch or selector")),
             },
             #[cfg(feature = "zookeeper")]
+            // The servers' `tickTime`. Without this parameter, the client estimates it.
             tick: parameters.time("tick")?,
             ..common
         })
     }
 }
 
+/// Decodes and validates the URL's path, the *root* below which all names are stored. It may be empty.
 fn parse_root(root: &str) -> Result<String, Error> {
     let root = decode(root.strip_suffix('/').unwrap_or(root))?;
     if root.split('/').skip(1).all(path::is_valid_part) {

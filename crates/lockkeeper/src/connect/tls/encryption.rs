@@ -19,7 +19,8 @@ use crate::engine::Cause;
 use crate::error::{Error, TlsFault};
 
 impl TlsSettings {
-    /// Checks the files and the provider, so that a bad configuration fails before the first connection.
+    /// Checks the certificate and key files, and that rustls has a cryptography provider, so that a bad configuration
+    /// fails before the first connection.
     pub(crate) fn check(&self) -> Result<(), Error> {
         // Skip the system's root certificates. They are slow to load, and this check does not need them.
         self.config_with(Vec::new).map(drop)
@@ -44,6 +45,8 @@ impl TlsSettings {
         self.config_with(|| rustls_native_certs::load_native_certs().certs)
     }
 
+    /// Builds the rustls configuration. `system_roots` is called only if certificates are checked and no `tls-ca` is
+    /// set.
     fn config_with(&self, system_roots: fn() -> Vec<CertificateDer<'static>>) -> Result<ClientConfig, Error> {
         let trusted = match &self.ca {
             Some(ca) => certificates(ca)?,
@@ -64,6 +67,8 @@ impl TlsSettings {
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|_| invalid("the process's rustls provider supports neither TLS 1.2 nor TLS 1.3"))?
+            // rustls requires this for any custom verifier. `ServerVerifier` also accepts a self-signed certificate
+            // that is listed as trusted, and checks less if PostgreSQL's `sslmode` asks for that.
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
         let mut config = match &self.identity {

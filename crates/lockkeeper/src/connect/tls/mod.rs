@@ -1,9 +1,10 @@
 //! The TLS settings of all engines.
 //!
-//! This file reads the settings from a URL, and is part of every build. The encryption itself needs a TLS feature.
+//! This file reads the settings from a URL, and is part of every build. The encryption itself needs the cargo feature
+//! `tls-no-provider`, which `tls` and `tls-ring` both enable.
 //!
-//! Certificates are always verified, unless a PostgreSQL URL asks for less with `sslmode`. The files are read for each
-//! new connection, so a renewed certificate is used without a restart.
+//! Certificates are always verified, unless a PostgreSQL URL asks for less with `sslmode`. The files with certificates
+//! and keys are read for each new connection, so a renewed certificate is used without a restart.
 
 #[cfg(feature = "tls-no-provider")]
 mod encryption;
@@ -45,8 +46,8 @@ pub(crate) struct TlsSettings {
 }
 
 impl TlsSettings {
-    /// Reads the parameters `tls-*`. Returns `None` for a connection in plain text, and fails if such a URL has any of
-    /// them.
+    /// Reads the parameters `tls-*`. Returns `None` for a URL in plain text, which must not have any of these
+    /// parameters.
     pub(crate) fn read(
         parameters: &UrlParameters,
         plain_scheme: &'static str,
@@ -64,6 +65,7 @@ impl TlsSettings {
         Self::new(values, plain_scheme).map(Some)
     }
 
+    /// Creates the settings of an encrypted connection, which checks both the issuer and the name of the certificate.
     pub(crate) fn new(
         [ca, certificate, key, server_name]: [Option<&str>; 4],
         plain_scheme: &'static str,

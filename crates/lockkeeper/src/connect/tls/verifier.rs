@@ -18,7 +18,8 @@ use super::CertificateCheck;
 
 /// Verifies a certificate as far as `check` demands.
 ///
-/// Even with no check, the server must prove that it has the certificate's private key. Channel binding relies on that.
+/// Even with no check, the server must prove that it has the certificate's private key. PostgreSQL's *channel binding*
+/// relies on that: it ties the login to the certificate, so that a man in the middle cannot relay it.
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
     pub(super) check: CertificateCheck,
@@ -41,6 +42,8 @@ impl ServerCertVerifier for ServerVerifier {
         if self.check == CertificateCheck::None {
             return Ok(ServerCertVerified::assertion());
         }
+        // A parse error counts only where the result is needed. Rustls cannot parse a certificate of X.509 version 1,
+        // which is still acceptable if it is trusted directly and its name is not checked.
         let parsed = ParsedCertificate::try_from(certificate);
         // A certificate that is trusted directly needs no chain. The chain check would even reject it if it comes from
         // `openssl req -x509`, which marks it as an authority.
@@ -84,8 +87,8 @@ impl ServerCertVerifier for ServerVerifier {
 impl ServerVerifier {
     /// Verifies a handshake signature with just the certificate's public key, as a fallback.
     ///
-    /// The commands in PostgreSQL's manual create certificates of X.509 version 1. Rustls parses those only as trust
-    /// anchors, so its usual check of the signature fails.
+    /// The commands in PostgreSQL's manual create certificates of X.509 version 1. Rustls parses those only as
+    /// authorities, and not as a server's certificate, so its usual check of the signature fails.
     fn verify_by_key(
         &self,
         message: &[u8],

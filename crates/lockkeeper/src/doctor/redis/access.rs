@@ -1,8 +1,9 @@
-//! Finds the commands that the URL's Redis user may not run, and reports which objects need them.
+//! Finds the commands that the URL's Redis user may not run, and reports which objects need them. This is a part of the
+//! *doctor*, which diagnoses a deployment, and reports each problem as a *finding*.
 //!
 //! Trying a lock would not find them all, because some commands run only under contention. Reading the ACL is no option
-//! either, because a service's user may not read its own rules. So the doctor sends each command that `permissions.rs`
-//! lists, on a key that no other client uses.
+//! either, because a service's user may not read its own rules. So the doctor sends the commands that a keeper needs,
+//! as `permissions.rs` lists them, on a key that no other client uses.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,7 @@ use crate::doctor::report::Severity::{Note, Warning};
 use crate::engine::{MUTEX, Target};
 use crate::error::{Error, Refusal};
 
-/// The commands that are not checked, because a keeper works without them.
+/// The commands that are not checked, because a keeper works without them. As in an ACL, `|` precedes a subcommand.
 const OPTIONAL: [&str; 2] = ["client|setname", "script|load"];
 
 /// The commands that delete a key. The check needs one of them to clean up after itself.
@@ -34,18 +35,21 @@ const MAX_ARGUMENTS: usize = 4;
 #[derive(Default)]
 pub(in crate::doctor) struct Masters {
     pub(super) nodes: Vec<RedisConfig>,
-    /// Whether they are a cluster with sharded pub/sub.
+    /// Whether they are a cluster with sharded pub/sub, which needs `SPUBLISH` in place of `PUBLISH`, and so on.
     pub(super) is_sharded: bool,
 }
 
 impl Masters {
     /// Tries the commands on each master. No other client may use `name`.
     pub(in crate::doctor) async fn check_commands(self, name: Name) -> Findings {
+        // The mutex is never locked. It only provides a key and a channel to use as arguments.
         let target = Target::new(&MUTEX, name);
         let mut commands = service_commands(&self.nodes, self.is_sharded);
         commands.retain(|command| !OPTIONAL.contains(&&**command));
+        // `service_commands` leaves out what only a listing of names needs.
         commands.insert("scan".to_owned());
         let results = join_all(self.nodes.iter().map(|node| missing_on(node, &commands, &target))).await;
+        // A master that cannot be reached is skipped.
         let missing = BTreeSet::from_iter(results.into_iter().flatten().flatten());
         let mut out = Findings::default();
         if !missing.is_empty() {
@@ -90,7 +94,8 @@ async fn missing_on<'a>(
         lacks_command(&error).then_some(command)
     };
     let mut missing = Vec::from_iter(join_all(DELETING.map(send)).await.into_iter().flatten());
-    // Some commands create the key, so they are sent only if it can be deleted.
+    // Some commands create the key. So the remaining commands are tried only if this user can delete that key
+    // afterwards.
     if let Some(delete) = DELETING.iter().find(|command| !missing.contains(command)) {
         missing.extend(
             join_all(commands.iter().map(String::as_str).map(send))

@@ -1,7 +1,8 @@
-//! The doctor's checks of the Redis servers' clocks.
+//! The doctor's checks of the Redis servers' clocks. The *doctor* diagnoses a deployment, and reports each problem as a
+//! *finding*.
 //!
 //! Redis expires locks by its clock, and fencing tokens come from that clock too. So a clock that is corrected later,
-//! or a failover to a replica with another time, can end a lease early. All times here are in microseconds.
+//! or a failover to a replica with another time, can end a lease early. All offsets here are in microseconds.
 
 use super::facts::ServerFacts;
 use super::tokens::LeadingMark;
@@ -11,7 +12,8 @@ use crate::doctor::report::Severity::Warning;
 /// The tolerated difference between the server's clock and the local one.
 const MAX_OFFSET: u64 = 1_000_000;
 /// The tolerated difference between master and replica. A promoted replica whose clock is ahead expires locks early by
-/// that much. So the difference must stay below the holders' margin, which is at most a second by default.
+/// that much. So the difference must stay below the *margin*, the time by which a holder stops before its lease ends.
+/// By default that is at most a second.
 const MAX_REPLICA_OFFSET: u64 = 500_000;
 
 /// Compares the server's clock with this machine's, and with those of its replicas.
@@ -34,7 +36,11 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
     }
 }
 
-/// Warns if the fencing tokens are ahead of the server's clock (`tokens.rs`).
+/// Warns if the fencing tokens are ahead of the server's clock.
+///
+/// Tokens normally follow the clock. One key remembers the latest time that was used, so that they still rise after the
+/// clock has stepped back. `leading_mark` is set while that time is in the future (`tokens.rs`). A *fence* in the
+/// message is the highest token that a protected resource has stored.
 pub(super) fn check_tokens(facts: &ServerFacts, out: &mut Findings) {
     if let Some(LeadingMark { key, lead }) = &facts.leading_mark {
         let found = format!(

@@ -1,8 +1,12 @@
-//! The doctor's checks of a Redis cluster as a whole.
+//! The doctor's checks of a Redis cluster as a whole. The *doctor* diagnoses a deployment, and reports each problem as
+//! a *finding*.
 //!
 //! The nodes in the URL are the *seeds*. The doctor reads the slot map from them to find all masters, and diagnoses
 //! each master like a single server. This file adds the checks that concern several shards, such as slots without a
 //! master.
+//!
+//! Some remedies say to wait for the *longest lease*, the longest that any client uses. If a master has lost its locks,
+//! their holders may still be working for that long, and the locks must not be granted again before then.
 
 use futures_util::future::join_all;
 
@@ -23,10 +27,13 @@ pub(super) async fn diagnose(seeds: &[RedisConfig]) -> Result<Diagnosed, Error> 
     let mut silent = Vec::new();
     for (seed, map) in seeds.iter().zip(maps) {
         silent.extend(map.is_err().then(|| seed.server()));
+        // Keep the first map that was read, or else the last error.
         found = found.or(map.map(|map| (seed, map)));
     }
     let (seed, map) = found?;
+    // Each master gets the seed's settings, such as its password, with its own address.
     let masters = map.masters_like(seed);
+    // Builds the diagnosis of the whole cluster, once the masters have been queried.
     let of_whole = |servers: &str, reached: &[ServerFacts]| {
         let server = format!("cluster of {servers}");
         let size = counted(masters.len() as u64, "master");
@@ -47,7 +54,8 @@ fn report_unreachable(error: &str, out: &mut Findings) {
 
 /// Checks that every slot is served, and what the failure of a shard would do.
 ///
-/// `silent` has the addresses of the seeds that returned no slot map.
+/// `silent` has the addresses of the seeds that returned no slot map. `reached` has the settings and the state of each
+/// master that replied.
 fn check_cluster(map: &SlotMap, silent: &[String], reached: &[ServerFacts]) -> Findings {
     let mut out = Findings::default();
     let count = |applies: fn(&&ServerFacts) -> bool| reached.iter().filter(applies).count() as u64;

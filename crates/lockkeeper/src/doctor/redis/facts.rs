@@ -1,8 +1,9 @@
-//! Collects the facts about one Redis server, from which the doctor's checks derive their findings.
+//! Collects the facts about one Redis server, for the *doctor*, which diagnoses a deployment. Its checks derive their
+//! *findings*, the problems to report, from these facts.
 //!
 //! Some facts are replies, as to `HELLO`, `INFO` and `CONFIG GET`. Others are measured, such as the offset of the
-//! server's clock. An ACL or a provider often forbids some of the commands. Most facts are then simply left empty, and
-//! the diagnosis goes on without them.
+//! server's clock. An ACL or a hosting provider often forbids some of the commands. Most facts are then simply left
+//! empty, and the diagnosis goes on without them.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -55,6 +56,7 @@ impl ReplyFields {
     /// Runs a command that replies with a map, or with `name:value` lines as `INFO` does.
     async fn query(connection: &AdminConnection, command: &Cmd) -> Result<Self, Error> {
         let reply = connection.request(command).await?;
+        // Only one of the two loops finds anything, depending on the type of the reply.
         let mut fields = BTreeMap::new();
         for (name, value) in reply.as_map_iter().into_iter().flatten() {
             fields.insert(any_text(name), any_text(value));
@@ -78,8 +80,8 @@ pub(super) struct ServerFacts {
     pub(super) cluster_info: ReplyFields,
     /// The number of enabled users, if all of them may publish on every channel.
     pub(super) unrestricted_publishers: Option<usize>,
-    /// The distinct run ids that connections to this address reported. More than one means that it leads to several
-    /// servers.
+    /// The distinct run ids that connections to this address reported. Each Redis process has its own, so more than one
+    /// means that the address leads to several servers.
     pub(super) run_ids: Vec<String>,
     /// Whether the keys behind this address are spread over several servers.
     pub(super) sharding: Sharding,
@@ -87,7 +89,8 @@ pub(super) struct ServerFacts {
     pub(super) clock_offset: Option<i64>,
     /// Each reachable replica, and how many microseconds its clock is ahead of this server's.
     pub(super) replica_clocks: Vec<(String, i64)>,
-    /// Set if the fencing tokens are ahead of the server's clock (`tokens.rs`).
+    /// Set if the latest time that was used for a fencing token is ahead of the server's clock, as after that clock has
+    /// stepped back (`tokens.rs`).
     pub(super) leading_mark: Option<LeadingMark>,
     /// The replies of the sentinels, if the server was found through them.
     pub(super) sentinels: Option<SentinelSurvey>,
@@ -190,6 +193,7 @@ async fn read_settings(connection: &AdminConnection) -> Result<ReplyFields, Erro
 async fn unrestricted_publishers(connection: &AdminConnection) -> Option<usize> {
     let reply = connection.request(cmd("ACL").arg("LIST")).await;
     let mut users: Vec<_> = reply.ok()?.as_sequence()?.iter().map(any_text).collect();
+    // In a line of `ACL LIST`, `on` marks an enabled user, and `&*` allows all channels.
     let has_rule = |user: &str, wanted: &str| user.split(' ').any(|rule| rule == wanted);
     users.retain(|user| has_rule(user, "on"));
     users.iter().all(|user| has_rule(user, "&*")).then_some(users.len())

@@ -1,4 +1,7 @@
-//! Chooses the best guarantee that a Redis deployment can give, from its persistence and replication.
+//! Chooses the best guarantee that a Redis deployment can give, from its persistence and replication. The *doctor*,
+//! which diagnoses a deployment, reports it.
+//!
+//! A *guarantee* says what Lockkeeper promises on a deployment, and which events break that promise.
 //!
 //! The ids, such as `P1`, are the rows of the table in `guide/failover.md`. Several constants share an id if they
 //! describe variants of one row.
@@ -113,7 +116,8 @@ pub(super) const fn of_quorum(nodes: usize) -> Guarantee {
     if nodes < 5 { QUORUM_OF_THREE } else { QUORUM_OF_FIVE }
 }
 
-/// The guarantee of a whole cluster. The stronger one requires that all masters were reached.
+/// The guarantee of a whole cluster. `reached` has the facts of those of its `masters` that replied.
+/// `CONFIRMED_CLUSTER` requires that all have replied, and that all their replicas confirm each grant.
 pub(super) fn of_cluster(reached: &[ServerFacts], masters: usize) -> Guarantee {
     let is_confirmed = reached.len() == masters && reached.iter().all(all_replicas_confirm);
     if is_confirmed { CONFIRMED_CLUSTER } else { CLUSTER }
@@ -124,7 +128,7 @@ fn all_replicas_confirm(facts: &ServerFacts) -> bool {
     u64::from(facts.config.replicas) >= facts.known_replicas().max(1)
 }
 
-/// The guarantee of one server, or `None` for a replica or a server that reveals too little.
+/// The guarantee of one server, or `None` for a replica outside a cluster, or for a server that reveals too little.
 pub(super) fn of_server(facts: &ServerFacts) -> Option<Guarantee> {
     let is_confirmed = all_replicas_confirm(facts);
     Some(if facts.is_cluster {
@@ -132,13 +136,16 @@ pub(super) fn of_server(facts: &ServerFacts) -> Option<Guarantee> {
     } else if !facts.hello.is("role", "master") {
         return None;
     } else if facts.config.quorum_quarantine.is_some() {
+        // Only a node of a quorum has a quarantine, the time for which its grants do not count after a restart.
         QUORUM_NODE
     } else if is_confirmed {
         CONFIRMED_REPLICAS
     } else if facts.known_replicas() > 0 {
+        // A *guarded* master refuses writes soon after it loses its replicas (`min-replicas-to-write`).
         let is_guarded = stops_when_isolated(&facts.settings.0);
         if is_guarded { GUARDED_REPLICAS } else { REPLICAS }
     } else {
+        // The setting `save` is empty if snapshots are off, and `None` if the server does not reveal it.
         match (facts.is_append_only()?, facts.settings.text("save")) {
             (true, _) if facts.syncs_every_write() == Some(true) => SYNCED_ALWAYS,
             (true, _) => SYNCED_PERIODICALLY,

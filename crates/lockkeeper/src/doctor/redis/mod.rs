@@ -1,5 +1,8 @@
 //! The doctor for Redis, which finds out what a deployment guarantees, and which settings weaken that guarantee.
 //!
+//! The result is one *diagnosis* for each server. It names the *guarantee*, which is a row of the table in
+//! `guide/failover.md`, and lists *findings*: problems, each with its consequence and its remedy.
+//!
 //! [`facts`] queries a server. The checks in [`server`], [`replication`], [`sentinels`], [`clocks`] and [`versions`]
 //! turn these facts into findings, without any I/O.
 //! [`quorum`] and [`cluster`] check several masters together. [`guarantee`] classifies the deployment.
@@ -115,8 +118,10 @@ async fn diagnose_masters(
 
 /// Returns the diagnoses together with the masters that replied.
 ///
-/// The first diagnosis also gets the ACL rule that confines a user to the URL's prefix on those masters.
+/// The URL may set a `prefix`, which is put before every name. The first diagnosis then also gets the ACL rule that
+/// confines a user to that prefix on those masters.
 fn with_masters(mut diagnoses: Vec<Diagnosis>, reached: &[ServerFacts]) -> Diagnosed {
+    // From version 7 on, a cluster uses sharded pub/sub. Its commands have other names, so the ACL rule differs.
     let is_sharded = |facts: &ServerFacts| {
         facts.config.of_cluster && parse_version(facts.program_and_version().1) >= Some((7, 0, 0))
     };

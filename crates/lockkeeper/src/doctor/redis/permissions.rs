@@ -1,7 +1,7 @@
 //! Lists the Redis ACL permissions that Lockkeeper needs, for each object and each kind of deployment.
 //!
-//! The doctor uses the lists twice. It prints an ACL rule that confines a user to one prefix, and `access.rs` finds the
-//! commands that the current user lacks.
+//! The doctor uses the lists twice. It prints an ACL rule that confines a user to one *prefix*, the text that the URL
+//! puts before every name. And `access.rs` finds the commands that the current user lacks.
 //!
 //! An object's commands are derived from its Lua scripts, and its key patterns from the names of its keys. One test
 //! compares these tables with the guide's security chapter. Another runs all steps of each object as a user with
@@ -38,6 +38,7 @@ pub(crate) const BY_DEPLOYMENT: [DeploymentCommands; 5] = [
         &["cluster|slots", "asking", "pubsub|shardnumsub"],
     ),
     (RedisConfig::has_sentinels, &["role"]),
+    // The client reads the uptime of a quorum's node, to detect a restart that may have lost locks.
     (RedisConfig::learns_uptime, &["info"]),
     (|node| node.replicas > 0, &["wait"]),
 ];
@@ -45,8 +46,10 @@ pub(crate) const BY_DEPLOYMENT: [DeploymentCommands; 5] = [
 /// The commands that have another name in sharded pub/sub, such as `spublish` for `publish`.
 const UNSHARDED: [&str; 3] = ["publish", "subscribe", "unsubscribe"];
 
-/// The label of the row in [`OBJECT_NEEDS`] that only operators need. `SCAN` reveals all key names, regardless of the
-/// user's key patterns.
+/// The label of the row in [`OBJECT_NEEDS`] that only operators need.
+///
+/// A service's user should not get that row, because `SCAN` reveals all key names, regardless of the user's key
+/// patterns.
 pub(crate) const LISTING: &str = "listing names";
 
 /// The commands that one object needs in addition to [`BASE`].
@@ -55,11 +58,12 @@ pub(crate) struct ObjectCommands {
     pub(crate) commands: Vec<String>,
 }
 
-/// The commands of each object, derived from its scripts.
+/// The commands of each object, derived from its scripts. Two more rows are for inspecting and for listing names.
 pub(crate) static OBJECT_NEEDS: LazyLock<Vec<ObjectCommands>> = LazyLock::new(|| {
     let mut all: Vec<ObjectCommands> = Vec::new();
     for spec in all_specs() {
         let commands = calls_of(spec).scripts().into_iter().flat_map(Script::commands);
+        // Specs with the same display name share a row, as the reader and the writer of a read-write lock do.
         match all.iter_mut().find(|needs| needs.object == spec.to_string()) {
             Some(needs) => needs.commands.extend(commands),
             None => all.push(ObjectCommands {
@@ -75,6 +79,7 @@ pub(crate) static OBJECT_NEEDS: LazyLock<Vec<ObjectCommands>> = LazyLock::new(||
         });
     }
     for needs in &mut all {
+        // The first row of `BASE` already has the commands that every step needs.
         needs.commands.retain(|command| !BASE[0].1.contains(&command.as_str()));
         needs.commands.sort_unstable();
         needs.commands.dedup();
@@ -96,7 +101,10 @@ pub(crate) fn confining_rule(nodes: &[RedisConfig], is_sharded: bool) -> Option<
         for spec in all_specs() {
             let target = Target::new(spec, name.clone());
             keys.extend(target.possible_keys());
+            // The channels of the waiting processes start with the name of the queue's key.
             channels.extend([target.channel(), target.queue_key()].map(str::to_owned));
+            // Only a quorum's nodes have this setting. A quorum cleans up after a failed attempt with a release that
+            // publishes on a separate channel, so that it wakes no waiter.
             if node.quorum_quarantine.is_some() {
                 channels.insert(target.without_signal().channel().to_owned());
             }
@@ -106,9 +114,13 @@ pub(crate) fn confining_rule(nodes: &[RedisConfig], is_sharded: bool) -> Option<
     let channels: BTreeSet<_> = channels.iter().map(pattern).collect();
     // Scripts receive channel names as keys, so each channel needs a key pattern too.
     let mut keys = &keys.iter().map(pattern).collect::<BTreeSet<_>>() | &channels;
+    // Three kinds of keys belong to no name: the clock keys from which fencing tokens come, the keys with which the
+    // client probes for a sharding proxy, and the process records. `????` matches the hash tag of a clock key, which
+    // has four letters.
     let any_clock_key = clock_key_with("????", node.prefix.as_str());
     keys.extend([&any_clock_key, PROBE_PREFIX, RECORD_PREFIX].map(|start| format!("{start}*")));
     let commands = service_commands(nodes, is_sharded);
+    // In an ACL rule, `~` allows a key pattern, `&` a channel pattern, and `+` a command.
     let [keys, channels, commands] = [('~', keys), ('&', channels), ('+', commands)]
         .map(|(sign, words)| Vec::from_iter(words.iter().map(|word| format!("{sign}{word}"))).join(" "));
     Some(format!("resetkeys {keys} resetchannels {channels} -@all {commands}"))

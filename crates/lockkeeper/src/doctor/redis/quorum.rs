@@ -3,6 +3,9 @@
 //! A lock needs the grants of a majority of the nodes. A node that has restarted may have forgotten its locks, so its
 //! grants do not *count* for a while, which is its *quarantine*. A node that the URL declares `durable` syncs every
 //! write to disk, and needs no quarantine.
+//!
+//! A check reports a problem as a *finding*: `out.add(severity, id, what was found)`, followed by its consequence
+//! (`why`) and its `remedy`.
 
 use super::facts::ServerFacts;
 use super::{Diagnosed, Diagnosis, diagnose_masters, guarantee};
@@ -41,6 +44,7 @@ fn check_quorum(nodes: usize, majority: usize, reached: &[ServerFacts]) -> Findi
             .why("If one more node fails, no lock can be acquired or renewed.")
             .remedy("See the findings for each node below.");
     }
+    // Each Redis process has a random run id. If an id occurs twice, two addresses lead to the same process.
     let run_ids: Vec<_> = reached.iter().flat_map(|facts| &facts.run_ids).collect();
     if (1..run_ids.len()).any(|index| run_ids[..index].contains(&run_ids[index])) {
         out.add(Serious, "same-server", "two of the nodes are the same server")
@@ -52,6 +56,7 @@ fn check_quorum(nodes: usize, majority: usize, reached: &[ServerFacts]) -> Findi
 
 /// Whether the node's grants currently count towards a majority.
 fn counts(facts: &ServerFacts) -> bool {
+    // An unknown uptime is `None`, which is less than any `Some`. So such a node counts only if it is durable.
     let quarantine_secs = facts.config.quorum_quarantine.unwrap_or_default().as_secs();
     !facts.is_replica() && (facts.config.durable || facts.uptime_secs() >= Some(quarantine_secs))
 }
@@ -70,6 +75,7 @@ pub(super) fn check_node(facts: &ServerFacts, out: &mut Findings) {
                 .remedy("Set appendonly yes, appendfsync always and no-appendfsync-on-rewrite no, or remove durable.");
         }
     } else if facts.info.is_empty() {
+        // `info` is empty if the user may not run `INFO`, which is where the client reads the uptime.
         out.add(Serious, "uptime-hidden", "restarts cannot be detected without INFO")
             .why("The node never counts towards a majority.")
             .remedy("Grant +info to this user, or set durable=true if the node syncs every write.");

@@ -3,6 +3,9 @@
 //! Replication is asynchronous, so a promoted replica may lack a lock. Two settings reduce that risk. With `replicas=N`
 //! in the URL, the client waits until N replicas have *confirmed* each grant. With `min-replicas-to-write`, a master
 //! that is cut off from its replicas stops granting. Both make locks unavailable while too few replicas are connected.
+//!
+//! A check reports a problem as a *finding*: `out.add(severity, id, what was found)`, followed by its consequence
+//! (`why`) and its `remedy`.
 
 use super::facts::ServerFacts;
 use crate::backend::redis::isolation::{isolated_write_secs, stops_when_isolated};
@@ -21,6 +24,7 @@ pub(super) fn check_availability(facts: &ServerFacts, out: &mut Findings) {
             .remedy("Restart or reconnect the replicas.");
     }
     let confirming = u64::from(facts.config.replicas);
+    // `info` is empty if the user may not run `INFO`. The number of replicas is then unknown, not 0.
     if !facts.info.is_empty() && connected < confirming {
         let found = format!("the master has {replicas}, but each grant waits for {confirming} (replicas={confirming})");
         out.add(Serious, "too-few-to-confirm", &found)
@@ -32,6 +36,8 @@ pub(super) fn check_availability(facts: &ServerFacts, out: &mut Findings) {
 /// Checks whether a failover can lead to two holders.
 pub(super) fn check_failover(facts: &ServerFacts, out: &mut Findings) {
     let (known, confirming) = (facts.known_replicas(), u64::from(facts.config.replicas));
+    // Without replicas there is no failover. Only a quorum's nodes have a `quorum_quarantine`, and `quorum.rs` checks
+    // their replicas.
     if known == 0 || facts.config.quorum_quarantine.is_some() {
         return;
     }
@@ -51,8 +57,10 @@ pub(super) fn check_failover(facts: &ServerFacts, out: &mut Findings) {
     // because no replica would confirm its grants.
     let settings = &facts.settings;
     if confirming == 0 && !stops_when_isolated(&settings.0) {
-        // If `CONFIG GET` is forbidden, `INFO` still helps. It has `min_slaves_good_slaves` only if the min-replicas
-        // settings are in effect. Only the allowed lag is unknown then.
+        // This branch also runs if `CONFIG GET` is forbidden, so that the settings are unknown. `INFO` then helps,
+        // because it has `min_slaves_good_slaves` only if the min-replicas settings are in effect. Without that field,
+        // the master certainly goes on writing. With it, or without `INFO`, the master may stop in time, so the finding
+        // is only a note.
         let may_stop = facts.info.is_empty() || facts.info.text("min_slaves_good_slaves").is_some();
         let is_unknown = may_stop && settings.text("min-replicas-max-lag").is_none();
         let (severity, accepts) = if is_unknown {

@@ -1,4 +1,6 @@
-//! Asks each sentinel in the URL what it knows about the master. `sentinels.rs` checks the replies.
+//! Asks each sentinel in the URL what it knows about the master.
+//!
+//! The doctor, which checks a deployment, looks for problems in these replies (`sentinels.rs`).
 
 use std::collections::BTreeMap;
 
@@ -10,7 +12,7 @@ use crate::engine::Cause;
 /// The replies of all configured sentinels to `SENTINEL MASTER`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SentinelSurvey {
-    /// The addresses of the sentinels that did not reply.
+    /// The addresses of the sentinels that did not reply, or whose reply could not be parsed.
     pub(super) silent: Vec<String>,
     /// How many sentinels replied with an error, usually for lack of a permission.
     pub(super) refused: usize,

@@ -2,6 +2,9 @@
 //!
 //! The client accepts the master that a majority of the sentinels *in its URL* names. So the URL should list all
 //! sentinels, and enough of them must be up. `sentinel_views.rs` collects their replies.
+//!
+//! A check reports a problem as a *finding*: `out.add(severity, id, what was found)`, followed by its consequence
+//! (`why`) and its `remedy`.
 
 use super::facts::ServerFacts;
 use crate::doctor::report::Severity::{Note, Serious, Warning};
@@ -9,6 +12,7 @@ use crate::doctor::report::{Findings, counted};
 
 pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
     let Some(survey) = &facts.sentinels else { return };
+    // Each sentinel in the URL has sent its view of the master, has refused the query, or is silent.
     let views = &survey.views;
     let configured = views.len() + survey.refused + survey.silent.len();
     // The sentinels may know of others that the URL does not list.
@@ -37,7 +41,9 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
             .why("If one sentinel fails, no majority is left to promote a replica.")
             .remedy("Run at least three sentinels, on separate machines.");
     }
+    // A sentinel's quorum is how many sentinels must agree that the master is down before a failover starts.
     let quorum = views.iter().map(|view| view.quorum).max().unwrap_or(0);
+    // A sentinel that has refused the query is running, so it counts too.
     let reachable = views.len() + survey.refused;
     if reachable < quorum {
         let found = format!("only {reachable} of the sentinels replied, but their quorum is {quorum}");

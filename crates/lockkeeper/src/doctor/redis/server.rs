@@ -1,6 +1,7 @@
 //! The doctor's checks of a single Redis server: its address, persistence, memory and security.
 //!
-//! Each function looks at the facts that `facts.rs` has collected, and adds findings. None sends a request.
+//! Each function looks at the facts that `facts.rs` has collected, and sends no request. A check reports a problem as a
+//! *finding*: `out.add(severity, id, what was found)`, followed by its consequence (`why`) and its `remedy`.
 
 use super::facts::ServerFacts;
 use crate::backend::redis::connection::sharding::Sharding;
@@ -12,6 +13,8 @@ const DEFAULT_LEASE_SECS: u64 = 30;
 
 /// Checks that the address leads directly to one master.
 pub(super) fn check_address(facts: &ServerFacts, out: &mut Findings) {
+    // Each Redis process has its own run id, and the doctor has read it on several connections. Several ids are
+    // harmless only behind a sharding proxy, which sends each key to one fixed server.
     if let servers @ 2.. = facts.run_ids.len()
         && facts.sharding != Sharding::ByProxy
     {
@@ -20,6 +23,8 @@ pub(super) fn check_address(facts: &ServerFacts, out: &mut Findings) {
             .why("A lock that is held on one server is free on the others.")
             .remedy("Use the address of a single server, or redis+cluster:// if the servers form a cluster.");
     }
+    // `BySlot` means that the server requires all keys of a script to be in one slot. That is worth a note only if the
+    // URL does not name a cluster.
     let spread = match facts.sharding {
         Sharding::BySlot if !facts.config.of_cluster => Some("this address checks slots"),
         Sharding::ByProxy => Some("a proxy spreads the keys over several servers"),
@@ -44,7 +49,8 @@ pub(super) fn check_persistence(facts: &ServerFacts, out: &mut Findings) {
             .why("The server may refuse all writes, and a restart restores stale data.")
             .remedy("Check the server's log and its disk.");
     }
-    // A quorum node needs no persistence, because it is quarantined after a restart.
+    // A quorum node needs no persistence, because its grants do not count for a while after a restart (its
+    // *quarantine*). By the end of that time, the locks that it has forgotten have expired.
     if facts.config.quorum_quarantine.is_some() {
         return;
     }
@@ -57,6 +63,7 @@ pub(super) fn check_persistence(facts: &ServerFacts, out: &mut Findings) {
             .remedy("Find out why the server restarted, and wait for one lease before you rely on its locks.");
     }
     let setting = |name| facts.settings.text(name);
+    // `None` means that the doctor could not read the value. An empty `save` turns snapshots off.
     match (is_append_only, setting("save"), setting("appendfsync")) {
         (Some(false), Some(""), _) => out
             .add(Warning, "no-persistence", "nothing is written to disk")
@@ -94,6 +101,7 @@ pub(super) fn check_persistence(facts: &ServerFacts, out: &mut Findings) {
 pub(super) fn check_memory(facts: &ServerFacts, out: &mut Findings) {
     let ServerFacts { settings, info, .. } = facts;
     let policy = settings.text("maxmemory-policy").or(info.text("maxmemory_policy"));
+    // A `maxmemory` of 0 means no limit.
     let limit = info.number("maxmemory").filter(|limit| *limit > 0);
     if let Some(policy) = policy.filter(|policy| *policy != "noeviction") {
         let found = format!("the server evicts keys (maxmemory-policy {policy})");
@@ -129,7 +137,8 @@ pub(super) fn check_security(facts: &ServerFacts, out: &mut Findings) {
             .why("An eavesdropper can read passwords and owner ids, and use them to release locks.")
             .remedy("Use rediss://.");
     }
-    // Open channels matter only with several users, of which one could forge the messages of another.
+    // Open channels matter only with several users, of which one could forge the messages of another. The field has the
+    // number of users if all of them may publish on every channel.
     if let Some(users @ 2..) = facts.unrestricted_publishers {
         let found = format!("all {users} users of this server may publish on every channel");
         out.add(Warning, "open-channels", &found)

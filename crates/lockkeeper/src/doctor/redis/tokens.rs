@@ -2,7 +2,7 @@
 //!
 //! Tokens normally equal the server's time. The *clock key* stores the latest time that was used, called its *mark*, so
 //! that tokens keep rising if the clock steps back (`backend/recipes/store/token.rs`). While the mark is ahead of the
-//! clock, losing that key would make the tokens of all names go down. `clocks.rs` warns of that.
+//! clock, losing that key would make the tokens of all names go down. The doctor warns of that (`clocks.rs`).
 
 use std::time::Duration;
 
@@ -26,14 +26,16 @@ pub(super) struct LeadingMark {
 }
 
 impl LeadingMark {
-    /// Reads the clock keys of the URL's prefix. Returns `None` if no mark is ahead of the clock, or the keys cannot be
-    /// read.
+    /// Finds the leading mark. Returns `None` if no mark is ahead of the clock, or the keys cannot be read.
+    ///
+    /// The URL may set a prefix for all names. Each prefix has its own clock keys, and only those are read.
     pub(super) async fn find(connection: &AdminConnection, sharding: Sharding) -> Option<Self> {
         let keys = clock_keys(connection, sharding).await;
         let mut marks = Vec::new();
         for batch in keys.chunks(BATCH) {
             let mut commands = redis::pipe();
             for key in batch {
+                // A clock key is a sorted set, in which the score of the member `MARK` is the mark.
                 commands.cmd("ZMSCORE").arg(key).arg(MARK);
             }
             let replies = connection.request_all(&commands).await.ok()?;
@@ -47,8 +49,8 @@ impl LeadingMark {
         let (mark, key) = marks.into_iter().max()?;
         // The clock is read last, so a grant in the meantime cannot look like a lead.
         let now = time_reply(&connection.request(&cmd("TIME")).await.ok()?)?;
-        // Tolerate a small lead. A quorum writes each token back to its nodes, which can move one node's mark to
-        // another node's time.
+        // Tolerate a lead of up to `MAX_MARK_STEP`, which is a second. The nodes of a quorum must agree on a hold's
+        // token, so a node adopts tokens from other nodes. That can move its mark to the time of another node's clock.
         (mark > now + MAX_MARK_STEP).then(|| Self {
             key: key.clone(),
             lead: Duration::from_micros(mark - now),
@@ -63,8 +65,9 @@ async fn clock_keys(connection: &AdminConnection, sharding: Sharding) -> Vec<Str
     if sharding != Sharding::BySlot {
         return vec![[CLOCK_KEY, prefix].concat()];
     }
-    // Each slot has its own clock key. The slot map only serves to skip the slots of other masters. It is ignored
-    // unless this server is in it, because a proxy has no map, and a node may appear there under another address.
+    // This server requires all keys of a script to be in one slot, so each slot has its own clock key. Read all of
+    // them, except in the slots that the cluster's slot map assigns to other masters. A proxy may have no map, and a
+    // node may appear in the map under another address. If this server is not found in a map, no slot is skipped.
     let is_own = |(host, port): &(String, u16)| node.at(host, *port).server() == node.server();
     let map = SlotMap::read(node)
         .await

@@ -1,4 +1,7 @@
-//! Checks for server versions with known vulnerabilities in the Lua engine.
+//! The doctor's check for Redis and Valkey versions that are too old, or have known vulnerabilities in the Lua engine.
+//!
+//! A check reports a problem as a *finding*: `out.add(severity, id, what was found)`, followed by its consequence
+//! (`why`) and its `remedy`.
 
 use super::facts::ServerFacts;
 use crate::doctor::report::Severity::{Serious, Warning};
@@ -26,10 +29,12 @@ fn is_vulnerable(is_valkey: bool, version: &str) -> Option<bool> {
     let (major, minor, patch) = parse_version(version)?;
     let fixes: &[_] = if is_valkey { &FIXED_VALKEY } else { &FIXED_REDIS };
     let of_series = fixes.iter().find(|fix| (fix.0, fix.1) == (major, minor));
-    // An unlisted series is either newer than the last fix, or too old to receive one.
+    // An unlisted series is either newer than the last fix, or too old to receive one. Comparing it with the last fix
+    // gives the right result in both cases.
     Some((major, minor, patch) < *of_series.or(fixes.last())?)
 }
 
+/// Adds the finding for a server that the client has rejected as too old while connecting.
 pub(super) fn report_too_old(error: &str, out: &mut Findings) {
     out.add(Serious, "too-old", error)
         .why("The server lacks commands and expiry rules that the locks rely on.")

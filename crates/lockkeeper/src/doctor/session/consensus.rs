@@ -4,6 +4,9 @@
 //! majority of the voting members is up. `etcd.rs` and `zookeeper.rs` ask one member about itself. From those facts,
 //! this file checks how many more members may fail, whether all belong to one ensemble, and whether the connection is
 //! secure.
+//!
+//! A check reports a problem as a *finding*: `out.add(severity, id, what was found)`, followed by its consequence
+//! (`why`) and its `remedy`.
 
 use futures_util::future::{join, join_all};
 use tokio::time::timeout;
@@ -20,7 +23,7 @@ use crate::engine::{Cause, StepError};
 pub(super) struct MemberFacts {
     /// The program and its version.
     pub(super) version: String,
-    /// The store's row in the guide's table of guarantees.
+    /// The store's row in the guide's table of guarantees (`guide/failover.md`), such as `P9`.
     pub(super) guarantee_id: &'static str,
     pub(super) role: Option<MemberRole>,
     /// The number of members that count towards a majority.
@@ -51,6 +54,7 @@ pub(super) enum MemberRole {
     Follower,
     /// The member runs, but reaches no majority.
     Leaderless,
+    /// A member of ZooKeeper that serves clients, but does not vote.
     #[cfg_attr(
         not(feature = "zookeeper"),
         expect(dead_code, reason = "etcd's learners serve no client")
@@ -60,8 +64,8 @@ pub(super) enum MemberRole {
 
 /// Returns the diagnosis of the whole deployment, followed by one for each member in the URL.
 ///
-/// `survey` queries one member, given its index in the URL. `session` opens a session and checks it. All of these run
-/// concurrently.
+/// `survey` queries one member, given its index in the URL. `session` opens a session, and returns the timeout that the
+/// servers granted and its findings. All of these run concurrently.
 pub(super) async fn diagnose<'a>(
     config: &SessionConfig,
     survey: impl Fn(usize) -> SessionFuture<'a, MemberFacts>,
@@ -83,8 +87,11 @@ pub(super) async fn diagnose<'a>(
     let mut out = Findings::default();
     match session {
         Ok((timeout, findings)) => (summary, out) = (format!("{summary}, session timeout {timeout:?}"), findings),
-        // No session could be opened although a member is serving. The trials will get the same error, and report it.
+        // No session could be opened although a member is serving. The doctor's trials, which lock a real mutex
+        // afterwards, will get the same error and report it.
         Err(_) if !serving.is_empty() => {}
+        // The URL's only member has failed too, or the error is permanent, such as a wrong password. The whole
+        // diagnosis then fails.
         Err(error) if matches!(members[..], [Err(_)]) || !error.is_transient() => return Err(error),
         Err(_) => out
             .add(Serious, "no-quorum", "no member serves requests")
@@ -100,7 +107,8 @@ pub(super) async fn diagnose<'a>(
     let guarantee = serving.first().map(|facts| guarantee(facts.guarantee_id, voters));
     let whole = Diagnosis::new(server, format!("({summary})"), guarantee, out);
     let members = addresses.into_iter().zip(members).map(of_member);
-    Ok(([whole].into_iter().chain(members).collect(), true))
+    let allows_trials = true;
+    Ok(([whole].into_iter().chain(members).collect(), allows_trials))
 }
 
 /// Checks how many more members may fail.

@@ -1,6 +1,8 @@
 //! Queries one member of an etcd cluster for the doctor, and checks its version and its alarms.
 //!
-//! `consensus.rs` combines the results of all members.
+//! A *member* is one server of the cluster. `consensus.rs` combines the results of all members. A check reports a
+//! problem as a *finding*: `out.add(severity, id, what was found)`, followed by its consequence (`why`) and its
+//! `remedy`.
 
 use super::consensus::{MemberFacts, MemberRole};
 use crate::backend::session::config::SessionConfig;
@@ -11,7 +13,9 @@ use crate::engine::StepError;
 
 /// Asks the member at this index in the URL about its role, its version and its cluster.
 pub(super) async fn survey(config: &SessionConfig, index: usize) -> Result<MemberFacts, StepError> {
+    // `P9` is the row of etcd in the table of guarantees (`guide/failover.md`).
     let mut facts = MemberFacts::new("etcd", "P9");
+    // The query returns `None` if the member runs, but has no leader.
     let Some(replies) = member::query(config, index).await? else {
         return Ok(facts.without_leader());
     };
@@ -36,6 +40,7 @@ pub(super) async fn survey(config: &SessionConfig, index: usize) -> Result<Membe
             }
         }
         Err(error) if error.is_unanswered() => return Err(error),
+        // The member has replied with an error, which is taken for a missing permission.
         Err(_) => out
             .add(Note, "status-hidden", "this user may not read the member's status")
             .why("Its version, its role and the alarms were not checked.")
@@ -45,6 +50,8 @@ pub(super) async fn survey(config: &SessionConfig, index: usize) -> Result<Membe
 }
 
 /// Warns of the versions that can confirm the renewal of a lease which they have just revoked.
+///
+/// An etcd lease is what Lockkeeper uses as a session. So the holder would go on although its locks are free.
 fn check_version(version: &str, out: &mut Findings) {
     let Some(numbers) = parse_version(version) else { return };
     if matches!(numbers, (3, ..4, _) | (3, 4, ..38) | (3, 5, ..23) | (3, 6, ..5)) {

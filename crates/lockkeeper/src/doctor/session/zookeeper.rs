@@ -1,7 +1,8 @@
 //! Queries one member of a ZooKeeper ensemble for the doctor, and checks its version.
 //!
-//! The node `/zookeeper/config` lists the voting members, and the command `srvr` returns the member's role and version.
-//! `consensus.rs` combines the results of all members.
+//! An *ensemble* is a cluster of ZooKeeper, and a *member* is one of its servers. The node `/zookeeper/config` lists
+//! the voting members, and the command `srvr` returns the member's role and version. `consensus.rs` combines the
+//! results of all members.
 
 use std::sync::Arc;
 
@@ -28,17 +29,22 @@ pub(super) async fn survey(config: &SessionConfig, member: usize) -> Result<Memb
     let alone = ZooKeeperEnsemble::new(&config, Arc::new(SystemClock));
     let alone = alone.map_err(|error| StepError::not_sent(error.to_string()))?;
     let read = |address| read_status(address, config.options.tls.as_ref()).boxed();
+    // The member's host name may have several addresses. The search races `read` on them.
     let reading = HostSearch {
         timeout: config.options.response_timeout,
         ..HostSearch::of(&config.members)
     };
     let (servers, status) = join(alone.read_node("/zookeeper/config"), reading.run(read)).await;
+    // The status is optional, so it is empty if `srvr` has failed. `P10` is the row of ZooKeeper in the table of
+    // guarantees (`guide/failover.md`).
     let (status, mut facts) = (status.unwrap_or_default(), MemberFacts::new("ZooKeeper", "P10"));
     let servers = match servers {
+        // A member without a leader opens no session, but still replies to `srvr`, with this text.
         Err(_) if status.contains("not currently serving requests") => return Ok(facts.without_leader()),
         servers => servers?,
     };
-    // The node is empty on a standalone server.
+    // The node has one line for each member, and those of voting members contain `:participant`. It is empty on a
+    // standalone server, which counts as one voter.
     let count = |data: &[u8]| String::from_utf8_lossy(data).matches(":participant").count().max(1);
     facts.voters = servers.as_deref().map(count);
     add_status(&status, &mut facts);
@@ -63,6 +69,8 @@ async fn read_status(address: HostAddress, tls: Option<&TlsSettings>) -> Result<
 }
 
 /// Reads the member's role and version from its reply to `srvr`, and checks the version.
+///
+/// A problem becomes a *finding* of the doctor, with its consequence (`why`) and its `remedy`.
 fn add_status(status: &str, facts: &mut MemberFacts) {
     let field = |name| status.lines().find_map(|line| line.strip_prefix(name));
     facts.role = field("Mode: ").map(|mode| match mode {

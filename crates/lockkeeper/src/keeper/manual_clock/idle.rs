@@ -1,11 +1,12 @@
 //! Detects when the tasks and threads that use a manual clock have nothing left to do.
 //!
-//! An advance of the clock waits for that state before each move. If the clock moved while a task still had work, the
-//! task would see the same as after a stall of the process. A barrier would break for lack of a heartbeat, and a waiter
+//! A manual clock moves only when a test calls `advance`. One such *advance* moves the clock several times, from each
+//! due timer to the next, and waits for idleness before each move. If the clock moved while a task still had work, it
+//! would look to that task as if the process had stalled. A barrier would break for lack of a heartbeat, and a waiter
 //! would time out although the lock was free.
 //!
-//! Tokio cannot be asked whether all tasks are idle. So this module yields repeatedly, and watches counters that rise
-//! with any activity. If they stay the same over several yields, the tasks count as idle.
+//! Tokio cannot be asked whether all tasks are idle. So this module calls `yield_now` repeatedly, and watches counters
+//! that rise with any activity. If they stay the same over several yields, the tasks count as idle.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -46,6 +47,7 @@ impl<'a> IdleWait<'a> {
     pub(super) fn new(time: &'a ManualTime) -> Self {
         Self {
             time,
+            // `check_may_block` fails exactly in async code, which has a current runtime.
             own: check_may_block().is_err().then(Handle::current),
             timeout: BUSY_TIMEOUT,
         }
@@ -74,13 +76,18 @@ impl<'a> IdleWait<'a> {
     }
 
     /// A count that rises with any activity, or `None` while another thread has work.
+    ///
+    /// It adds up how often the runtimes' workers have parked or resumed, and how often the clock was read. Every lock
+    /// call reads the clock.
     fn activity(&self) -> Option<u64> {
+        // These are the threads that are in a blocking call of a keeper. `upgraded` skips the entries that are gone.
         if upgraded(&self.time.threads)
             .iter()
             .any(|thread| thread.is_busy_elsewhere())
         {
             return None;
         }
+        // Check the runtime of each keeper that uses this clock, and that of the advance.
         let cores = upgraded(&self.time.cores);
         let runtimes = cores.iter().map(|core| core.executor.handle()).chain(&self.own);
         let parks: Option<u64> = runtimes.map(|runtime| self.park_count(runtime)).sum();
@@ -97,6 +104,7 @@ impl<'a> IdleWait<'a> {
         let counts = (0..metrics.num_workers()).map(|worker| metrics.worker_park_unpark_count(worker));
         // The count is odd while a worker is parked.
         let active = counts.clone().filter(|count| count % 2 == 0).count();
+        // The runtime is idle if no other worker is active, and no task waits in its shared queue.
         (active <= usize::from(occupies_worker) && metrics.global_queue_depth() == 0).then(|| counts.sum())
     }
 }

@@ -25,8 +25,9 @@ use crate::service::{Core, OnDrop};
 /// A clock for tests that moves only when you advance it.
 ///
 /// Pass a clone to [`KeeperBuilder::clock`](crate::KeeperBuilder::clock) and create an embedded keeper. Its leases,
-/// renewals and wait timeouts then follow this clock, as do those of its [peers](crate::Keeper::embedded_peer). For
-/// [jobs](crate::Job), the clock's zero is the Unix epoch, so every period begins there.
+/// renewals and wait timeouts then follow this clock, as do those of its [peers](crate::Keeper::embedded_peer), the
+/// other keepers on the same engine. For [jobs](crate::Job), the clock's zero is the Unix epoch, so the first period of
+/// every job begins at zero.
 ///
 /// Tokio's clock runs normally, so the test can also use a database pool or a socket. See the guide's chapter on
 /// [testing](crate::guide::testing).
@@ -54,7 +55,8 @@ pub struct ManualClock(Arc<ManualTime>);
 struct ManualTime {
     /// The current time, in nanoseconds since the clock's zero.
     nanos: AtomicU64,
-    /// How often the clock was read. Every lock call reads it, so this shows whether a keeper is at work.
+    /// How often the clock was read. Every lock call reads it, so a rising count shows `idle.rs` that a keeper is at
+    /// work.
     readings: AtomicU64,
     /// The timers by due time and serial number. Dropping a sender wakes its timer.
     timers: Mutex<BTreeMap<(Moment, u64), oneshot::Sender<()>>>,
@@ -139,9 +141,10 @@ impl ManualClock {
             core.now();
         }
         let mut timers = lock(&self.0.timers);
+        // With the highest serial number in the key, the timers that are due exactly at `moment` count as due.
         let later = timers.split_off(&(moment, u64::MAX));
         let due = std::mem::replace(&mut *timers, later);
-        // A waker can run any code, so unlock first.
+        // Dropping the due senders wakes their timers. A waker can run any code, so unlock first.
         drop(timers);
         drop(due);
     }
@@ -157,6 +160,7 @@ impl ManualClock {
             let key = (moment, self.0.last_serial.fetch_add(1, Ordering::Relaxed));
             let (sender, fired) = oneshot::channel();
             lock(&self.0.timers).insert(key, sender);
+            // Unregister the timer if this future is dropped early.
             let _remove = OnDrop::new(|| {
                 let sender = lock(&self.0.timers).remove(&key);
                 drop(sender);
@@ -174,7 +178,8 @@ impl ManualClock {
         add_weak(&self.0.cores, core);
     }
 
-    /// Makes each advance wait for a blocking call that it has woken.
+    /// Registers a thread that is in a blocking call. If an advance wakes that thread, it waits until the thread is
+    /// idle again.
     pub(super) fn add_thread(&self, thread: &Arc<ParkedThread>) {
         add_weak(&self.0.threads, thread);
     }

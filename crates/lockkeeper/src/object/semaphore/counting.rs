@@ -70,7 +70,9 @@ impl Keeper {
         CountingSemaphore {
             queue: QueueRef::new(self, &COUNTING_SEMAPHORE, name.as_ref()),
             options: Options {
-                // The permits never expire. This lease only sets how long the client tries to undo a grant.
+                // The permits never expire. This lease only sets how long the client tries to undo the grant of a
+                // failed or cancelled acquire. That is possible only while the server remembers the acquire, which it
+                // does for `IDEMPOTENCY_TTL`.
                 lease: Some(Lease::fixed(Duration::from_millis(IDEMPOTENCY_TTL))),
                 ..Options::default()
             },
@@ -134,7 +136,8 @@ impl CountingSemaphore {
             return Ok(());
         }
         let inner = queue.acquire(&request.with_permits(permits)).await?;
-        // From here on, the caller is responsible for releasing the permits.
+        // The wait queue has returned a guard, which would give the permits back when dropped. `forget` ends it without
+        // a release, so from here on the caller is responsible for the permits.
         inner.forget().map_err(|_| Error::Closed)
     }
 
@@ -150,6 +153,7 @@ impl CountingSemaphore {
     /// The permits may or may not have been released.
     pub async fn release(&self, permits: u32) -> Result<(), Error> {
         checked(permits)?;
+        // Report an invalid name even for zero permits.
         self.queue.get()?;
         if permits == 0 {
             return Ok(());
@@ -166,6 +170,7 @@ impl CountingSemaphore {
     /// Same as [`release`](Self::release).
     pub async fn release_if_exists(&self, permits: u32) -> Result<bool, Error> {
         checked(permits)?;
+        // Report an invalid name even for zero permits.
         self.queue.get()?;
         if permits == 0 {
             return Ok(false);
@@ -175,6 +180,7 @@ impl CountingSemaphore {
             if_there: true,
         };
         let released = self.queue.operate(action, "releasing permits").await?;
+        // With `if_there`, the reply is 0 if the semaphore does not exist.
         Ok(released.number() == 1)
     }
 
@@ -188,7 +194,8 @@ impl CountingSemaphore {
     /// # Cancelling
     /// The number may or may not have been set.
     pub async fn try_set_permits(&self, permits: u32) -> Result<bool, Error> {
-        operations::try_set(&self.queue, permits, None).await
+        let ttl = None;
+        operations::try_set(&self.queue, permits, ttl).await
     }
 
     /// Like [`try_set_permits`](Self::try_set_permits), but the semaphore expires after `ttl`.
@@ -236,6 +243,7 @@ impl CountingSemaphore {
     /// # Cancelling
     /// Nothing changes.
     pub async fn available_permits(&self) -> Result<i64, Error> {
+        // The pair is the numbers of available and of acquired permits.
         Ok(operations::count(&self.queue).await?.0)
     }
 

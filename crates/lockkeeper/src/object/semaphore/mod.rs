@@ -44,11 +44,12 @@ const MAX_HELD: u32 = 1_000;
 /// to a replica that had not received a grant, a permit can be granted twice. There are no fencing tokens, because
 /// permits are not exclusive.
 ///
-/// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the members. On **PostgreSQL**, it survives
+/// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the servers. On **PostgreSQL**, it survives
 /// a restart, and a [safe failover](crate::guide::postgres#when-the-server-fails). On all three, a crashed holder's
-/// permits become available after its [lease](crate::guide::consensus#sessions), and the counts may briefly include the
-/// permits of an attempt that then finds the semaphore busy. On ZooKeeper, Curator's `InterProcessSemaphoreV2` can
-/// share the permits, and must be given the same total.
+/// permits become available after its [lease](crate::guide::consensus#sessions). An attempt there first adds its
+/// permits, and removes them again if they exceed the total. So `acquired_permits` may briefly include the permits of
+/// an attempt that then finds the semaphore busy. On ZooKeeper, Curator's `InterProcessSemaphoreV2` can share the
+/// permits, and must be given the same total.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -107,7 +108,7 @@ impl Semaphore {
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();
     /// let old = keeper.semaphore("lock:exports").permits(1).acquire().await?;
-    /// // The next release of the service allows five.
+    /// // The next version of the service allows five.
     /// let new = keeper.semaphore("lock:exports").permits(5).acquire().await?;
     /// assert_eq!(keeper.semaphore("lock:exports").available_permits().await?, 3);
     /// # drop((old, new)); Ok::<(), lockkeeper::Error>(()) }).unwrap();
@@ -180,13 +181,17 @@ impl Semaphore {
         Ok(SemaphorePermit(inner))
     }
 
-    /// Converts this handle into a member of a multi lock, which acquires one permit.
+    /// Converts this handle into a member of a multi lock, which acquires a set of locks together.
+    ///
+    /// The member asks for one permit. If the declared total does not allow that, the returned `QueueRef` stores the
+    /// error.
     pub(super) fn into_member(self) -> (QueueRef, Options) {
         (QueueRef(self.check(1).and(self.queue.0)), self.options)
     }
 
     /// Checks the declared total, and that `permits` is at least one and exceeds neither that total nor [`MAX_HELD`].
     fn check(&self, permits: u32) -> Result<(), Error> {
+        // Without a declared total, only `MAX_HELD` limits the request.
         let total = self.options.total_permits.unwrap_or(MAX_HELD);
         operations::checked(total)?;
         if operations::at_most(permits.into(), total.min(MAX_HELD))? == 0 {
@@ -207,7 +212,8 @@ impl Semaphore {
     /// # Cancelling
     /// The number may or may not have been set.
     pub async fn try_set_permits(&self, permits: u32) -> Result<bool, Error> {
-        operations::try_set(&self.queue, permits, None).await
+        let ttl = None;
+        operations::try_set(&self.queue, permits, ttl).await
     }
 
     /// Like [`try_set_permits`](Self::try_set_permits), but the semaphore expires after `ttl`.
@@ -276,6 +282,7 @@ impl Semaphore {
     /// # Cancelling
     /// Nothing changes.
     pub async fn available_permits(&self) -> Result<i64, Error> {
+        // The pair is the numbers of available and of acquired permits.
         Ok(operations::count(&self.queue).await?.0)
     }
 

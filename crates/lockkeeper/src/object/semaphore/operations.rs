@@ -1,6 +1,7 @@
 //! The operations that read or change the number of permits, shared by both kinds of semaphore.
 //!
-//! Each function sends one operation, and converts its reply. The public methods that call them have the documentation.
+//! Each async function sends one operation, and converts its reply. A reply of 1 means yes, and 0 means no. The public
+//! methods that call them have the documentation.
 
 use std::time::Duration;
 
@@ -27,8 +28,10 @@ pub(super) async fn try_set(queue: &QueueRef, permits: u32, ttl: Option<Duration
     Ok(set.number() == 1)
 }
 
+/// Adds permits, or removes them if `permits` is negative.
 pub(super) async fn add(queue: &QueueRef, permits: i64) -> Result<(), Error> {
     at_most(permits.unsigned_abs(), MAX_PERMITS)?;
+    // Create the semaphore if it does not exist.
     let if_there = false;
     queue
         .operate(Action::AddPermits { permits, if_there }, "adding permits")
@@ -38,6 +41,7 @@ pub(super) async fn add(queue: &QueueRef, permits: i64) -> Result<(), Error> {
 
 pub(super) async fn drain(queue: &QueueRef) -> Result<u32, Error> {
     let drained = queue.operate(Action::DrainPermits, "draining permits").await?;
+    // `public_count` clamps the number to a `u32`, because another client may have stored any number.
     Ok(public_count(drained.number()))
 }
 
@@ -59,6 +63,7 @@ pub(super) fn checked(permits: u32) -> Result<u64, Error> {
     at_most(permits.into(), MAX_PERMITS)
 }
 
+/// Returns `permits`, or rejects it if it exceeds `max`.
 pub(super) fn at_most(permits: u64, max: u32) -> Result<u64, Error> {
     if permits > max.into() {
         return Err(invalid(format!(

@@ -10,6 +10,13 @@
 //! attempt and runs it again, so that the waiter keeps its position. Another client's release may also grant the lock
 //! to that entry directly. Such a remote hand-off starts with a short *provisional lease*, which the first renewal
 //! extends.
+//!
+//! This file uses three more terms:
+//!
+//! - The `Terms` of a hold are its validated lease, and the time that is reserved at the lease's end. That time is the
+//!   *drift allowance* for unequal clocks, plus the *margin* in which cancelled work can stop. The rest is *trusted*.
+//! - A *fixed* lease is one that is never renewed.
+//! - The *stamp* of a reply says when the store ran the request. On Redis it is the server's time.
 
 #[cfg(test)]
 pub(super) mod tests;
@@ -40,7 +47,8 @@ const FIRST_RENEWAL_ALLOWANCE: Duration = Duration::from_millis(100);
 /// The longest provisional lease. A waiter whose machine has died blocks a free lock for this long.
 const MAX_PROVISIONAL_LEASE: Duration = DEFAULT_LEASE;
 
-/// The longest provisional lease of a fair mutex, as a multiple of `Settings::fair_grace`.
+/// The longest provisional lease of a fair mutex, as a multiple of `Settings::fair_grace`. That setting is how long the
+/// server keeps the queue entry of a silent waiter.
 ///
 /// It bounds how long a stalled waiter can block the others. A waiter that would need more gets no hand-off.
 const MAX_HANDOFF_GRACES: u32 = 3;
@@ -52,7 +60,8 @@ pub(crate) struct Request {
     /// Set if the caller polls on a schedule, instead of waiting for signals.
     pub(crate) polling: Option<Polling>,
     pub(crate) wait_timeout: WaitTimeout,
-    /// Whether the caller is willing to wait. Such a caller yields to other waiters (`Acquire::yields`).
+    /// Whether the caller is willing to wait. Such a caller *yields*: it accepts a busy reply while the server keeps a
+    /// free object for other waiters (`Acquire::yields`).
     ///
     /// It can be true although this request is only a try. A set of locks first tries its members, and waits
     /// afterwards.
@@ -69,7 +78,7 @@ pub(crate) struct HoldSpec {
     pub(crate) candidate: Option<Arc<str>>,
     /// The number of semaphore permits; 1 for other objects.
     pub(crate) permits: u32,
-    /// The declared total of a semaphore.
+    /// The total number of permits that the caller declares for a semaphore. The acquire sets it on the server.
     pub(crate) total_permits: Option<u32>,
 }
 
@@ -116,7 +125,8 @@ pub(super) struct Attempt {
     pub(super) starving: Mutex<Option<Starving>>,
     /// The time added to a fixed lease for local hand-offs.
     handoff_time: Duration,
-    /// The stamp of the reply to the last request, or 0 if there is none. A remote hand-off from before it is stale.
+    /// The stamp of the reply to the last request, or 0 if there is none. A remote hand-off from before that stamp is
+    /// stale, because the request would have found such a grant.
     replied_at: AtomicU64,
 }
 
@@ -147,12 +157,13 @@ pub(super) struct Grant {
 }
 
 impl Attempt {
-    /// Prepares an attempt for `block` tokens, with a new owner id.
+    /// Prepares an attempt with a new owner id. It reserves `block` fencing tokens, one for each guard that may use the
+    /// hold.
     pub(super) fn new(core: &Core, target: &Arc<Target>, request: &Request, block: u32) -> Self {
         let spec = request.spec.clone();
         // After a local hand-off, the next holder of a fixed lease expects the full lease, but no request extends the
         // key. The last hand-off may come at the end of the hand-off budget. So the key's TTL is longer by that budget,
-        // plus the clock drift during it.
+        // plus 1% for the clock drift during it.
         let handoff_time = if block > 1 && !spec.terms.lease.is_renewed() {
             core.settings.handoff.time
         } else {
@@ -165,7 +176,8 @@ impl Attempt {
             extra_ms,
             permits: spec.permits,
             total_permits: spec.total_permits,
-            // A caller with only one attempt does not yield, because it would fail although the object is free.
+            // A caller with only one attempt, such as a try or a poller with a limit of 1, does not yield, because it
+            // would fail although the object is free.
             yields: request.will_wait && request.polling.is_none_or(|polling| polling.limit() != Some(1)),
             candidate: spec.candidate.clone(),
             ..Acquire::new(target, &owner, spec.terms.milliseconds.saturating_add(extra_ms))
@@ -193,6 +205,8 @@ impl Attempt {
     ///
     /// `since` is when the caller began to wait.
     pub(super) fn request_entry(&mut self, settings: &Settings, since: Moment) {
+        // `grace` is how long the server waits for this waiter if it goes silent. For that long, the server keeps the
+        // waiter's entry, or a lock that was handed off to it.
         let grace = if self.step.target.hands_off_remotely() {
             self.provisional_lease()
         } else {
@@ -200,6 +214,7 @@ impl Attempt {
         };
         self.waits_since = Some(since);
         self.step.waiting = Some(Waiting {
+            // `run` sets this before each request.
             waited: 0,
             grace: whole_milliseconds(grace),
         });
@@ -210,6 +225,8 @@ impl Attempt {
         let life = self.provisional_lease();
         if self.spec.terms.lease.is_renewed() && life <= settings.fair_grace * MAX_HANDOFF_GRACES {
             let ttl_ms = whole_milliseconds(life).min(self.step.lease);
+            // The fair queue stores only owner ids. So the TTL for the hand-off is appended to the id, where the
+            // release script finds it.
             self.step.owner = self.step.owner.accepting_handoff(ttl_ms);
         }
     }
@@ -242,8 +259,8 @@ impl Attempt {
         self.spec == request.spec && (self.step.block >= block || self.step.target.keeps_entries())
     }
 
-    /// Like [`run`](Self::run), on the background connection. It first waits for a slot of `class`
-    /// (`service/traffic.rs`).
+    /// Like [`run`](Self::run), on the background connection. The keeper limits its requests in flight for each `class`
+    /// (`service/traffic.rs`), so this first waits for a free slot.
     pub(super) fn run_in_turn<'a>(
         self: &'a Arc<Self>,
         core: &'a Core,
@@ -276,6 +293,8 @@ impl Attempt {
             if self.step.from.is_none() {
                 window = window.min((self.spec.terms.trusted() / 3).max(settings.response_timeout));
             }
+            // If the dispatcher will make another attempt, this one leaves most failures to it. A try has no further
+            // attempt, so it retries after every transient failure.
             let is_retried = if self.has_successor {
                 may_find_own_grant
             } else {
@@ -299,7 +318,8 @@ impl Attempt {
             {
                 Ok(answer) => answer,
                 Err(mut failures) => {
-                    // The server was also silent while the attempt waited in the client, before its first request.
+                    // Count the outage from the start of the silence. The attempt may have waited in the client before
+                    // its first request, and the server was silent during that time too.
                     failures.sent = failures.sent.min(retry_deadline.since);
                     return AttemptOutcome::Failed(failures);
                 }
@@ -314,16 +334,20 @@ impl Attempt {
                     session,
                     removal,
                 } => {
-                    // The servers may have granted a session that is too short for the caller's margin.
+                    // The hold ends with its session, so the session's timeout must be valid as a lease. The servers
+                    // may have granted one that is too short for the caller's margin.
                     let terms = match Lease::renewed(session.timeout).terms(self.spec.terms.margin) {
                         Ok(terms) => terms,
                         Err(error) => {
+                            // Record that the grant is unusable, so that its owner id gets revoked.
                             self.step.requests.undo();
                             let error = StepError::none(Cause::Invalid(Box::new(error)));
                             return AttemptOutcome::Failed(FailureStreak::of(error, answer.sent, answer.sent));
                         }
                     };
                     let mut grant = self.grant(since, first_token, block);
+                    // `grant` counts the lease from the oldest request. But on a store with sessions the engine times
+                    // the lease, and has reported when it began.
                     grant.since = since;
                     grant.session = Some((session, terms));
                     grant.removal = Some(removal);
@@ -366,25 +390,30 @@ impl Attempt {
     /// with the same owner id, which confirms the grant and gets the full lease.
     pub(super) fn handed_off(self: &Arc<Self>, remote: RemoteGrant, now: Moment) -> Option<Grant> {
         let terms = &self.spec.terms;
+        // The length of the provisional lease.
         let life = remote.life;
         // The provisional lease is not enough for a fixed lease, which is never renewed. Nor is it enough for a very
-        // long lease, a third of which exceeds `MAX_PROVISIONAL_LEASE`.
+        // long lease, a third of which exceeds `MAX_PROVISIONAL_LEASE`. And a notice with more tokens than the attempt
+        // has asked for is not trusted.
         let needs_full_lease = !terms.lease.is_renewed() || self.shortest_usable_lease() > MAX_PROVISIONAL_LEASE;
         if needs_full_lease || remote.block > self.step.block {
             return None;
         }
         // If the caller has waited for longer than a provisional lease, the notice may be for an old grant that expired
         // before the last busy reply. The server's times would normally show that, but not if its clock has stepped
-        // back.
+        // back. `certain_life` is the provisional lease less 1% for clock drift.
         let certain_life = life - life / 100;
         if self.waits_since.is_some_and(|since| now.since(since) >= certain_life) {
             return None;
         }
-        // Assume the worst: the server ran the last request the moment it was sent, and its clock is 1% fast.
+        // `outlasts` says how long the grant lasts after the server ran the last request. Assume the worst: the server
+        // ran that request the moment it was sent, and its clock is 1% fast. `first_sent` is no later than that moment.
         let left = (remote.outlasts)(&remote, self.replied_at()?)?;
         let expires = self.step.requests.first_sent()?.plus(left - left / 100);
         // `expires` accounts for a delayed notice. `certain_life` caps the result if the server's clock has stepped.
         let left = expires.since(now).min(certain_life);
+        // Reserve the margin, and 2 ms for the server's rounding. Less than a quarter of the provisional lease then
+        // counts as too little time.
         let trusted = left.checked_sub(terms.effective_margin() + Duration::from_millis(2))?;
         (trusted >= life / 4).then(|| Grant {
             since: now,

@@ -16,6 +16,10 @@
 //!
 //! The order is not reliable for *namesakes*: members with the same name on different servers. They are sorted by their
 //! servers' addresses, which another process may spell differently. `keep_for_hold_time` handles that case.
+//!
+//! A kept member may have a lease that is not renewed, or a `max_hold` that limits its total time. Both run down while
+//! the caller waits for the others. So the caller *refreshes* such a member now and then, with a request that starts
+//! them again.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -57,6 +61,7 @@ pub(crate) async fn acquire_all(
         was_refresh_too_slow: false,
     };
     let result = set.complete().await;
+    // Put the acquired guards back into the caller's order.
     let mut guards = Vec::from_iter(order.into_iter().zip(set.kept));
     guards.sort_by_key(|(index, _)| *index);
     let guards = Vec::from_iter(guards.into_iter().filter_map(|(_, kept)| Some(kept?.guard)));
@@ -68,6 +73,7 @@ pub(crate) async fn acquire_all(
             let releases = join_all(guards.into_iter().map(GuardInner::unlock));
             timeout.core.timeout_at(until, releases).await;
         }
+        // `record` counts the call in the metrics and the log: once for a failure, and for each member after a success.
         members[0].queue.record(wait_timeout, timeout.waited(), Err(&error));
         return Err(error);
     }
@@ -84,7 +90,7 @@ struct PartialSet<'a> {
     members: Vec<&'a SetMember>,
     /// For each member, its guard if the caller has it.
     kept: Vec<Option<KeptMember>>,
-    /// Whether a member was lost during the last refresh.
+    /// Whether a member's hold was lost during the last refresh.
     was_refresh_too_slow: bool,
 }
 
@@ -108,6 +114,7 @@ impl PartialSet<'_> {
             let began = self.timeout.waited();
             let has_namesake = self.has_namesake(busy);
             let allowed = exception.map_or(hold_time, |_| FIRST_HOLD_TIME * 2);
+            // `wait_for` returns true if the caller gave way. Only then does the hold time change.
             if self.wait_for(busy, allowed.mul_f64(1.0 + fastrand::f64())).await? && exception.is_none() {
                 won = Some(busy);
                 // The next hold time must normally outlast the whole queue, so it is twice this wait. For a namesake,
@@ -149,15 +156,20 @@ impl PartialSet<'_> {
                     Err(error) => errors.push((index, error)),
                 }
             }
-            // Find the errors that end the call. If there are several, report a real failure rather than a busy member.
+            // Find the errors that end the call. A retryable error does not, while the caller has time to wait
+            // (`outlasts`). If there are several, report a real failure rather than a busy member (`false` sorts
+            // first).
             let final_errors = errors.iter().filter(|(_, error)| !timeout.outlasts(error));
             let is_no_failure = |error: &Error| error.is_busy() || matches!(error, Error::TimedOut { .. });
             if let Some((index, error)) = final_errors.min_by_key(|(_, error)| is_no_failure(error)) {
-                // This fails with a better error if the member is busy because the caller itself holds it.
+                // The member may be busy because the caller itself holds it through another keeper. This call then
+                // fails with an error that says so.
                 if error.is_busy() {
                     self.holders_of_namesake(*index).await?;
                 }
                 return Err(match error {
+                    // A caller that was willing to wait has run out of time. `is_unset` carries over whether the member
+                    // is a semaphore whose number of permits is not set.
                     Error::Busy { is_unset, .. } if timeout.wait_timeout != WaitTimeout::Try => {
                         timeout.timed_out(&self.members[*index].queue).with_unset(*is_unset)
                     }
@@ -182,6 +194,7 @@ impl PartialSet<'_> {
                 self.kept.fill_with(|| None);
                 has_given_way = true;
             }
+            // Giving way does not end the wait. This future finishes only with an error.
             pending().await
         };
         let guard = tokio::select! {
@@ -206,6 +219,7 @@ impl PartialSet<'_> {
         let mut holders = self.holders_of_namesake(busy).await?;
         loop {
             let end = core.clock_now().plus(hold_time);
+            // Until `end`, wake whenever a kept member needs a refresh.
             while let Some(stale) = self
                 .fresh_for()
                 .map(|left| core.clock_now().plus(left))
@@ -215,6 +229,7 @@ impl PartialSet<'_> {
                 self.refresh().await?;
             }
             core.sleep_until(end).await;
+            // Without a namesake both lists are empty, so the loop ends after one hold time.
             let before = std::mem::replace(&mut holders, self.holders_of_namesake(busy).await?);
             if before == holders {
                 return Ok(());
@@ -262,6 +277,7 @@ impl PartialSet<'_> {
         if is_futile || self.fresh_for() != Some(Duration::ZERO) {
             return Ok(());
         }
+        // A member whose refresh fails is dropped, which releases it.
         let refresh = async |slot: &mut Option<KeptMember>| {
             let Some(kept) = slot else { return Ok(()) };
             let refreshed = timeout.core.timeout_at(timeout.deadline, kept.refresh()).await;
@@ -270,6 +286,8 @@ impl PartialSet<'_> {
         };
         let before = self.kept.iter().flatten().count();
         let results = join_all(self.kept.iter_mut().map(refresh)).await;
+        // Any error ends a try. A caller that waits continues after a lost hold or a retryable error, and acquires that
+        // member again.
         let is_final =
             |error: &Error| timeout.wait_timeout == WaitTimeout::Try || !(error.is_lost() || timeout.outlasts(error));
         if let Some(error) = results.into_iter().filter_map(Result::err).find(is_final) {

@@ -2,7 +2,8 @@
 //!
 //! The caller first tries a random name. If that is busy, the caller waits in that name's ordinary queue, which gives
 //! it the usual hand-offs and errors. Meanwhile a background [search](super::search) watches all the names, and the
-//! caller tries each one that the search finds free. The first grant ends the call, and cancels the other attempt.
+//! caller tries each one that the search finds free. The wait and these tries run side by side. The first grant from
+//! either ends the call, and cancels the other.
 //!
 //! A try does not wait. If its random name is busy, it reads the other names once, and tries those that are free.
 
@@ -22,14 +23,17 @@ use crate::service::attempt::Request;
 use crate::service::wait_queue::WaitQueue;
 
 /// How long a caller first stays in a queue that does not move, before it changes to one that does.
+///
+/// A queue *moves* when its mutex becomes free or gets a new holder.
 const FIRST_STAY: Duration = Duration::from_secs(1);
 
 /// Acquires one of the mutexes, and returns its guard.
 ///
 /// The queues must be those of different mutexes of one keeper, and there must be at least one.
 pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) -> GuardResult {
-    // With `will_wait`, an attempt would get a busy reply while a free name is kept for other waiters. The search
-    // offers a free name only once, so the caller would miss it.
+    // The server sometimes keeps a free mutex for other waiters, and gives a busy reply to requests with `will_wait`.
+    // The search offers a name only once each time that it finds it free, so the caller would miss it. The tries
+    // therefore go without that flag.
     let (first, request) = (
         &queues[0],
         &Request {
@@ -41,10 +45,12 @@ pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) ->
     let timeout = SetTimeout::start(&first.core, request.wait_timeout);
     let chosen = &queues[fastrand::usize(..queues.len())];
     let mut result = match timeout.try_for(chosen, request).await {
+        // The caller is willing to wait, has time left, and the error is retryable.
         Err(error) if timeout.outlasts(&error) => wait_for_any(&timeout, queues, chosen, request).await,
         Err(Error::Busy { .. }) => try_others(&timeout, queues, chosen, request).await,
         result => result,
     };
+    // With several names, the error is about all of them, as in "a or 2 others".
     if let (Err(Error::Busy { name, .. } | Error::TimedOut { name, .. }), others @ 1..) =
         (&mut result, queues.len() - 1)
     {
@@ -55,6 +61,7 @@ pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) ->
     if let (Err(Error::TimedOut { held_by, .. }), 2..) = (&mut result, queues.len()) {
         *held_by = None;
     }
+    // Count the call once in the metrics and the log.
     let queue = result.as_ref().map_or(first, |guard| &guard.queue);
     queue.record(request.wait_timeout, timeout.waited(), result.as_deref());
     result
@@ -80,6 +87,8 @@ async fn try_others(
     };
     core.timeout_at(timeout.after(response_timeout), released).await;
     let names = Vec::from_iter(others.iter().map(|queue| queue.target.name.clone()));
+    // Two futures run side by side. `reading` sends the index of each name that is worth a try, and `trying` tries
+    // those names as they arrive. Only `trying` can finish.
     let (sender, mut candidates) = mpsc::unbounded_channel();
     let reading = async move {
         let (mut peeks, mut unread) = (
@@ -87,6 +96,7 @@ async fn try_others(
             Vec::new(),
         );
         while let Some((index, found)) = peeks.next().await {
+            // `Some` describes a busy mutex, and `None` means that the mutex is free.
             match found {
                 Ok(Some(_)) => {}
                 Ok(None) => _ = sender.send(index),
@@ -135,15 +145,16 @@ async fn wait_for_any(
             () = timeout.core.sleep_until(since.plus(stay)) => {}
         }
         // The chosen name may never be released. Other names may be handed straight to their queued waiters, so that
-        // the search never finds them free. The caller therefore moves to a queue that has moved. It stays twice as
-        // long each time, so that it finally reaches the head of a queue.
+        // the search never finds them free. The caller therefore changes to a queue that has moved, unless its own has
+        // moved too. It stays twice as long each time, so that it finally reaches the head of a queue.
         if let Some(faster) = search.faster_than(chosen, since) {
             (chosen, stay) = (faster, stay.saturating_mul(2));
             waiting.set(timeout.wait_for(chosen, request));
         }
     };
     match result {
-        // If the search could not read some name, that failure explains more than a timeout.
+        // If the search could not read some name, that name may have been free. So report that failure, and not a
+        // timeout.
         Err(late @ Error::TimedOut { .. }) => Err(search.failure().unwrap_or(late)),
         result => result,
     }

@@ -40,7 +40,7 @@ impl SetMember {
         self.portable_rank() == other.portable_rank()
     }
 
-    /// The part of the rank that is the same in every process.
+    /// The part of the rank that is the same in every process: the name as stored, and whether the store has sessions.
     fn portable_rank(&self) -> (&str, bool) {
         (self.queue.target.name.stored(), self.queue.target.is_in_session())
     }
@@ -60,8 +60,9 @@ impl SetMember {
 
 /// A member that the caller has acquired, but cannot use until it has the others.
 ///
-/// A fixed lease or a `max_hold` keeps running during that wait, and little of it might be left for the caller's work.
-/// So the set *refreshes* the member, which starts both again. A member is *fresh* until a tenth of that time is spent.
+/// A *fixed lease* is not renewed, and the option `max_hold` limits a hold's total time. Both keep running during that
+/// wait, and little of it might be left for the caller's work. So the set *refreshes* the member, which starts both
+/// again. A member is *fresh* until a tenth of the shorter of the two is spent.
 pub(super) struct KeptMember {
     pub(super) guard: Arc<GuardInner>,
     /// When the member's lease and `max_hold` last began, on its keeper's clock.
@@ -87,6 +88,7 @@ impl KeptMember {
     pub(super) async fn refresh(&mut self) -> Result<(), Error> {
         if self.fresh_for().is_some() {
             let (hold, now) = (&self.guard.hold, self.guard.core().now());
+            // This only lifts the cap on the deadline. The confirmed extension then moves the deadline itself.
             hold.restart_max_hold(now);
             self.guard.extend(hold.spec().terms).await?;
             self.since = now;

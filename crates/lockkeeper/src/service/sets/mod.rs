@@ -75,23 +75,29 @@ impl<'a> SetTimeout<'a> {
         self.acquire(queue, request, wait_timeout).await
     }
 
-    /// Makes one attempt, and waits for its reply up to the deadline.
+    /// Tries one object without waiting while it is busy. The wait for the server's reply ends at the call's deadline
+    /// at the latest.
     async fn try_for(&self, queue: &Arc<WaitQueue>, request: &Request) -> GuardResult {
         self.acquire(queue, request, WaitTimeout::Try).await
     }
 
-    /// Acquires one object with this `wait_timeout`, but never past the call's deadline. It records no metrics.
+    /// Acquires one object with this `wait_timeout`, but never past the call's deadline. It records no metrics, because
+    /// the set does that once for the whole call.
     async fn acquire(&self, queue: &Arc<WaitQueue>, request: &Request, wait_timeout: WaitTimeout) -> GuardResult {
         let request = Request {
             wait_timeout,
+            // With `will_wait`, the server may give a busy reply while it keeps a free object for other waiters.
             will_wait: request.will_wait || wait_timeout != WaitTimeout::Try,
             ..request.clone()
         };
+        // The retry deadline says when failed requests are no longer retried. It is on the clock of the queue's keeper,
+        // so the call's deadline is converted through the time that is left.
         let mut retry_deadline = queue.core.settings.retry_deadline(wait_timeout, queue.core.now());
         if self.deadline < Moment::MAX {
             retry_deadline = retry_deadline.at_most(retry_deadline.since.plus(self.left()));
         }
         let mut result = Box::pin(queue.acquire_uncounted(&request, retry_deadline)).await;
+        // Report how long the whole call has waited, and not just this acquire.
         if let Err(Error::TimedOut { waited, .. }) = &mut result {
             *waited = self.waited();
         }

@@ -38,8 +38,8 @@ use crate::service::{Core, OnDrop, lock};
 
 /// Limits the reads that timers cause to 200 names a second.
 ///
-/// Due names are read together in a round. The pause between two rounds is this time, multiplied by the number of
-/// names.
+/// The names whose timers are due are read together in a *round*. The pause between two rounds is this time, multiplied
+/// by the number of all names in the search.
 const TIMER_PAUSE_PER_NAME: Duration = Duration::from_millis(5);
 
 /// How many names the task subscribes to at once, before it waits for the server's confirmations.
@@ -84,7 +84,8 @@ struct WatchedName {
     subscription: Option<Subscription>,
     /// The name's signal count from just before the last read. If the count differs, the name must be read again.
     seen: u64,
-    /// Identifies the holder at the last read that found the name busy. If the next read differs, the name has moved.
+    /// A number that changes with each new holder, from the last read that found the name busy. If the next read gives
+    /// another number, the name has moved.
     turn: Option<u64>,
     /// When the name is read again without a signal.
     due: Moment,
@@ -147,6 +148,7 @@ impl Search {
         loop {
             let Some(index) = lock(&offers.free).pop_first() else {
                 offers.idle.send_modify(|idle| *idle += 1);
+                // The caller counts as idle until it is woken or cancelled.
                 let _woken = OnDrop::new(|| offers.idle.send_modify(|idle| *idle -= 1));
                 offers.added.notified().await;
                 continue;
@@ -176,7 +178,7 @@ impl Search {
 
     /// The error of a name whose latest read failed, if there is one.
     ///
-    /// A caller that times out reports this error instead, because that name may have been free.
+    /// A caller that times out reports this error instead of the timeout, because that name may have been free.
     pub(super) fn failure(&self) -> Option<Error> {
         let unread = lock(&self.offers.unread);
         let (index, error) = unread.first_key_value()?;
@@ -276,11 +278,12 @@ impl Offers {
             let name = &mut *names[position];
             let now = core.clock_now();
             let (index, channel) = (name.index, name.subscription.as_ref().map(Subscription::channel));
-            // Unless the name turns out to be busy, read it again soon. No signal may come for a free name, whether
-            // another process acquires it or no caller uses the offer.
+            // Unless the name turns out to be busy, read it again soon, as a waiter without a subscription would. A
+            // free name may cause no further signal, whether another process acquires it or no caller uses the offer.
             let mut pause = settings.recheck_unsubscribed;
             lock(&self.unread).remove(&index);
             match found {
+                // The mutex is busy, so withdraw any offer of it.
                 Ok(Some(found)) => {
                     lock(&self.free).remove(&index);
                     // If the engine does not identify the holder, the number of release messages shows a change of
@@ -290,8 +293,10 @@ impl Offers {
                         self.moved[index].set(now);
                     }
                     let is_live = channel.is_some_and(|channel| channel.is_live());
+                    // Read it again when an ordinary waiter would retry, at the latest when the holder's lease expires.
                     pause = recheck_after(settings, &self.queues[index].target, found.busy, is_live);
                 }
+                // The mutex is free.
                 Ok(None) => {
                     self.moved[index].set(now);
                     self.add(index);

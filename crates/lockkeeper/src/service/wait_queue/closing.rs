@@ -19,6 +19,8 @@ use crate::service::{Core, lock};
 const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Whether the last waiter has left, while the server may still have its queue entry or a grant for it.
+///
+/// That is so while the dispatcher or a direct attempt is still running, or a release is in flight.
 fn is_withdrawing(state: &QueueState) -> bool {
     !state.has_waiters() && (state.is_attempting() || state.is_releasing())
 }
@@ -32,6 +34,7 @@ fn is_withdrawing(state: &QueueState) -> bool {
 pub(super) struct WithdrawalFlush {
     /// Whether `unflushed` may be set. Every event of the queue checks this, and a flag is cheaper than the mutex.
     is_pending: AtomicBool,
+    /// While this holds a value, the thread that created the value waits for it before it ends (`service/flush.rs`).
     unflushed: Mutex<Option<Unflushed>>,
 }
 
@@ -84,6 +87,7 @@ impl ClosingQueue {
                 has_released: false,
             })
             .collect();
+        // Keep only the queues that have a request in flight.
         closing.retain_mut(Self::release_holds);
         closing
     }
@@ -105,6 +109,8 @@ impl ClosingQueue {
         match state.last_release {
             _ if state.is_attempting() || state.is_releasing() => ReleaseOutcome::Unconfirmed,
             Some(ReleaseOutcome::Unconfirmed) => ReleaseOutcome::Unconfirmed,
+            // `last_release` may be from before the keeper began to close. A success from that time must not be
+            // reported.
             _ if !self.has_released => ReleaseOutcome::NothingHeld,
             last => last.unwrap_or(ReleaseOutcome::Freed),
         }
@@ -114,6 +120,7 @@ impl ClosingQueue {
     fn release_holds(&mut self) -> bool {
         let queue = &self.queue;
         let now = queue.core.clock_now();
+        // `take_holds` counts a release as in flight for each hold, so `is_releasing` includes those that start below.
         let (holds, is_attempting, is_releasing) =
             queue.update(|state| (state.take_holds(now), state.is_attempting(), state.is_releasing()));
         for hold in &holds {

@@ -28,10 +28,12 @@ impl GuardInner {
             return Err(lost(LossReason::Forked));
         }
         let mut conversion = Conversion::new(&guard, to);
-        // End the write hold first, so that a late renewal cannot report it as lost.
+        // End the write hold in this process first, without a release. Otherwise a renewal that ran after the downgrade
+        // would report it as lost.
         guard.forget().map_err(lost)?;
         let error = match conversion.run().await {
             AttemptOutcome::Granted(grant) => return conversion.granted(grant).map_err(lost),
+            // Nothing can block the writer's own downgrade. So a busy reply means that the write hold is gone.
             AttemptOutcome::Busy(_) => StepError::none(Cause::NotHeld),
             AttemptOutcome::Failed(failures) => failures.error,
         };
@@ -45,15 +47,17 @@ impl GuardInner {
     pub(crate) async fn upgrade(self: &Arc<Self>, to: &Arc<WaitQueue>) -> Result<Arc<Self>, Error> {
         self.check()?;
         let hold = &self.hold;
+        // Calls the upgrade off, and leaves the read hold as it was.
         let keep_reading = || {
             hold.is_converting.store(false, Ordering::Release);
-            // A renewal during the conversion may have taken the hold off the schedule.
+            // While `is_converting` is set, a renewal that finds the hold gone just stops renewing it. So put the hold
+            // on the renewal schedule again.
             to.core.renewal.remove(hold);
             to.core.renewal.add(hold);
         };
         hold.is_converting.store(true, Ordering::Release);
-        // Another thread may re-enter the hold right now. With the two fences, either the check below sees its guard,
-        // or its call of `check_not_converting` sees the conversion.
+        // Another thread may re-enter the hold right now, which clones this `Arc`. With the two fences, either the
+        // check below sees its guard, or its call of `check_not_converting` sees the conversion.
         fence(Ordering::SeqCst);
         if Arc::strong_count(self) > 1 {
             keep_reading();
@@ -77,6 +81,8 @@ impl GuardInner {
                 _ => (error.effect, error.into_error("upgrading", &to.target)),
             },
         };
+        // If a request may have run, or may still run, the read hold cannot be trusted. Dropping `conversion` then
+        // revokes both owner ids.
         if effect == Effect::Possible || conversion.attempt.is_unresolved() {
             hold.lose(LossReason::GoneOnServer);
         } else {
@@ -116,22 +122,28 @@ struct Conversion<'a> {
 }
 
 impl<'a> Conversion<'a> {
-    /// Prepares an attempt with the lease of the old hold and the rest of its `max_hold`.
+    /// Prepares an attempt with the lease of the old hold. If the option `max_hold` limits that hold's total time, the
+    /// new one gets the rest.
     fn new(from: &'a GuardInner, to: &'a Arc<WaitQueue>) -> Self {
         let hold = &from.hold;
         // The new id is random, and not derived from the old one. Otherwise a conversion back would reuse the old id,
         // and a revocation of that id that is still running could end the new hold.
-        let owner = to.target.spec.owner_ids.next(&to.core.owners, 1);
+        let permits = 1;
+        let owner = to.target.spec.owner_ids.next(&to.core.owners, permits);
         let mut spec = hold.spec().clone();
         spec.max_hold =
             (hold.max_deadline.get() < Moment::MAX).then(|| hold.max_deadline.get().since(to.core.clock_now()));
         let mut step = Acquire::new(&to.target, &owner, spec.terms.milliseconds);
         step.from = Some(hold.owner().clone());
+        // Count the step as a direct attempt, so that a closing keeper waits for it. `false`: other callers do not wait
+        // for its outcome.
         lock(&to.state).begin_direct(false);
+        // A read-write lock has no local hand-off, so the lease needs no extra time for one.
+        let handoff_time = Duration::ZERO;
         Self {
             from,
             to,
-            attempt: Arc::new(Attempt::of_step(step, spec, Duration::ZERO)),
+            attempt: Arc::new(Attempt::of_step(step, spec, handoff_time)),
             is_resolved: false,
         }
     }
@@ -141,7 +153,7 @@ impl<'a> Conversion<'a> {
         let core = &self.to.core;
         let deadline = self.from.hold.deadline();
         let until = core.clock_now().plus(core.settings.unreachable_after).min(deadline);
-        // An upgrade must not overtake the release of another reader of this process.
+        // An upgrade must not overtake the release of another reader of this process, or it would find the lock busy.
         core.timeout_at(until, core.releases_settled(&self.to.target)).await;
         let retry_deadline = RetryDeadline::until(until, core.clock_now());
         self.attempt.run(core, ConnectionKind::Foreground, retry_deadline).await
@@ -151,7 +163,8 @@ impl<'a> Conversion<'a> {
     fn granted(&mut self, grant: Grant) -> Result<Arc<GuardInner>, LossReason> {
         let guard = self.to.guard_of(grant).ok_or(LossReason::DeadlinePassed)?;
         self.is_resolved = true;
-        // An unanswered request could still acquire the lock again under the old owner id.
+        // If a request from the old hold's own acquire is still unanswered, it could acquire the lock again under the
+        // old owner id.
         if self.from.hold.grant.attempt.is_unresolved() {
             self.from.queue.revoke_hold(&self.from.hold);
         }
@@ -161,9 +174,11 @@ impl<'a> Conversion<'a> {
 
 impl Drop for Conversion<'_> {
     fn drop(&mut self) {
+        // This matches `begin_direct(false)` in `new`.
         self.to.update(|state| state.end_direct(false));
         if !self.is_resolved {
             self.to.revoke(&self.attempt);
+            // The background release reports its reply to the queue, which must count it as in flight first.
             self.from.queue.begin_release();
             self.from.queue.release_in_background(&self.from.hold);
         }

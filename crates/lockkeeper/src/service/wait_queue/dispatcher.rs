@@ -1,4 +1,4 @@
-//! The dispatcher: the background task that acquires the object for the head of a wait queue.
+//! The dispatcher: the background task that acquires the object for the *head*, the first waiter of a wait queue.
 //!
 //! It runs a loop. It asks the queue's state what to do next (`state/next.rs`), and then subscribes, sends an attempt
 //! or sleeps. A grant comes from an attempt or from a remote hand-off, and goes to the waiter that is the head at that
@@ -6,6 +6,10 @@
 //!
 //! It runs on the keeper's executor. If the head sent its own requests, a caller that is not polled, or whose runtime
 //! has ended, would block all waiters behind it.
+//!
+//! A *queue entry* is a waiter's record in the queue on the server. It belongs to the owner id of one attempt, so the
+//! dispatcher sends that attempt again to keep the position. A *notice* is a message about a remote hand-off. A
+//! subscription is *live* once the server has confirmed it.
 
 use std::future::pending;
 use std::pin::pin;
@@ -29,7 +33,8 @@ use crate::service::traffic::RequestClass;
 use crate::service::waiting::confirmation;
 use crate::service::{OnDrop, lock};
 
-/// The time that is allowed for one request, when the dispatcher tells the server how long it will keep polling.
+/// The time for one request to reach the server. A waiter that polls adds it when it tells the server how soon its next
+/// poll will come.
 const POLL_ALLOWANCE: Duration = Duration::from_millis(100);
 
 /// A process is *starving* if it finds the object busy for this long, although there are releases meanwhile.
@@ -90,7 +95,10 @@ impl Dispatcher {
             let answered = queue.core.last_answer(&queue.target.name);
             match queue.update_at(now, |state| state.next(&queue.core.settings, answered, now)) {
                 DispatcherStep::Stop(None) => return,
+                // The last waiter has left a queue entry behind. `in_order` reports the reply to the queue, so that its
+                // next acquire does not overtake this release.
                 DispatcherStep::Stop(Some(entry)) => return Revocation::of_attempt(&queue, &entry).in_order().start(),
+                // The waiter's future was not polled in time. Dropping its guard hands the lock off or releases it.
                 DispatcherStep::TakeBack(waiter) => {
                     if let Some(guard) = waiter.take_back(now) {
                         tracing::debug!(name = %queue.target.name, "taking back a guard that was not picked up");
@@ -143,12 +151,14 @@ impl Dispatcher {
 
     /// Makes the attempt for the head, and at the same time one for each of `followers` waiters behind it.
     ///
-    /// Only a semaphore has followers. Each grant is used as soon as it arrives.
+    /// Only a semaphore has followers. Each grant is used as soon as it arrives. `block` is the number of fencing
+    /// tokens that the head's attempt reserves.
     async fn attempt_with_followers(&mut self, waiter: &Arc<LocalWaiter>, block: u32, followers: usize) {
         let queue = Arc::clone(&self.queue);
         let followers = join_all((0..followers).map(|_| queue.attempt_for_follower(&waiter.request)));
         let head = pin!(self.attempt(waiter, block));
         match select(head, followers).await {
+            // The head's attempt has ended first. Wait for the others too, but cancel them if no waiter is left.
             Either::Left(((), followers)) => drop(select(followers, pin!(queue.empties())).await),
             Either::Right((_, head)) => head.await,
         }
@@ -161,7 +171,7 @@ impl Dispatcher {
         let attempt = self.attempt_for(waiter, block);
         *lock(&attempt.starving) = self.starving();
         let (queue, core) = (&self.queue, &self.queue.core);
-        // Read before sending, so that a signal which overtakes the reply is not missed.
+        // Read the signal count before sending, so that a signal which overtakes the reply is not missed.
         let subscription = self.subscription.as_ref();
         let seen = subscription.map(|subscription| subscription.channel().seen(attempt.has_entry()));
         let retry_deadline = lock(&queue.state).retry_deadline(&waiter.request, &core.settings, core.clock_now());
@@ -171,6 +181,7 @@ impl Dispatcher {
             () = self.queue.empties() => return queue.revoke_in_order(&attempt),
         };
         let now = core.now();
+        // Whether any hand-off or release message has reached this dispatcher.
         let was_woken =
             self.was_handed_off || subscription.is_some_and(|subscription| subscription.channel().messages() > 0);
         // For a fair mutex, the outcome also concerns the other waiters of this process, which rely on this one to
@@ -191,6 +202,7 @@ impl Dispatcher {
         match outcome {
             AttemptOutcome::Granted(grant) => self.granted(grant, now),
             AttemptOutcome::Busy(mut busy) => queue.update(|state| {
+                // Keep the attempt for the next request if it has a queue entry. Otherwise revoke it if necessary.
                 let is_kept = state.keep_entry(&attempt);
                 if let Some(again) = self.next_entry_ms(&attempt, is_kept) {
                     busy.retry_after = Some(busy.retry_after.map_or(again, |sooner| sooner.min(again)));
@@ -208,7 +220,8 @@ impl Dispatcher {
 
     /// After a busy reply: the milliseconds until the queue entry for a remote hand-off must be refreshed or requested.
     ///
-    /// `is_kept` says whether the attempt has kept its entry. Returns `None` if the waiter uses no such entry.
+    /// `is_kept` says whether the attempt has kept its entry. A result of 1 means at once. Returns `None` if the waiter
+    /// uses no such entry.
     fn next_entry_ms(&self, attempt: &Attempt, is_kept: bool) -> Option<u64> {
         if self.queue.target.hands_off_remotely() && attempt.has_entry() {
             // A revoked queue entry is replaced at once.
@@ -224,8 +237,8 @@ impl Dispatcher {
 
     /// Suspends the polling of a fair waiter that is not the first of its process.
     fn leave_polling_to_first(&self, state: &mut QueueState, seen: Option<Seen>) {
-        // The first waiter may leave at this moment. It needs this queue's state to resume the polling, and the state
-        // is locked. So it resumes the polling after this suspends it, and the wake-up is not lost.
+        // The first waiter may leave at this moment. To resume this waiter's polling, it must lock `state`, which the
+        // caller has locked. So the polling is resumed only after it is suspended here, and the wake-up is not lost.
         if let Some(seen) = seen.filter(|_| self.position.as_ref().is_some_and(|own| !own.is_first())) {
             state.suspend_polling(seen);
         }
@@ -240,12 +253,14 @@ impl Dispatcher {
     fn attempt_for(&self, waiter: &LocalWaiter, block: u32) -> Arc<Attempt> {
         let queue = &self.queue;
         let request = &waiter.request;
-        let is_woken = request.polling.is_none() && self.is_subscribed();
+        // Whether signals will wake this waiter, so that it does not depend on polling.
+        let gets_signals = request.polling.is_none() && self.is_subscribed();
         // Ask for an entry for a remote hand-off only if the notice of that hand-off can reach this process.
-        let may_enqueue = !queue.target.hands_off_remotely() || (is_woken && self.handoff_subscription.is_some());
+        let may_enqueue = !queue.target.hands_off_remotely() || (gets_signals && self.handoff_subscription.is_some());
         if let Some(entry) = queue.update(QueueState::take_entry) {
             if may_enqueue && entry.suits(request, block) {
-                // The earlier requests found the object busy, so the lease of a grant need not count from them.
+                // A grant's deadline counts from the attempt's first request. The earlier requests found the object
+                // busy, so forget them, or a long wait would shorten the hold.
                 entry.step.requests.forget_answered();
                 return entry;
             }
@@ -255,13 +270,17 @@ impl Dispatcher {
         if may_enqueue {
             attempt.request_entry(&queue.core.settings, waiter.since);
         }
-        // A waiter that depends on polling tells the server so. Releases then occasionally leave the lock free for it.
+        // A waiter that depends on polling tells the server so. Releases then occasionally leave the lock free for it,
+        // which is a yield. `polls_for` says how long the server counts on this waiter, and covers two pauses and one
+        // request.
         let busy_since = lock(&queue.state).busy_since();
-        if let Some((since, pause)) = busy_since.zip(self.poll_pause(request, is_woken)) {
+        if let Some((since, pause)) = busy_since.zip(self.poll_pause(request, gets_signals)) {
             attempt.step.polls_for = whole_milliseconds(pause.saturating_mul(2).saturating_add(POLL_ALLOWANCE));
-            // A yield is meant for waiters that poll, so they normally ignore it. But if this process has only just
-            // begun to wait, its own release may have started the yield, and it must leave the lock to the others.
-            attempt.step.yields = is_woken || queue.core.clock_now().since(since) < Duration::from_micros(MAX_YIELD_US);
+            // With `yields`, the waiter gets a busy reply during a yield. But a yield is meant for waiters that poll,
+            // so they normally clear the flag. The exception is a process that has only just begun to wait: its own
+            // release may have started the yield, and it must leave the lock to the others.
+            attempt.step.yields =
+                gets_signals || queue.core.clock_now().since(since) < Duration::from_micros(MAX_YIELD_US);
         }
         Arc::new(attempt)
     }
@@ -291,12 +310,13 @@ impl Dispatcher {
     /// The longest pause between the attempts of a waiter that depends on polling, without jitter.
     ///
     /// Returns `None` if the waiter can rely on signals.
-    fn poll_pause(&self, request: &Request, is_woken: bool) -> Option<Duration> {
+    fn poll_pause(&self, request: &Request, gets_signals: bool) -> Option<Duration> {
         let settings = &self.queue.core.settings;
         match request.polling {
             Some(polling) => Some(polling.longest_pause()),
+            // In the plain layout, other libraries release without a signal.
             None if self.queue.target.spec.is_silent() => Some(settings.recheck_plain),
-            None => (!is_woken).then_some(settings.recheck_unsubscribed),
+            None => (!gets_signals).then_some(settings.recheck_unsubscribed),
         }
     }
 
@@ -328,6 +348,7 @@ impl Dispatcher {
             self.handoff_subscription = Some(subscription);
         }
         if target.queues_each_caller() {
+            // A fair mutex on Redis: order this waiter among the local ones by the server's time of its queue entry.
             let enqueued = lock(&self.queue.state).entry_confirmed_at();
             self.position = enqueued.map(|stamp| PollPosition::new(&self.queue, stamp));
         }
@@ -341,10 +362,12 @@ impl Dispatcher {
         let channel = subscription.channel();
         state.subscribed(topic, channel);
         // A waiter normally retries after subscribing, because it may have missed a signal. A fair waiter behind
-        // another local waiter cannot have missed its turn, so it skips that request. On a store with sessions it does
-        // retry, because it may have missed the loss of its entry.
+        // another local waiter cannot have missed its turn, so it skips that request. This does not apply on a store
+        // with sessions, where `queues_each_caller` is false. There the waiter does retry, because it may have missed
+        // the loss of its entry.
         if target.queues_each_caller() && channel.messages() == 0 {
-            self.leave_polling_to_first(&mut state, Some(channel.seen(true)));
+            let has_entry = true;
+            self.leave_polling_to_first(&mut state, Some(channel.seen(has_entry)));
         }
         drop(state);
         self.subscription = Some(subscription);
@@ -364,10 +387,12 @@ impl WaitQueue {
     fn serve_head(self: &Arc<Self>, grant: Grant, now: Moment) {
         let attempt = Arc::clone(&grant.attempt);
         let Some(hold) = self.install(grant, now) else {
+            // The grant had expired when it arrived.
             return self.revoke_in_order(&attempt);
         };
         if !self.hand_off(&hold, now) {
-            match self.end_hold(&hold, true, now) {
+            let will_release = true;
+            match self.end_hold(&hold, will_release, now) {
                 Ok(()) => self.release_in_background(&hold),
                 Err(_) => self.revoke(&attempt),
             }
@@ -380,7 +405,9 @@ impl WaitQueue {
     /// Every grant goes to the current head of the queue, so the order of the replies does not matter.
     async fn attempt_for_follower(self: &Arc<Self>, request: &Request) {
         let retry_deadline = lock(&self.state).retry_deadline(request, &self.core.settings, self.core.clock_now());
-        let attempt = Arc::new(Attempt::new(&self.core, &self.target, request, 1));
+        // A semaphore has no local hand-off, so the attempt reserves no further fencing tokens.
+        let block = 1;
+        let attempt = Arc::new(Attempt::new(&self.core, &self.target, request, block));
         let cancelled = OnDrop::new(|| self.revoke_in_order(&attempt));
         let outcome = attempt
             .run_in_turn(&self.core, RequestClass::Waiter, retry_deadline)
@@ -389,6 +416,7 @@ impl WaitQueue {
         if let AttemptOutcome::Granted(grant) = outcome {
             return self.serve_head(grant, self.core.now());
         }
+        // The number of followers grows with the consecutive grants, so start that count again.
         lock(&self.state).end_grants_in_a_row();
         if attempt.needs_revocation() {
             self.revoke(&attempt);

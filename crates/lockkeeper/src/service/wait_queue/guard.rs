@@ -1,6 +1,7 @@
 //! [`GuardInner`], which every public guard wraps, and the ways in which a guard ends.
 //!
-//! - `unlock` hands the hold off to the next local waiter, or else releases it and waits for the reply.
+//! - `unlock` hands the hold off to the next local waiter if that is allowed, or else releases it and waits for the
+//!   reply.
 //! - Dropping the guard does the same, but leaves the release to a background task (`revocation.rs`).
 //! - `forget` ends the guard without a release.
 
@@ -74,6 +75,8 @@ impl GuardInner {
     /// Extends the lease to at least `terms` from now. Transient failures are retried until the hold's deadline.
     pub(crate) async fn extend(&self, terms: Terms) -> Result<(), Error> {
         let (hold, core) = (&self.hold, self.core());
+        // Make this keeper's process record outlive the new lease, so that an inspection can name the holder even after
+        // a crash.
         core.own_record.cover(terms.milliseconds);
         let renewal = || hold.renew_step(terms.milliseconds);
         let retry_deadline = RetryDeadline::until(hold.deadline(), core.clock_now());
@@ -88,6 +91,7 @@ impl GuardInner {
             .await;
         let answer = answer.map_err(|failed| failed.error.into_error("extending the hold", hold.target()))?;
         match answer.reply {
+            // The deadline moves to when the request was sent, plus the part of the lease that the holder may rely on.
             Renewed::Held => hold.confirm(answer.sent, terms.trusted(), core.now()),
             Renewed::Gone => hold.lose(LossReason::GoneOnServer),
         }
@@ -107,13 +111,16 @@ impl GuardInner {
         }
     }
 
-    /// The part of an unlock that precedes any request. Returns `None` if the caller must now send the release.
+    /// The part of an unlock that precedes any request. Returns `None` if the caller must now send the release, and
+    /// `Some` if no release is needed.
     fn unlock_locally(&self) -> Result<Option<Unlocked>, LossReason> {
         let (queue, hold) = (&self.queue, &self.hold);
         if !self.mark_ended() {
+            // The guard has already ended, as when it is dropped after `unlock` or `forget`.
             return Ok(Some(Unlocked::StillHeld));
         }
         if !hold.is_of_this_process() {
+            // This is a forked child, which must not release its parent's lock.
             return Err(LossReason::Forked);
         }
         let now = self.record_end();
@@ -122,14 +129,16 @@ impl GuardInner {
             return Ok(Some(Unlocked::HandedOff));
         }
         // If the hold was already lost, its key may still exist on the server. So its owner id is revoked.
-        let ended = queue.end_hold(hold, true, now);
+        let will_release = true;
+        let ended = queue.end_hold(hold, will_release, now);
         ended.map(|()| None).inspect_err(|_| queue.revoke_hold(hold))
     }
 
     /// Ends the guard and its renewal without a release, or returns why the hold was already lost.
     pub(crate) fn forget(&self) -> Result<(), LossReason> {
         self.mark_ended();
-        self.queue.end_hold(&self.hold, false, self.record_end())
+        let will_release = false;
+        self.queue.end_hold(&self.hold, will_release, self.record_end())
     }
 
     /// Makes dropping the guard a no-op. Returns true the first time.
@@ -150,6 +159,7 @@ impl GuardInner {
 
 impl Drop for GuardInner {
     fn drop(&mut self) {
+        // `Ok(None)`: the hold has ended in this process, and its release has yet to be sent.
         if self.unlock_locally() == Ok(None) {
             self.queue.release_in_background(&self.hold);
         }
@@ -169,10 +179,13 @@ impl WaitQueue {
         let timeout = hold
             .request_timeout(core.settings.response_timeout)
             .min(deadline.since(now));
-        // Later attempts wait for this release, but only until `overdue`. If this future is still being polled, its
-        // request has ended well before then.
+        // This keeper's next attempts to acquire the name wait for this release, because one that overtook it would
+        // find the lock busy. They wait only until `overdue`, in case this future is never polled again. If it is
+        // polled, its request has ended well before then.
         let overdue = now.plus(timeout + NO_REPLY_AFTER);
         let in_flight = core.releases.begin(&self.target, overdue);
+        // A slot counts against the limit on requests in flight. `Err(Some(_))` means that the request failed, and
+        // `Err(None)` that no slot was free, so nothing was sent.
         let sent = match server.direct_slot() {
             Some(_slot) => self.release_directly(hold, timeout).await.map_err(Some),
             None => Err(None),
@@ -181,8 +194,10 @@ impl WaitQueue {
             Ok(released) => released,
             Err(error) => {
                 let first_reply = self.release_for_caller(hold, error.as_ref());
-                // The revocation has registered its own release.
+                // The revocation has registered its own release for those attempts to wait for.
                 drop(in_flight);
+                // The three layers: the deadline has not passed, the task has reported, and it got a reply from the
+                // server.
                 let Some(Ok(Some(released))) = core.timeout_at(deadline, first_reply).await else {
                     let detail = match error {
                         Some(error) => error.into_error("releasing", &self.target).to_string(),
@@ -195,6 +210,7 @@ impl WaitQueue {
         };
         match released {
             Released::Freed { .. } => Ok(Unlocked::Freed),
+            // The hold is gone, perhaps through an earlier release whose reply was lost.
             Released::Unclear => Ok(Unlocked::Ended),
             Released::NotThere => Err(Error::lost(&self.target.name, LossReason::GoneOnServer)),
         }
@@ -210,8 +226,10 @@ impl WaitQueue {
             .await;
         cancelled.disarm();
         let answer = answer?;
+        // Tell the queue, whose waiters may now send their acquire.
         self.released(Some(answer.reply));
-        // An unanswered acquire or renewal of this owner id may still run, so this release is not final.
+        // If `open_for` is set, an unanswered acquire or renewal of this owner id may still run. This release is then
+        // not final, and a revocation continues in the background.
         if answer.open_for.is_some() {
             self.revoke_released(hold, &answer);
         }

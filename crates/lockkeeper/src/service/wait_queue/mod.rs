@@ -5,12 +5,15 @@
 //! callers wait in the queue. One background task, the [`dispatcher`], then sends requests for the first waiter, the
 //! *head*.
 //!
-//! A process has at most one hold on a mutex, and its waiters send no requests while it has that hold. The hold moves
-//! from caller to caller by *local hand-off*, within the hand-off budget. For other objects, each caller gets its own
-//! hold.
+//! A process has at most one hold on an ordinary mutex, and its waiters send no requests while it has that hold. The
+//! hold moves from caller to caller by *local hand-off*, within the hand-off budget. For other objects, each caller
+//! gets its own hold.
 //!
 //! The queue in this module is in memory. Many objects also have a queue on the server, and a *queue entry* always
 //! means a waiter's record there.
+//!
+//! A call's *retry deadline* says when it stops retrying failed requests: at its wait timeout, or else once the server
+//! has been silent for too long. Its field `since` starts as the time of the call.
 //!
 //! [`state`] makes the decisions, without I/O. The other modules carry them out.
 
@@ -66,6 +69,7 @@ pub(crate) struct WaitQueue {
     changed: Notify,
     /// Decides which waiter of a fair mutex polls the server. It is used only in the queue that all callers share.
     poll_order: PollOrder,
+    /// Delays the exit of the process while the server may still have an entry or a grant for a waiter that has left.
     withdrawal: WithdrawalFlush,
 }
 
@@ -103,7 +107,8 @@ impl WaitQueue {
     ) -> Result<Arc<GuardInner>, Error> {
         let span = tracing::debug_span!("acquire", name = %self.target.name);
         // Readers and the waiters of a fair mutex do not wait for each other locally, because the server orders them.
-        // Each of them therefore gets a private queue.
+        // Each of them therefore gets a private queue, which no other caller uses. A try never waits in a queue, so it
+        // needs none.
         let queue = if self.target.spec.has_local_queue() || request.wait_timeout == WaitTimeout::Try {
             Arc::clone(self)
         } else {
@@ -117,7 +122,7 @@ impl WaitQueue {
     /// Makes a direct attempt or waits in this queue, as the state decides.
     ///
     /// The caller starts over if its grant had expired before it could use it, or if it did not pick up its guard in
-    /// time.
+    /// time. A waiter *picks up* its guard when its future is next polled.
     async fn acquire_from(
         self: &Arc<Self>,
         request: &Request,
@@ -126,6 +131,7 @@ impl WaitQueue {
         let core = &self.core;
         let started = retry_deadline.since;
         let is_try = request.wait_timeout == WaitTimeout::Try;
+        // A try has no wait timeout, so it may start over only for as long as it would wait for a silent server.
         let deadline = if is_try {
             retry_deadline.end()
         } else {
@@ -136,7 +142,7 @@ impl WaitQueue {
         }
         loop {
             // `check_open` runs while the state is locked. A closing keeper fails only the waiters that are already
-            // queued, so no caller may join the queue after that.
+            // queued, so no caller may join the queue after that. `since` is the latest reading of the clock.
             let now = retry_deadline.since;
             let guard = match self.update_at(now, |state| core.check_open().map(|()| state.arrive(request, now)))? {
                 Admission::Busy(time_left) => return Err(Error::busy(&self.target.name, time_left)),
@@ -182,6 +188,7 @@ impl WaitQueue {
             Err(failures) if !failures.error.is_transient() || now >= retry_deadline.end() => {
                 Err(self.attempt_error(failures, retry_deadline.since, retry_deadline.deadline))
             }
+            // The session is open, or the error is transient and the try still has time for its own attempt.
             _ => {
                 retry_deadline.since = now;
                 Ok(())
@@ -233,11 +240,13 @@ impl WaitQueue {
         Ok(guard.loss().is_none().then_some(guard))
     }
 
-    /// The error of a call that ends because its direct attempt failed. A try has a `deadline` only as a part of a set.
+    /// The error of a call that ends because its direct attempt failed. `deadline` is the call's wait timeout. A try
+    /// has one only as a part of a set of locks, and otherwise passes `Moment::MAX`.
     fn attempt_error(&self, failures: FailureStreak, started: Moment, deadline: Moment) -> Error {
         if self.core.clock_now() >= deadline {
+            let was_busy = false;
             self.core
-                .deadline_error(&self.target, "acquiring", started, Some(failures), false)
+                .deadline_error(&self.target, "acquiring", started, Some(failures), was_busy)
         } else {
             failures.error.into_error("acquiring", &self.target)
         }
@@ -247,6 +256,7 @@ impl WaitQueue {
     pub(super) fn deadline_error(self: &Arc<Self>, started: Moment) -> Error {
         let core = &self.core;
         let now = self.core.now();
+        // `is_unset` means that the object is a semaphore whose number of permits is not set.
         let (failures, was_busy, is_unset) = self.update_at(now, |state| {
             (
                 state.failed_requests(&core.settings, now),
@@ -285,10 +295,13 @@ impl WaitQueue {
             return None;
         }
         if let Some(replaced) = self.update(|state| state.install(&hold, now)) {
+            // The server has granted the mutex again, so this process's previous hold cannot exist any more.
             replaced.lose(LossReason::GoneOnServer);
             self.core.renewal.remove(&replaced);
         }
         self.core.renewal.add(&hold);
+        // Make this keeper's process record outlive the lease, so that an inspection can name the holder even after a
+        // crash.
         self.core.own_record.cover(hold.longest_lease_ms());
         Some(hold)
     }
@@ -305,6 +318,7 @@ impl WaitQueue {
     fn hand_off(self: &Arc<Self>, hold: &Arc<Hold>, now: Moment) -> bool {
         while let Some((next, token)) = self.update(|state| state.hand_off(hold, &self.core.settings, now)) {
             hold.is_picked_up.store(false, Ordering::Release);
+            // `finish` returns `None` if the waiter has received the guard. Otherwise it gives the guard back.
             let Some(Ok(unwanted)) = next.finish(Ok(GuardInner::new(self, hold, token, now))) else {
                 return true;
             };
@@ -316,7 +330,8 @@ impl WaitQueue {
 
     /// Ends a hold in this process and stops its renewal. Fails with the reason if the hold was already lost.
     ///
-    /// If this succeeds with `will_release`, the caller must send the release. Later attempts wait for its reply.
+    /// If this succeeds with `will_release`, the caller must send the release. The dispatcher of a mutex waits for its
+    /// reply, because an acquire that overtook the release would find the lock busy.
     fn end_hold(self: &Arc<Self>, hold: &Arc<Hold>, will_release: bool, now: Moment) -> Result<(), LossReason> {
         let before = hold.state(now);
         let will_release = will_release && !matches!(before, HoldState::Lost(_));
@@ -326,12 +341,14 @@ impl WaitQueue {
         match before {
             HoldState::Lost(reason) => Err(reason),
             _ if was_installed => Ok(()),
+            // The queue had already removed the hold. Either a newer grant has replaced it, or the keeper has closed.
             _ if self.core.check_open().is_ok() => Err(LossReason::GoneOnServer),
             _ => Err(LossReason::KeeperClosed),
         }
     }
 
-    /// Counts a release as in flight. Later attempts wait until [`released`](Self::released) reports its reply.
+    /// Counts a release as in flight. The dispatcher of a mutex sends no acquire until [`released`](Self::released)
+    /// reports its reply.
     fn begin_release(&self) {
         let now = self.core.clock_now();
         lock(&self.state).begin_release(now);

@@ -1,11 +1,14 @@
 //! Lets one waiter of a fair mutex poll the server on behalf of its whole process.
 //!
 //! A fair mutex serves callers in their order of arrival. So each caller has its own entry on the server, its own
-//! channel, and a private wait queue with a dispatcher. Signals can be lost, so waiters must also poll. If all of them
-//! did, a thousand waiters would send a thousand times the requests.
+//! channel for signals, and a private wait queue with a dispatcher. Signals can be lost, so waiters must also poll. If
+//! all of them did, a thousand waiters would send a thousand times the requests.
 //!
 //! Only the earliest waiter of the process can be next, so only that one polls. The others sleep without a timer, until
 //! they get a signal or become the first. The [`PollOrder`] tracks which waiter is first.
+//!
+//! The order comes from *stamps*. A stamp is a number in a busy reply that orders the waiters like their entries on the
+//! server. On Redis it is the server's time.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -16,13 +19,14 @@ use super::WaitQueue;
 use crate::base::kind::ObjectKind;
 use crate::service::lock;
 
-/// How long a waiter that has become first waits before it polls. In a fast queue it gets the lock sooner.
+/// How long a waiter that has become first waits before it polls. In a fast queue it gets the lock before then, and
+/// needs no poll.
 const FIRST_POLL_DELAY: Duration = Duration::from_millis(50);
 
 /// One in this many callers does not accept a remote hand-off.
 ///
-/// When its turn comes, the lock is briefly free. That gives a chance to clients that poll outside the queue, such as
-/// Redisson's spin lock.
+/// When such a caller's turn comes, it must acquire with a request, so the lock is briefly free. That gives a chance to
+/// clients that poll outside the queue, such as Redisson's spin lock.
 const CALLERS_PER_FREE_LOCK: u32 = 32;
 
 /// Orders the waiters: the stamp at which the server queued a waiter, and the number of its caller to break ties.
@@ -46,7 +50,7 @@ impl PollOrder {
 
 /// One waiter's position in the [`PollOrder`]. When the first position is dropped, the next waiter starts to poll.
 pub(super) struct PollPosition {
-    /// The shared queue of the mutex, which owns the [`PollOrder`].
+    /// The mutex's one queue that is not private to a caller. It owns the [`PollOrder`].
     shared: Arc<WaitQueue>,
     key: PollKey,
     /// How soon after the drop the next waiter polls.
@@ -58,7 +62,8 @@ impl PollPosition {
     pub(super) fn new(queue: &Arc<WaitQueue>, stamp: u64) -> Self {
         let shared = queue.shared();
         let key = (stamp, queue.key.caller);
-        // A session keeps its entries alive, so a poll there only makes up for a lost event.
+        // On a store with sessions, the session keeps the entries alive. A poll there only makes up for a lost signal,
+        // so it can wait for the long interval `recheck`.
         let next_poll = if queue.target.is_in_session() {
             queue.core.settings.recheck
         } else {
@@ -101,6 +106,8 @@ impl Drop for PollPosition {
     fn drop(&mut self) {
         let mut waiters = lock(&self.shared.poll_order.waiters);
         let _removed = waiters.remove(&self.key);
+        // Find the earliest remaining stamp. If it is later than this waiter's, this waiter was the only one polling,
+        // and the waiters with that stamp take over. Otherwise another waiter is polling already.
         let first = waiters
             .keys()
             .next()
@@ -108,6 +115,8 @@ impl Drop for PollPosition {
             .filter(|first| *first > self.key.0);
         let next = waiters.iter().take_while(|(key, _)| Some(key.0) == first);
         let next: Vec<_> = next.map(|(_, queue)| Arc::clone(queue)).collect();
+        // Unlock first. A dispatcher calls `is_first` while its queue's state is locked, and `resume_polling` locks
+        // that state.
         drop(waiters);
         next.iter().for_each(|queue| resume_polling(queue, self.next_poll));
     }

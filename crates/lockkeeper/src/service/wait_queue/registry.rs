@@ -41,6 +41,7 @@ impl QueueKey {
 #[derive(Debug, Default)]
 pub(crate) struct QueueRegistry {
     queues: Mutex<HashMap<QueueKey, Weak<WaitQueue>>>,
+    /// The `caller` number for the next private queue.
     private_callers: AtomicU64,
 }
 
@@ -81,7 +82,7 @@ impl QueueRegistry {
 }
 
 impl Core {
-    /// The shared queue of an object.
+    /// The queue that all callers of an object share. A new queue's target is `adapted` to what the engine supports.
     pub(crate) fn queue(self: &Arc<Self>, spec: &'static ObjectSpec, name: Name) -> Arc<WaitQueue> {
         let key = QueueKey::shared(spec, name);
         QueueRegistry::find_or_create(self, &key, || self.adapted(Target::new(spec, key.name.clone())))
@@ -89,7 +90,10 @@ impl Core {
 }
 
 impl WaitQueue {
-    /// Creates a private queue for the same object, which only one caller uses. Readers and fair waiters get one each.
+    /// Creates a private queue for the same object, which only one caller uses.
+    ///
+    /// Each waiting reader of a read-write lock gets one, and so does each waiter of a fair mutex. The server orders
+    /// those callers, so they must not wait for each other in this process.
     pub(super) fn private(&self) -> Arc<Self> {
         let key = QueueKey {
             caller: Some(self.core.queues.private_callers.fetch_add(1, Ordering::Relaxed)),

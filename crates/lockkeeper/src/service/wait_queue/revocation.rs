@@ -6,7 +6,11 @@
 //!
 //! Every background release is a [`Revocation`], including that of a dropped guard. Usually no request is unanswered,
 //! and the first reply is final. The methods of [`WaitQueue`] below start one for each situation. They differ mainly in
-//! whether the queue's next attempt waits for the first reply.
+//! whether the revocation is *in order*.
+//!
+//! An acquire that overtook a release of its own keeper would find the lock busy. So a direct attempt waits for the
+//! first request of a revocation. If the revocation is in order, the dispatcher of a mutex also waits, for the first
+//! reply.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,13 +63,13 @@ impl WaitQueue {
     /// Revokes the owner id of a hold whose release was answered, but is not final.
     pub(super) fn revoke_released(self: &Arc<Self>, hold: &Hold, answer: &Answer<Released>) {
         let mut revocation = Revocation::of_hold(self, hold).after_fault();
-        // If a majority of a quorum has released the lock, later attempts need not wait for this revocation. Otherwise
-        // each attempt after an unlock would wait for the slowest node.
+        // If a majority of a quorum has released the lock, later acquires can succeed, and need not wait for this
+        // revocation. Otherwise each attempt after an unlock would wait for the slowest node.
         revocation.only_retries = answer.outvotes_leftovers;
         revocation.start();
     }
 
-    /// Revokes the owner id of a hold that is already lost or converted.
+    /// Revokes the owner id of a hold that is already lost, or that an upgrade or downgrade has replaced.
     pub(super) fn revoke_hold(self: &Arc<Self>, hold: &Hold) {
         Revocation::of_hold(self, hold).after_fault().start();
     }
@@ -75,7 +79,7 @@ impl WaitQueue {
         Revocation::of_attempt(self, attempt).start();
     }
 
-    /// Revokes the owner id of an attempt that may have been granted. Later attempts wait for the first reply.
+    /// Revokes the owner id of an attempt that may have been granted. The revocation is in order.
     pub(super) fn revoke_in_order(self: &Arc<Self>, attempt: &Attempt) {
         self.begin_release();
         Revocation::of_attempt(self, attempt).in_order().start();
@@ -87,7 +91,9 @@ impl WaitQueue {
 pub(super) struct Revocation {
     queue: Arc<WaitQueue>,
     release: Release,
+    /// Tracks the requests that were sent for the owner id, including those that are still unanswered.
     requests: Arc<InFlightRequests>,
+    /// The hold's lease, which caps the timeout of each request.
     lease: Duration,
     /// When the key has certainly expired, even if no release arrives. The revocation gives up then.
     expires: Moment,
@@ -106,6 +112,7 @@ pub(super) struct Revocation {
 }
 
 impl Revocation {
+    /// `lease_ms` is the longest lease that was ever requested for the owner id, including extensions.
     fn new(queue: &Arc<WaitQueue>, attempt: &Attempt, release: Release, lease_ms: u64) -> Self {
         Self {
             queue: Arc::clone(queue),
@@ -164,11 +171,15 @@ impl Revocation {
             self.unflushed = core.flush.begin();
         }
         let server = core.server_of(&self.release.target.name);
+        // Until its first request has ended, the revocation is registered in two places. Direct attempts on this name
+        // wait for it, and it never becomes overdue for them (`Moment::MAX`). It also counts in the server's backlog,
+        // which slows down new attempts if revocations pile up.
         let register = || core.releases.begin(&self.release.target, Moment::MAX);
         let first = (!self.only_retries).then(|| (register(), server.add_to_backlog()));
         let task = FutureExt::boxed(async move {
             let core = Arc::clone(&self.queue.core);
             let mut backoff = Backoff::new();
+            // When to send the next release. `None` once no further one is needed.
             let mut next = Some(core.clock_now());
             // Direct attempts wait only for the first request, whether or not it is answered.
             if let Some(_pending) = first {
@@ -179,8 +190,9 @@ impl Revocation {
                 core.sleep_until(again).await;
                 let server = core.server_of(&self.release.target.name);
                 let slot = if self.only_retries {
-                    // If a node of a quorum is silent, there are many of these retries, and each is slow. They use only
-                    // spare slots, so that they delay no real release.
+                    // If a node of a quorum is silent, there are many of these retries, and each is slow. Each request
+                    // needs a slot, which limits the requests in flight. These use only spare slots of another class,
+                    // so that they delay no real release.
                     server.free_slot(RequestClass::Call)
                 } else {
                     Some(server.slot(RequestClass::Release).await)
@@ -190,23 +202,28 @@ impl Revocation {
                     None => Some(core.clock_now().plus(backoff.next())),
                 };
             }
+            // If no reply has come, tell those who still wait that the revocation has given up.
             self.report(None);
             drop(running);
         });
         core.executor.spawn_short(task);
     }
 
-    /// Sends the release once. Returns when to send it again, or `None` if the result is final.
+    /// Sends the release once. Returns when to send it again, or `None` if the reply is final or a retry would not
+    /// help.
     async fn send(&mut self, backoff: &mut Backoff) -> Option<Moment> {
         let core = &self.queue.core;
         let sent = self.queue.core.clock_now();
+        // `pace` lengthens the timeout if the previous request was slow.
         let timeout = self.requests.pace.timeout(core.settings.response_timeout, self.lease);
+        // From the unanswered requests, the engine works out whether this release is final.
         self.release.unanswered = self.requests.if_open();
         let name = &self.release.target.name;
         let step = self.release.clone().into();
         let result = core
             .send::<Release>(ConnectionKind::Background, name, step, timeout)
             .await;
+        // Any retry uses the general script, as in `after_fault`.
         self.release.is_uncontended = false;
         self.requests.pace.note(core.clock_now().since(sent));
         let pause = match result {
@@ -216,9 +233,9 @@ impl Revocation {
                     released => released,
                 }));
                 self.only_retries = answer.outvotes_leftovers;
-                // If the reply is final, `?` ends the revocation. Otherwise an earlier request may still run. It
-                // usually arrives soon, so release again after a short backoff, and at the latest just after its
-                // use-by.
+                // `open_for` is how much longer an earlier request may still run. It is `None` if the reply is final,
+                // and `?` then ends the revocation. Such a request usually arrives soon, so release again after a short
+                // backoff, and at the latest just after its use-by.
                 answer
                     .open_for?
                     .saturating_add(Duration::from_millis(1))

@@ -50,7 +50,7 @@ impl LocalWaiter {
         self.request.polling.is_none() && other.request.polling.is_none() && self.request.spec == other.request.spec
     }
 
-    /// Stores the result and wakes the caller. Returns the result instead if the caller no longer waits.
+    /// Stores the result and wakes the caller. If the caller no longer waits, it returns the result without storing it.
     pub(super) fn finish(&self, result: WaitResult) -> Option<WaitResult> {
         let mut slot = lock(&self.slot);
         let ResultSlot::Waiting(waker) = &mut *slot else {
@@ -74,7 +74,8 @@ impl LocalWaiter {
         if !waker.as_ref().is_some_and(|known| known.will_wake(context.waker())) {
             let replaced = waker.replace(context.waker().clone());
             drop(slot);
-            // Dropping a waker can drop its task, and with it a guard of this queue. So unlock first.
+            // Dropping a waker can drop its task, and with it a guard of this queue. That guard's hand-off could lock
+            // this slot again, so unlock first.
             drop(replaced);
         }
         Poll::Pending
@@ -90,6 +91,9 @@ impl LocalWaiter {
     }
 
     /// Takes back a guard that the caller did not pick up. The caller starts over when it is polled again.
+    ///
+    /// The guard stays if a release could no longer undo its grant. That happens only with a counting semaphore, whose
+    /// grants the server remembers just for a while.
     pub(super) fn take_back(&self, now: Moment) -> Option<Arc<GuardInner>> {
         let is_revocable = matches!(&*lock(&self.slot), ResultSlot::Ready(Ok(guard)) if guard.hold.can_be_undone(now));
         if is_revocable { self.take()?.ok() } else { None }

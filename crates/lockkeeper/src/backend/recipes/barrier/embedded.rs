@@ -7,8 +7,11 @@
 //! - A *seat* for each participant: a key with its round and its arrival index. The seat outlives the round, so a
 //!   participant whose request comes late still learns how its round has ended.
 //!
-//! A past round counts as opened if the hash still covers it and does not list it as broken. So the hash needs no entry
-//! for an opened round, and a round whose data was lost counts as broken.
+//! The hash also stores the oldest round whose outcome it knows. From that one on, a past round has opened unless it is
+//! listed as broken, so an opened round needs no entry. An earlier round counts as broken, as after a loss of the hash.
+//!
+//! Each participant renews its lease with *heartbeats*. The keys outlast the leases: the hash and the sorted set by
+//! `BARRIER_IDLE_TTL`, and a seat by `IDEMPOTENCY_TTL`, which is longer than a client retries.
 
 use super::record::{BarrierRecord, read};
 use super::{BARRIER_IDLE_TTL, BarrierSteps, REVOKED_SEAT};
@@ -51,6 +54,7 @@ struct BarrierContext<'a, 'b> {
     /// The key of the sorted set of participants.
     leases_key: String,
     seat_key: String,
+    /// The participant's id, which is the idempotency key of all its steps.
     participant: &'a str,
     target: &'a Target,
     store: &'a mut Store<'b>,
@@ -99,8 +103,8 @@ impl BarrierContext<'_, '_> {
         let before = self.time_left();
         self.extend_lease(lease);
         if self.time_left() < before {
-            // This participant's lease expires before all others. They time their polls by the earliest expiry, so they
-            // are woken to learn the new one.
+            // This participant's lease expires before all others. An expiry breaks the round without a signal, so the
+            // others poll at the earliest one. The message wakes them to learn the new time, and its value is unused.
             self.store.publish(self.target.channel(), 0);
         }
         if !is_last {
@@ -143,6 +147,7 @@ impl BarrierContext<'_, '_> {
     /// Removes the participant. That breaks its round, unless the round has already ended.
     fn leave(&mut self) -> ParticipantState {
         let Some(seat) = self.seat() else {
+            // The participant's arrival may still be on its way. A seat in a broken round keeps it from joining.
             self.store.put_text(&self.seat_key, REVOKED_SEAT, IDEMPOTENCY_TTL);
             return ParticipantState::Left;
         };
@@ -172,6 +177,7 @@ impl BarrierContext<'_, '_> {
         barrier.parties = parties;
         self.write(&barrier, 0);
         self.vacate();
+        // A reset always succeeds, and replies 1.
         Outcome::Number(1)
     }
 
@@ -220,12 +226,15 @@ impl BarrierContext<'_, '_> {
 
     fn break_round(&mut self, barrier: &mut BarrierRecord) {
         barrier.record_broken();
-        self.dismiss(barrier, true);
+        let is_broken = true;
+        self.dismiss(barrier, is_broken);
     }
 
     fn start_next_round(&mut self, barrier: &mut BarrierRecord) {
+        // Round numbers follow the server time, so that a barrier whose hash was lost does not use an old one again.
         barrier.round = (barrier.round + 1).max(self.store.now.server_time);
-        self.dismiss(barrier, false);
+        let is_broken = false;
+        self.dismiss(barrier, is_broken);
     }
 
     /// Removes all participants from the round and wakes them.
@@ -267,7 +276,9 @@ impl BarrierContext<'_, '_> {
         Some(self.store.now.until(first))
     }
 
-    /// Stores the hash, and makes it last for at least `lease` plus the idle TTL.
+    /// Stores the hash, and makes it last for at least `lease` plus `BARRIER_IDLE_TTL`.
+    ///
+    /// A step that renews no participant's lease passes 0.
     fn write(&mut self, barrier: &BarrierRecord, lease: u64) {
         self.store.update(self.target.key(), Value::Hash(barrier.fields()));
         self.store.extend(self.target.key(), lease + BARRIER_IDLE_TTL);
@@ -278,6 +289,7 @@ impl BarrierContext<'_, '_> {
     /// Only the participants of the previous round still need the hash, and only for as long as their seats last.
     fn vacate(&mut self) {
         let key = self.target.key();
+        // `write` has added `BARRIER_IDLE_TTL` to the longest lease. Cut that addition to the one that the seats have.
         let lease_left = self.store.ttl(key).unwrap_or(0).saturating_sub(BARRIER_IDLE_TTL);
         self.store.clamp_ttl(key, 0, lease_left + IDEMPOTENCY_TTL);
     }

@@ -26,7 +26,8 @@ const MAX_BROKEN_ROUNDS: usize = 32;
 
 /// The seat that is stored for a participant that leaves before its arrive request has run.
 ///
-/// It names round 0, which counts as broken. So the delayed request does not add the participant to the current round.
+/// A seat is stored as `<round> <arrival index>`. The delayed request finds this one, and takes itself for a retry in
+/// round 0, which counts as broken. So it does not add the participant to the current round.
 const REVOKED_SEAT: &str = "0 0";
 
 /// Implements the barrier's embedded steps and its script calls.

@@ -30,6 +30,7 @@ pub(crate) struct BarrierRecord {
 /// Reads the barrier. Fails if a key holds another kind of object.
 pub(crate) fn read(store: &mut Store<'_>, target: &Target) -> Result<Option<BarrierRecord>, StepError> {
     store.check_kind(&target.barrier_parties_key(), "zset")?;
+    // The kind of a hash includes its field `mode`.
     store.check_kind(target.key(), &format!("hash {BARRIER_MODE}"))?;
     let record = store.hash(target.key()).map(|fields| parse(fields));
     record
@@ -55,6 +56,7 @@ pub(crate) fn parse(fields: &BTreeMap<String, String>) -> Option<BarrierRecord> 
 }
 
 impl BarrierRecord {
+    /// A barrier in its first round. It knows of no earlier rounds.
     pub(crate) fn new(parties: u64, round: u64) -> Self {
         Self {
             parties,
@@ -97,7 +99,10 @@ impl BarrierRecord {
         })
     }
 
-    /// Records the current round as broken. If the list is full, all rounds up to its oldest are forgotten.
+    /// Adds the current round to `broken_rounds`.
+    ///
+    /// If that list is full, its oldest round is dropped. `since` then moves past that round, or it would count as
+    /// opened.
     pub(crate) fn record_broken(&mut self) {
         self.broken_rounds.push_back(self.round);
         if self.broken_rounds.len() > MAX_BROKEN_ROUNDS

@@ -22,6 +22,10 @@ const LEFT: u64 = 4;
 const OTHER_PARTIES: u64 = 5;
 const FULL: u64 = 6;
 
+/// The functions that the barrier's scripts share, with the constants that the Lua code uses as `${NAME}`.
+///
+/// Besides the reply codes above, they are: the value of the hash's field `mode`, how long unused keys stay, how many
+/// broken rounds are remembered, and the seat of a participant that has left before its arrival ran.
 const BARRIER_LUA: LuaLibrary = library!(
     "shared.lua",
     BARRIER_MODE,
@@ -55,9 +59,11 @@ impl Calls for BarrierSteps {
         let Action::Barrier(action) = step.action else {
             return Err(StepError::not_offered(&step.target));
         };
+        // The idempotency key identifies the participant. Its seat is stored where other operations store their result.
         let (target, id) = (&*step.target, &step.idempotency_key);
         let (participants, seat) = (target.barrier_parties_key(), target.result_key(id));
         let keys = &[target.key(), &participants, target.channel(), &seat];
+        // `window` is the request's use-by and its timeout. `acts` says whether the participant has an action to run.
         Ok(match action {
             BarrierAction::Arrive { parties, lease, acts } => {
                 ARRIVE.call(keys, &[id, &lease, &window, &parties, &acts])
@@ -74,10 +80,12 @@ impl Calls for BarrierSteps {
         let number = |value| redis::from_redis_value_ref(value).ok();
         let numbers: Vec<u64> = reply.iter().map(number).collect::<Option<_>>()?;
         Some(match (action, &*numbers) {
+            // A reset always replies 1.
             (Action::Barrier(BarrierAction::Reset { .. }), [1]) => Outcome::Number(1),
             (Action::Barrier(BarrierAction::Query), &[parties, waiting, broken]) => {
                 Outcome::Barrier(BarrierState::new(parties, waiting, broken == 1))
             }
+            // `left` is the time until the first lease of any participant expires, in milliseconds.
             (_, state) => Outcome::ParticipantState(match *state {
                 [WAITING, round, index, left] => ParticipantState::Waiting {
                     seat: BarrierSeat { round, index },

@@ -1,8 +1,9 @@
 //! The embedded steps of the counting semaphore. They do the same as the Lua scripts in this folder.
 //!
 //! Its permits have no owner, so the counter cannot show whether an acquire has already run. Each grant is therefore
-//! recorded under its owner id, for as long as a retry may arrive. With that record, a retry takes no further permits,
-//! and a cancelled acquire can be undone. The value 0 marks an owner id as revoked.
+//! recorded in a key with the acquire's owner id, for as long as a retry may arrive. That key has the number of permits
+//! granted. With it, a retry takes no further permits, and a cancelled acquire can be undone. The value 0 marks an
+//! owner id as revoked.
 
 use super::CountingSemaphoreSteps;
 use crate::backend::recipes::number::read_counter;
@@ -16,6 +17,7 @@ impl Steps for CountingSemaphoreSteps {
     /// Acquires permits, all or none. A retry gets the same reply, and a revoked owner id gets nothing.
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
         let (target, key) = (&*step.target, step.target.result_key(&step.owner));
+        // These permits never expire, so a busy reply has no time left to report.
         let busy = Busy::until(None);
         if let Some(granted) = store.number(&key) {
             return Ok(if granted > 0 {
@@ -26,6 +28,7 @@ impl Steps for CountingSemaphoreSteps {
         }
         let wanted = i64::from(step.permits);
         let busy_reply = (read_counter(store, target)?.unwrap_or(0) < wanted).then_some(busy);
+        // Even if enough permits are available, they may be kept for a process that has the priority.
         if let Some(busy) = check_priority(store, step, busy_reply) {
             return Ok(Acquired::Busy(busy));
         }
@@ -40,6 +43,7 @@ impl Steps for CountingSemaphoreSteps {
         let exists = read_counter(store, target)?.is_some();
         let granted = store.number(&key).filter(|granted| *granted != 0);
         store.put_text(&key, "0", IDEMPOTENCY_TTL);
+        // Return the permits, unless the semaphore has been removed. `add` says how many subscribers it has signalled.
         let receivers = granted.map(|granted| if exists { add(store, target, granted) } else { 0 });
         Ok(Released::of(receivers))
     }

@@ -1,5 +1,8 @@
 //! The embedded steps of the election. They do on the in-memory store what its Lua scripts do on Redis.
 //!
+//! A *term* is the hold of one leader. The election is a hash with the field `mode`, the grant record, and the leader's
+//! owner id, whose value is the description that the candidate gave of itself.
+//!
 //! A message is published when a term starts, and when a release ends it. A term that expires ends without a message.
 
 use super::{ElectionSteps, TERM_ENDED, TERM_STARTED};
@@ -15,11 +18,13 @@ impl Steps for ElectionSteps {
         let (target, owner) = (&*step.target, step.owner.as_str());
         let leader = held_by(store, target, owner)?;
         let busy_reply = (leader == HeldBy::Other).then(|| Busy::until(store.ttl(target.key())));
+        // Even without a leader, the reply is busy while another process has the priority.
         if leader != HeldBy::Caller
             && let Some(busy) = check_priority(store, step, busy_reply)
         {
             return Ok(Acquired::Busy(busy));
         }
+        // The fencing token is the number of the term. A retry by the leader gets its existing grant record.
         let record = token::grant(store, step, leader == HeldBy::Caller)?;
         if leader == HeldBy::Nobody {
             let candidate = step.candidate.as_deref().unwrap_or_default();
@@ -41,6 +46,7 @@ impl Steps for ElectionSteps {
     }
 
     fn force_release(&self, store: &mut Store<'_>, target: &Target) -> Result<bool, StepError> {
+        // No owner id is empty, so this only asks whether there is any leader.
         let has_leader = held_by(store, target, "")? != HeldBy::Nobody;
         if has_leader {
             end_term(store, target);

@@ -4,8 +4,8 @@
 //! fields:
 //!
 //! - `mode`, which is always `election`;
-//! - the leader's owner id, whose value is the candidate's description;
-//! - the grant record, whose fencing token is the number of the term.
+//! - the leader's owner id, whose value is the description that it gave of itself as a candidate;
+//! - the grant record, whose fencing token is the number of the *term*, which is the hold of one leader.
 
 mod embedded;
 #[cfg(feature = "redis")]
@@ -32,6 +32,7 @@ pub(super) fn inspect(
     stored: &StoredKeys,
     grant: Option<GrantRecord>,
 ) -> Option<Inspection> {
+    // The caller has already taken the grant record out of `fields`, so the only field besides `mode` is the leader's.
     let (owner, candidate) = fields.iter().find(|(field, _)| *field != "mode")?;
     Some(Inspection {
         token: Some(Token::new(grant?.first)),

@@ -4,11 +4,11 @@
 //! server time at which the waiter counts as dead. A waiter's *grace* is how long it may stay silent before it loses
 //! its position. All times here are milliseconds.
 //!
-//! Both libraries remove a head whose timeout has passed, and examine no other waiter. So Lockkeeper keeps only the
-//! timeouts at both ends of the queue up to date, and no step has to visit all waiters:
+//! Both libraries remove a head whose timeout has passed, and examine no other waiter. So the timeouts in the middle
+//! do not matter yet. Lockkeeper keeps only those at both ends up to date, and no step visits all waiters:
 //!
-//! - In each process, only one waiter polls. Its poll extends its own timeout and that of the last waiter. The latter
-//!   matters because a new Redisson waiter sleeps until that timeout, and sleeps without a timer if it has passed.
+//! - In each process, only one waiter polls. Its poll extends its own timeout and that of the last waiter. A new
+//!   Redisson waiter sets its timer to the last waiter's timeout. If that has passed, it sleeps without any timer.
 //! - A step that removes a waiter extends the timeout of the next Lockkeeper waiter, so that it lasts until that one
 //!   polls.
 //! - When a step finds the lock free, it wakes the head, which then has at most one grace left to acquire.
@@ -23,7 +23,7 @@ use crate::backend::recipes::store::{Store, Value, signed};
 use crate::backend::recipes::stored::is_digits;
 use crate::engine::{Holder, StepError, Target};
 
-/// The grace of a Redisson waiter. When such a waiter leaves the queue, it subtracts this from the other timeouts.
+/// The grace of a Redisson waiter (a *peer*). When one leaves the queue, it subtracts this from the other timeouts.
 const PEER_GRACE: i64 = 300_000;
 
 /// The grace that a Lockkeeper waiter gets when it reaches the front. Its next poll then states its own grace.
@@ -49,6 +49,7 @@ const MAX_QUEUE_LEN: usize = 10_000;
 /// The maximum length of the suffix `:ttl`, with which an owner id asks for a hand-off.
 const MAX_SUFFIX_LEN: usize = 10;
 
+/// The Lua version of this file. It uses the constants above as `${NAME}`.
 pub(super) const FAIR_LUA: LuaLibrary = library!(
     "shared.lua",
     PEER_GRACE,
@@ -128,7 +129,7 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         self.store.add_score(&self.timeouts, waiter.into(), timeout, i64::max);
     }
 
-    /// Wakes a waiter, and returns whether it is subscribed.
+    /// Wakes a waiter with the message 0, as a release does. Returns whether the waiter is subscribed.
     fn wake(&mut self, waiter: &str) -> bool {
         self.store.publish(&self.target.waiter_channel(waiter), 0) > 0
     }
@@ -152,12 +153,15 @@ impl<'a, 'b> FairQueue<'a, 'b> {
             Some(waiters) => waiters.push_back(owner.into()),
             None => self.store.update(self.waiters, Value::List([owner.into()].into())),
         }
+        // Behind a Redisson waiter, the timeout is one grace after that waiter's, as Redisson computes it. Behind a
+        // Lockkeeper waiter no grace is added, so these timeouts do not grow with the length of the queue.
         let earliest = inherited - self.now + if is_ours { 0 } else { grace };
         self.extend(owner, earliest.max(lock_left + grace));
     }
 
-    /// Appends a waiter that is not in the queue. Otherwise this is a poll, which extends its timeout and the last
-    /// waiter's.
+    /// Appends a waiter, unless it is in the queue already.
+    ///
+    /// In that case the request is a poll, which extends the waiter's own timeout and that of the last waiter.
     pub(super) fn enqueue(&mut self, owner: &str, grace: i64, lock_left: i64) {
         let has_timeout = self.timeout(owner).is_some();
         let timeouts = self.store.scores(&self.timeouts).map_or(0, |scores| scores.len());
@@ -169,6 +173,7 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         };
         if is_queued {
             self.extend(owner, lock_left + grace);
+            // `true` matches only a Lockkeeper waiter.
             if let Some((tail, _, true)) = self.tail().filter(|(tail, ..)| tail != owner) {
                 self.extend(&tail, FRONT_GRACE);
             }
@@ -199,6 +204,7 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         for _ in 0..MAX_WAITERS_PER_STEP {
             let head = self.at(0)?;
             let deadline = self.woken_key(&head).and_then(|key| self.store.number(&key));
+            // Whether the head's process has missed the deadline in its wake-up record.
             let is_silent = deadline.is_some_and(|deadline| deadline <= self.now);
             if !is_silent && !self.is_expired(&head) {
                 break;
@@ -216,14 +222,16 @@ impl<'a, 'b> FairQueue<'a, 'b> {
 
     /// Extends the timeout of the first Lockkeeper waiter, so that Redisson does not remove it as dead.
     ///
-    /// The head is skipped, unless it has become the head in this step. The new timeout allows for the grace of each
-    /// Redisson waiter ahead, and for `handoff_ttl`, the short TTL of a hand-off in this step. It never includes a
-    /// holder's lease. Otherwise Redisson would wait that long for a dead waiter, even after an early release.
+    /// A head that was the head before this step is skipped, so that the polls of others cannot keep it alive if it is
+    /// dead. The new timeout allows for the grace of each Redisson waiter ahead, and for `handoff_ttl`, the short TTL
+    /// of a hand-off in this step (0 without one). It never includes a holder's lease. Otherwise Redisson would wait
+    /// that long for a dead waiter, even after an early release.
     ///
     /// Redisson waiters may reach the front with a timeout that has already passed. They computed it from the timeout
     /// of a Lockkeeper waiter, which does not grow with the position in the queue. If they are still subscribed, they
     /// get new timeouts too.
     pub(super) fn extend_front(&mut self, handoff_ttl: i64) {
+        // `is_stale` becomes true if the new head is such a Redisson waiter, whose timeout has already passed.
         let (mut span, mut is_stale) = (handoff_ttl + FRONT_GRACE, false);
         for position in 0..MAX_PEER_SCAN {
             let Some(waiter) = self.at(position) else { return };
@@ -242,6 +250,7 @@ impl<'a, 'b> FairQueue<'a, 'b> {
     /// Wakes the head of a free lock, and cuts its timeout to at most one grace. Returns the time that the head has
     /// left.
     pub(super) fn hurry(&mut self, head: &str, grace: i64) -> Option<u64> {
+        // The lock may have been free for one poll interval already. That is deducted, but half of the grace remains.
         let latest = self.now + (grace - signed(FAIR_POLL_INTERVAL)).max(grace / 2);
         self.store.add_score(&self.timeouts, head.into(), latest, i64::min);
         self.wake(head);

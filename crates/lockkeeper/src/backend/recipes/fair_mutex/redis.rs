@@ -7,6 +7,7 @@ use crate::backend::recipes::mutex::{FORCE_RELEASE, MUTEX_LUA, MutexSteps};
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::engine::{Acquire, Release, StepError, Target};
 
+// The two libraries have the Lua functions for the hash of a mutex, and for the fair mutex's queue.
 scripts! { "fair_mutex" with [MUTEX_LUA, FAIR_LUA];
     ACQUIRE = "acquire";
     RELEASE = "release";
@@ -20,7 +21,10 @@ impl Calls for FairMutexSteps {
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let target = &*step.target;
         let (queue, timeouts) = (target.fair_queue_key(), target.timeout_key());
+        // `timeouts` says when each waiter counts as dead. `queue_key` is the queue of an ordinary mutex of this name,
+        // and here only the prefix of the keys that record which processes were woken.
         let keys = [queue, &timeouts, target.channel(), target.queue_key()];
+        // How long the waiter may stay silent before it loses its position. 0 says that the caller will not wait.
         let grace = step.waiting.map_or(0, |waiting| waiting.grace.max(1));
         Ok(grant_call(&ACQUIRE, step, window, &keys, &grace))
     }
@@ -28,6 +32,8 @@ impl Calls for FairMutexSteps {
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
         let target = &*step.target;
         let (queue, timeouts) = (target.fair_queue_key(), target.timeout_key());
+        // A release may hand the lock off, so it needs the two keys from which fencing tokens come. It also checks the
+        // queue and the yield key of an ordinary mutex of this name, whose waiters a hand-off would starve.
         let common = [target.key(), target.clock_key(), target.peer_token_key()];
         let keys = [
             queue,

@@ -1,4 +1,6 @@
 //! The embedded steps that read, raise and clear the mark of a job. They do the same as the Lua scripts in this folder.
+//!
+//! The *mark* is the start of the latest period whose run has succeeded, as a Unix time in milliseconds.
 
 use super::JobSteps;
 use crate::backend::recipes::steps::Steps;
@@ -23,6 +25,7 @@ impl Steps for JobSteps {
                 if read_mark(store, &key)? <= start {
                     store.put_text(&key, &start.to_string(), ttl_ms);
                 }
+                // This operation has no result, and always replies 0.
                 0
             }
             _ => return Err(StepError::not_offered(&step.target)),

@@ -1,4 +1,6 @@
 //! Builds the script calls that read, raise and clear the mark of a job. A forced release is the step that clears it.
+//!
+//! The *mark* is the start of the latest period whose run has succeeded, as a Unix time in milliseconds.
 
 use super::JobSteps;
 use crate::backend::recipes::calls::{Calls, Window};
@@ -6,6 +8,7 @@ use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::engine::{Action, MARK_LIMIT, NO_MARK, Operation, StepError, Target};
 
+/// The function that reads a mark. It uses the upper bound of a valid mark, and the number that stands for no mark.
 const MARK_LUA: LuaLibrary = library!("shared.lua", MARK_LIMIT, NO_MARK);
 
 scripts! { "job" with [MARK_LUA];

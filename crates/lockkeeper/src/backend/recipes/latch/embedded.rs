@@ -1,4 +1,7 @@
 //! The embedded steps of the latch. They do on the in-memory store what its Lua scripts do on Redis.
+//!
+//! A latch is a counter that exists only while it is positive, and is *closed* during that time. It *ends* when it is
+//! counted down to zero, which opens it, or when it is removed. A helper key, the *end record*, says how and when.
 
 use super::{CLOSED_MESSAGE, LATCH_END_TTL, LatchSteps, OPEN_MESSAGE};
 use crate::backend::recipes::number::{read_counter, record_kind, refresh_kind};
@@ -10,9 +13,11 @@ impl Steps for LatchSteps {
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
         let (target, key) = (&*step.target, step.target.key());
         let count = match read_counter(store, target)? {
+            // A latch never stores zero or less, so this is other data.
             Some(..=0) => return Err(wrong_kind("string")),
             count => count.unwrap_or(0),
         };
+        // `SetCount` and `RemoveLatch` reply 1 if they have changed the latch. `CountDown` replies the remaining count.
         Ok(Outcome::Number(match step.action {
             Action::SetCount(wanted) if count == 0 && wanted > 0 => {
                 store.put(key, Value::Text(signed(wanted).to_string()), None);
@@ -36,11 +41,12 @@ impl Steps for LatchSteps {
             Action::Count => count,
             Action::AwaitLatch { since } => {
                 let end = last_end(store, target);
-                // `since` is when the waiter last saw the latch closed. If the latch has ended after that, the waiter
-                // learns how, even if the latch has been set again.
+                // `since` is when the waiter last saw the latch closed, or 0 in its first request. If the latch has
+                // ended after that, the waiter learns how instead of the count, even if the latch has been set again.
                 let count = match end {
                     Some((how, at)) if since > 0 && at > since => how,
                     _ if count > 0 || since == 0 => count,
+                    // The latch has vanished without an end record, as when it expires or another library ends it.
                     _ => LATCH_GONE,
                 };
                 let time_left = store.ttl(key).filter(|_| count > 0);
@@ -52,6 +58,7 @@ impl Steps for LatchSteps {
                     version: end.map(|(_, at)| at).filter(|at| *at > store.now.server_time),
                 });
             }
+            // The action changes nothing, as when a missing latch is counted down or an existing one is set.
             _ => 0,
         }))
     }

@@ -13,7 +13,7 @@ mod redis;
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::engine::{IDEMPOTENCY_TTL, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED};
 
-/// TTL of the end record in milliseconds. It is longer than the time between two polls of a waiter.
+/// TTL of the end record in milliseconds. It exceeds the time between two polls of a waiter, so no waiter misses it.
 const LATCH_END_TTL: u64 = IDEMPOTENCY_TTL;
 
 /// The message that the latch has opened.
@@ -23,6 +23,10 @@ const OPEN_MESSAGE: i64 = 0;
 /// The message that the latch was set or removed.
 const CLOSED_MESSAGE: i64 = 1;
 
+/// The functions that the latch's scripts share, with the constants that the Lua code uses as `${NAME}`.
+///
+/// The first three replace the count in the reply to a waiter. They say that the latch was opened, was removed, or has
+/// vanished without an end record.
 const LATCH_LUA: LuaLibrary = library!(
     "shared.lua",
     LATCH_OPENED,

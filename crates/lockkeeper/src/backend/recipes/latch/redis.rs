@@ -6,6 +6,7 @@ use crate::backend::recipes::number::NUMBER_LUA;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::engine::{Action, Operation, StepError};
 
+// The two libraries have the Lua functions that read a counter, and those that only the latch uses.
 scripts! { "latch" with [NUMBER_LUA, LATCH_LUA];
     SET_COUNT = "set_count";
     COUNT_DOWN = "count_down";
@@ -21,12 +22,15 @@ impl Calls for LatchSteps {
 
     fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
         let (target, channel) = (&*step.target, step.target.channel());
+        // `result` stores the reply for a retry. `end` records how and when the latch was last opened or removed.
+        // `window` is the request's use-by and its timeout.
         let (result, end) = (&target.result_key(&step.idempotency_key), &target.latch_record_key());
         Ok(match step.action {
             Action::SetCount(count) => counter_call(&SET_COUNT, target, &[channel, result], &[&window, &count]),
             Action::CountDown => counter_call(&COUNT_DOWN, target, &[channel, result, end], &[&window]),
             Action::RemoveLatch => counter_call(&REMOVE, target, &[channel, result, end], &[&window]),
             Action::Count => counter_call(&COUNT, target, &[], &[]),
+            // `since` is when the waiter last saw the latch closed. The script reports any end after that.
             Action::AwaitLatch { since } => counter_call(&AWAIT, target, &[end], &[&since]),
             _ => return Err(StepError::not_offered(target)),
         })

@@ -1,6 +1,7 @@
 //! The embedded steps of the mutex in both layouts, and of the fenced mutex.
 //!
-//! They do on the in-memory store what the Lua scripts of these objects do on Redis.
+//! They do on the in-memory store what the Lua scripts of these objects do on Redis. The fenced mutex differs only in
+//! that it also stores its tokens in the key of Redisson's fenced lock.
 
 use super::key::{busy, end_hold, signal, write_hold};
 use super::{MutexSteps, hand_off};
@@ -19,16 +20,18 @@ impl Steps for MutexSteps {
     /// A retry by the holder gets the same reply and never shortens the lease, so a lost reply is harmless.
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
         let target = &*step.target;
+        // The text of the caller's entry in the server's queue. `None` unless the caller waits for a remote hand-off.
         let entry = step.queue_entry().map(|entry| entry.entry(&step.owner));
         let holder = held_by(store, target, step.owner.as_str())?;
         let busy_reply = match holder {
             HeldBy::Other => {
                 let busy_reply = busy(store, target)?;
-                // A poll is recorded only if another owner holds the lock. Otherwise a single process would keep
-                // yielding to itself.
+                // If the caller polls for the lock, note that, so that releases yield to it. This is done only while
+                // another owner holds the lock. Otherwise a single process would keep yielding to itself.
                 yielding::record_poll(store, step);
                 check_priority(store, step, Some(busy_reply))
             }
+            // A free lock is still busy for this caller during a yield, or while another process has the priority.
             HeldBy::Nobody => {
                 let busy_reply = yielding::blocks_for(store, step).map(|left| Busy::until(Some(left)));
                 check_priority(store, step, busy_reply)
@@ -41,6 +44,7 @@ impl Steps for MutexSteps {
             }
             return Ok(Acquired::Busy(busy_reply));
         }
+        // Reserve the fencing tokens. A retry by the holder gets its existing grant record.
         let record = token::grant(store, step, holder == HeldBy::Caller)?;
         write_hold(store, target, &step.owner, step.lease, record);
         if let Some(entry) = entry.filter(|_| holder == HeldBy::Nobody) {
@@ -56,7 +60,9 @@ impl Steps for MutexSteps {
             if !end_hold(store, target, owner)? {
                 return Ok(Released::NotThere);
             }
+            // 0 is the message for a release.
             let receivers = signal(store, target, Message::Number(0));
+            // Start a yield if one is due. This layout has no queue, hence `None` for the arrival of its first entry.
             yielding::start(store, target, None);
             return Ok(Released::Freed { receivers });
         }
@@ -65,27 +71,33 @@ impl Steps for MutexSteps {
         }
         if !end_hold(store, target, owner)? {
             if step.queue_entry.is_some() {
+                // A waiter has given up. If the lock is free, the next one in the queue must retry.
                 hand_off::advance(store, target);
             }
             return Ok(Released::NotThere);
         }
+        // After a hand-off there is no message for the other waiters, and so there are 0 receivers.
         let receivers = hand_off::hand_off(store, target).map_or(0, |message| signal(store, target, message));
         Ok(Released::Freed { receivers })
     }
 
     fn force_release(&self, store: &mut Store<'_>, target: &Target) -> Result<bool, StepError> {
+        // No owner id is empty, so this only asks whether there is any holder.
         let is_held = held_by(store, target, "")? != HeldBy::Nobody;
         if is_held {
             // This fails if the key is application data or a counter, which must stay.
             busy(store, target)?;
             store.remove(target.key());
+            // Only a grant record in a separate key can be left, and removing that needs no owner id.
             token::remove_record(store, target, "");
             signal(store, target, Message::Number(0));
         }
         Ok(is_held)
     }
 
-    /// Adopts the token that a quorum has chosen for a hold. A mutex has no other operation.
+    /// Adopts the fencing token that a quorum has chosen for a hold, so that this server's later tokens are higher.
+    ///
+    /// A mutex has no other operation. The step's idempotency key is the owner id of that hold.
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
         let Action::RaiseToken { token, granted_at } = step.action else {
             return Err(StepError::not_offered(&step.target));

@@ -20,6 +20,9 @@ use crate::engine::{Holder, Notice, QUEUE_POLL_INTERVAL, QueueEntry, Target};
 /// The maximum number of entries that one release examines. If all are disconnected, it wakes all waiters instead.
 const MAX_ENTRIES_PER_RELEASE: usize = 16;
 
+/// The Lua version of this file.
+///
+/// It also uses the longest time between two polls of a queued waiter, and the message that announces a yield.
 pub(super) const HANDOFF_LUA: LuaLibrary = library!(
     "hand_off.lua",
     QUEUE_POLL_INTERVAL,
@@ -35,7 +38,7 @@ pub(super) fn enqueue(store: &mut Store<'_>, target: &Target, entry: String) {
     if store.check_kind(target.queue_key(), "zset").is_ok() {
         store.add_score(target.queue_key(), entry, signed(store.now.server_time), i64::min);
         store.extend(target.queue_key(), QUEUE_TTL);
-        // Serving all entries may take longer than the yield record's TTL, so that record is renewed too.
+        // The yield key remembers the last yield. Serving all entries may take longer than its TTL, so it is renewed.
         store.extend(target.yield_key(), QUEUE_TTL);
     }
 }
@@ -55,7 +58,8 @@ fn is_reachable(store: &Store<'_>, target: &Target, owner: &Owner) -> bool {
 
 /// Hands a released lock off to the queue, and returns `None` if that succeeded.
 ///
-/// Otherwise the lock stays free, and the result is the message to publish on its channel.
+/// Otherwise the result is the message to publish on the lock's channel: 0 to wake all waiters, or `OutsideTurn` if a
+/// yield begins.
 pub(super) fn hand_off(store: &mut Store<'_>, target: &Target) -> Option<Message> {
     // After a release, the hash still exists only if another client has added a field. The lock is then not free.
     if store.get(target.key()).is_some() {
@@ -70,14 +74,17 @@ pub(super) fn hand_off(store: &mut Store<'_>, target: &Target) -> Option<Message
             store.remove_score(target.queue_key(), &stored);
             continue;
         };
+        // If a yield is due, the lock stays free, and the first waiter is told to retry when the yield ends.
         if let Some(length) = yielding::start(store, target, Some(since)) {
             notify(store, target, &owner, retry_after(length));
             return Some(Message::OutsideTurn);
         }
+        // Find the fencing tokens that the entry asks for. If that fails, the waiters get the error when they retry.
         let Ok(block) = token::next_block(store, target, entry.block) else {
             return Some(Message::Number(0));
         };
         store.remove_score(target.queue_key(), &stored);
+        // `entry.life` is the provisional lease, in milliseconds.
         let message = grant_remotely(store, target, &owner, entry.life, block);
         notify(store, target, &owner, message);
         // The new holder may be frozen, and its lock would then expire without a signal. So the next waiter is told to
@@ -87,6 +94,7 @@ pub(super) fn hand_off(store: &mut Store<'_>, target: &Target) -> Option<Message
         }
         return None;
     }
+    // No queued waiter was found (`None`). A yield may still be due, for clients that poll.
     yielding::start(store, target, None);
     Some(Message::Number(0))
 }
@@ -111,6 +119,7 @@ pub(crate) fn grant_remotely(
 /// That waiter may have been the only one that was told of the free lock, and the others would then keep sleeping.
 pub(super) fn advance(store: &mut Store<'_>, target: &Target) {
     if store.get(target.key()).is_none() {
+        // The head retries when the current yield ends, or at once if there is none.
         let left = yielding::time_left(store, target);
         notify_head(store, target, left.unwrap_or(0));
     }

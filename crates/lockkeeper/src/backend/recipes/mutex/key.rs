@@ -15,6 +15,7 @@ use crate::engine::{Busy, Layout, StepError, Target};
 /// The maximum number of a fair mutex's waiters that a release tries to wake, in search of one that is subscribed.
 const MAX_FAIR_WAKE_UPS: usize = 64;
 
+/// The Lua version of this file.
 pub(crate) const MUTEX_LUA: LuaLibrary = library!("shared.lua", MAX_FAIR_WAKE_UPS);
 
 /// Returns the busy reply for a mutex that another owner holds.
@@ -23,6 +24,8 @@ pub(crate) const MUTEX_LUA: LuaLibrary = library!("shared.lua", MAX_FAIR_WAKE_UP
 /// forever, and a forced release would destroy it.
 pub(crate) fn busy(store: &mut Store<'_>, target: &Target) -> Result<Busy, StepError> {
     let left = store.ttl(target.key());
+    // The kind of the other object, if the key is no lock: a hash without expiry whose fields are not those of a mutex,
+    // or a number that has a kind record.
     let other = match store.get(target.key()).map(|entry| &entry.value) {
         Some(Value::Hash(fields)) if left.is_none() && is_data(fields) => Some("hash".to_owned()),
         Some(Value::Text(text)) if is_number(text) => number::kind_on_record(store, target),
@@ -37,6 +40,7 @@ pub(crate) fn write_hold(store: &mut Store<'_>, target: &Target, owner: &Owner, 
         return store.extend(target.key(), lease);
     }
     let value = match target.spec.layout {
+        // The 1 is Redisson's count of re-entrant holds.
         Layout::Redisson => Value::hash(&[
             (owner.as_str(), "1"),
             (&grant_field(owner.as_str()), &record.to_string()),
@@ -51,6 +55,7 @@ pub(crate) fn end_hold(store: &mut Store<'_>, target: &Target, owner: &Owner) ->
     let is_holder = held_by(store, target, owner.as_str())? == HeldBy::Caller;
     if is_holder {
         token::remove_record(store, target, owner.as_str());
+        // A plain mutex is a string and has no field, so its whole key is removed.
         if !store.remove_field(target.key(), owner.as_str()) {
             store.remove(target.key());
         }
@@ -72,6 +77,7 @@ pub(crate) fn signal(store: &mut Store<'_>, target: &Target, message: Message) -
         .take(MAX_FAIR_WAKE_UPS)
         .map(|waiter| target.waiter_channel(waiter))
         .collect();
+    // The iterator is lazy, so publishing stops at the first waiter that receives the message (0, for a release).
     let mut woken = channels.iter().map(|channel| store.publish(channel, 0));
     receivers + woken.find(|woken| *woken > 0).unwrap_or(0)
 }

@@ -1,7 +1,7 @@
 //! The mutex in Redisson's layout.
 //!
-//! The lock is a hash under its name, whose TTL is the lease. One field is the holder's owner id, with the value 1 as
-//! in Redisson. A second field is the *grant record*, which has the fencing tokens of the hold.
+//! The lock is a hash under its name, whose TTL is the lease. One field is the holder's owner id, with the value 1,
+//! Redisson's count of re-entrant holds. A second field is the *grant record*, which has the hold's fencing tokens.
 //!
 //! - `redis` builds the calls of the Lua scripts in this folder, and `embedded` has the same steps in Rust.
 //! - `key` reads and writes the hold, and `hand_off` manages the queue of waiting processes.

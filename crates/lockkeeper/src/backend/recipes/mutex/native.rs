@@ -11,12 +11,13 @@ use crate::engine::{Layout, Release, Target};
 
 /// The replies to a native release that has ended a hold.
 pub(crate) struct NativeReplies {
+    /// The number of subscribers that `PUBLISH` has reached.
     pub(crate) receivers: u64,
     /// Whether `EXISTS` has found a sign of waiters, so that the client continues with [`serve_waiters`].
     pub(crate) shows_waiters: bool,
 }
 
-/// Whether the Redis engine would send this release natively, provided that it does not know the name as contended.
+/// Whether the Redis engine would send this release natively, unless it has recently found the name busy.
 pub(crate) fn is_native(step: &Release) -> bool {
     step.may_skip_general_script() && step.target.spec.layout == Layout::Redisson
 }
@@ -26,7 +27,10 @@ pub(crate) fn is_native(step: &Release) -> bool {
 pub(crate) fn release(store: &mut Store<'_>, step: &Release) -> Option<NativeReplies> {
     let target = &*step.target;
     let was_held = end_hold(store, target, &step.owner) == Ok(true);
+    // A pipeline has no conditions, so the message for a release (0) is published even if no hold has ended.
     let receivers = store.publish(target.channel(), 0);
+    // The keys that `EXISTS` checks: what is left of the hash, the queue of waiting processes, the record of yields and
+    // priorities, and the queue of a fair mutex of the same name.
     let keys = [
         target.key(),
         target.queue_key(),
@@ -44,5 +48,6 @@ pub(crate) fn release(store: &mut Store<'_>, step: &Release) -> Option<NativeRep
 /// Returns `None` if another owner has acquired the lock since the native release.
 pub(crate) fn serve_waiters(store: &mut Store<'_>, target: &Target) -> Option<u64> {
     let is_free = store.get(target.key()).is_none();
+    // After a hand-off there is no message for the other waiters, and so there are 0 receivers.
     is_free.then(|| hand_off(store, target).map_or(0, |message| signal(store, target, message)))
 }

@@ -13,6 +13,7 @@ use crate::backend::recipes::turns::priority::priority_terms;
 use crate::backend::recipes::turns::yielding::yield_terms;
 use crate::engine::{Acquire, Action, Operation, Release, StepError, Target};
 
+// The two libraries have the Lua functions for the lock's hash, and for the remote hand-off.
 scripts! { "mutex" with [MUTEX_LUA, HANDOFF_LUA];
     ACQUIRE = "acquire";
     ACQUIRE_UNCONTENDED = "acquire_uncontended";
@@ -30,7 +31,9 @@ impl Calls for MutexSteps {
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let (queue_key, yield_key) = (step.target.queue_key(), step.target.yield_key());
         Ok(match step.queue_entry() {
+            // The caller waits for a remote hand-off, so the script enqueues it if the lock is busy.
             Some(entry) => grant_call(&WAIT, step, window, &[queue_key, yield_key], &entry.entry(&step.owner)),
+            // The yield key records yields and priorities, and the two `terms` say how this caller takes part in them.
             None => grant_call(
                 &ACQUIRE,
                 step,
@@ -46,7 +49,8 @@ impl Calls for MutexSteps {
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
-        Ok(release_call(step, false))
+        let has_ended = false;
+        Ok(release_call(step, has_ended))
     }
 
     fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
@@ -61,6 +65,8 @@ impl Calls for MutexSteps {
 /// Builds the call of `release.lua`. `has_ended` says that a [`native_release`] has already ended the hold.
 fn release_call(step: &Release, has_ended: bool) -> ScriptCall {
     let target = &*step.target;
+    // A release may hand the lock off, so it needs the two keys from which fencing tokens come: the clock key and
+    // Redisson's own token. It also wakes the waiters of a fair mutex of the same name.
     let keys = [
         target.key(),
         target.channel(),
@@ -77,6 +83,7 @@ fn release_call(step: &Release, has_ended: bool) -> ScriptCall {
 /// Builds the pipeline that releases an uncontended mutex without a script.
 ///
 /// `HDEL` ends the hold, and `PUBLISH` wakes the subscribers. `EXISTS` counts the keys that would be a sign of waiters.
+/// `sharded` selects sharded pub/sub.
 pub(crate) fn native_release(step: &Release, sharded: bool) -> Pipeline {
     let (target, owner) = (&*step.target, step.owner.as_str());
     let publish = if sharded { "SPUBLISH" } else { "PUBLISH" };
@@ -105,10 +112,14 @@ fn command_of(words: &[&str]) -> Cmd {
 ///
 /// The script does nothing if another owner has acquired the lock in between.
 pub(crate) fn serve_waiters_call(step: &Release) -> ScriptCall {
-    release_call(step, true)
+    let has_ended = true;
+    release_call(step, has_ended)
 }
 
-/// Builds the call of a `raise_token` script, by which a node adopts the token of a quorum. Both layouts use this.
+/// Builds the call of a `raise_token` script, in either layout.
+///
+/// On a quorum, each server grants its own fencing token, and the client chooses one. This script makes a server adopt
+/// the chosen token, so that its later ones are higher.
 pub(crate) fn raise_call(script: &'static Script, step: &Operation) -> Result<ScriptCall, StepError> {
     let (target, owner) = (&step.target, &step.idempotency_key);
     let Action::RaiseToken { token, granted_at } = step.action else {

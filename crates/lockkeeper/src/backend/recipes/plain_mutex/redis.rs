@@ -9,6 +9,7 @@ use crate::backend::recipes::turns::priority::priority_terms;
 use crate::backend::recipes::turns::yielding::yield_terms;
 use crate::engine::{Acquire, ObjectSpec, Operation, Release, StepError, Target};
 
+// The counter of a semaphore or latch is a string too. `NUMBER_LUA` reads the kind record, which tells it from a lock.
 scripts! { "plain_mutex" with [NUMBER_LUA];
     ACQUIRE = "acquire";
     ACQUIRE_UNCONTENDED = "acquire_uncontended";
@@ -26,6 +27,8 @@ impl Calls for PlainMutexSteps {
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let kind_record = step.target.kind_record_key();
+        // The token key has the grant record. The yield key records yields and priorities, and the two `terms` say how
+        // this caller takes part in them.
         let keys = [&*kind_record, step.target.yield_key(), step.target.token_key()];
         Ok(grant_call(
             &ACQUIRE,
@@ -60,6 +63,7 @@ impl Calls for PlainMutexSteps {
         ))
     }
 
+    /// The only operation makes this server adopt the fencing token that a quorum has chosen for a hold.
     fn operate(&self, step: &Operation, _: Window) -> Result<ScriptCall, StepError> {
         raise_call(&RAISE_TOKEN, step)
     }

@@ -1,7 +1,12 @@
 //! The embedded steps of the read-write lock. They do on the in-memory store what its Lua scripts do on Redis.
 //!
 //! The target says whether the caller reads or writes. An acquire that replaces another hold (`from`) is an upgrade or
-//! a downgrade. `fairness.rs` explains the write intents and the reader priority.
+//! a downgrade. A step that frees the lock publishes `WAKE_ONE`, which wakes one waiter in each process, or `WAKE_ALL`.
+//!
+//! The lock is a hash of `mode` and each holder's hold count. Each read hold also has a *hold key*, whose TTL is its
+//! lease. Two more keys prevent starvation (`fairness.rs`). A waiting writer records a *write intent* under
+//! `writers_key`, which blocks new readers. A reader that has waited long sets the *reader priority* under
+//! `readers_key`. After the current writer's release, that key keeps other writers out for a short turn.
 
 use super::fairness::{self, PRIORITY_EXTRA_TTL, READER_PRIORITY_AFTER, WRITER_POLL_INTERVAL};
 use super::hash::{RwLockHash, read_lock};
@@ -18,12 +23,14 @@ impl Steps for RwLockSteps {
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
         let lock = read_lock(store, &step.target)?;
         let lock = lock.as_ref();
+        // The first value is true for a reader, and false for a writer.
         match (step.target.spec == &READER, &step.from) {
             (true, None) => Ok(read(store, step, lock)),
             (true, Some(from)) => downgrade(store, step, from, lock.ok_or_else(not_held)?),
             // A retry by the writer gets the same tokens.
             (false, _) if lock.is_some_and(|lock| lock.writes && lock.holds(&step.owner)) => {
-                let record = token::grant(store, step, true)?;
+                let is_holder = true;
+                let record = token::grant(store, step, is_holder)?;
                 store.extend(step.target.key(), step.lease);
                 Ok(record.into())
             }
@@ -33,6 +40,8 @@ impl Steps for RwLockSteps {
     }
 
     /// Renews a hold. A reader renews the key of its own hold, and makes the hash last at least as long.
+    ///
+    /// `step.longest` is the longest lease ever requested for the hold. A TTL above it is cut.
     fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
         let target = &*step.target;
         if target.spec == &WRITER {
@@ -74,12 +83,16 @@ fn read(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Acq
     let waited = step.waiting.map(|waiting| waiting.waited);
     let has_priority = waited.is_some_and(|waited| waited > READER_PRIORITY_AFTER);
     if let Some(lock) = lock.filter(|lock| lock.writes) {
+        // This reader asks for the turn after the current writer. Turns are off on a manual clock, where they would
+        // never end.
         if has_priority && store.has_timed_turns {
             let ttl = lock.time_left.unwrap_or(0) + PRIORITY_EXTRA_TTL;
             set_flag(store, &target.readers_key(), ttl);
         }
         return Acquired::Busy(Busy::until(lock.time_left));
     }
+    // A waiting writer blocks neither a retry by a holder, nor a reader that has waited long and finds the lock free or
+    // the reader priority set.
     let ignores_intents = lock.is_some_and(|lock| lock.holds(&step.owner))
         || has_priority && (lock.is_none() || store.ttl(&target.readers_key()).is_some());
     if !ignores_intents && let Some(intent) = fairness::intent_left(store, target) {
@@ -99,6 +112,7 @@ fn read(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Acq
     }
     store.extend(target.key(), step.lease);
     set_flag(store, &target.hold_key(&step.owner), step.lease);
+    // The readers' turn has begun, so the reader priority must expire soon.
     fairness::limit_priority(store, target);
     Acquired::WITHOUT_TOKEN
 }
@@ -120,6 +134,8 @@ fn new_hash(step: &Acquire) -> Value {
 /// If the lock is busy and the writer will wait, it records a write intent.
 fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Result<Acquired, StepError> {
     let target = &*step.target;
+    // `None` means that the writer may have the lock. Otherwise the inner value is the time for which a writer, live
+    // readers or the readers' turn block it, or `None` if the lock has no expiry.
     let busy_for = if let Some(lock) = lock.filter(|lock| lock.writes) {
         Some(lock.time_left)
     } else {
@@ -127,6 +143,8 @@ fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Re
         let read = lock.filter(|lock| lock.longest_read_ttl(store, target, None) != Some(0));
         read.map(|lock| lock.time_left).or(priority.map(Some))
     };
+    // This is the priority among the writers' processes, which is separate from the reader priority. It can make a free
+    // lock busy.
     if let Some(mut busy) = check_priority(store, step, busy_for.map(Busy::until)) {
         if step.waiting.is_some() {
             fairness::record_intent(store, target, &step.owner);
@@ -134,7 +152,8 @@ fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Re
         }
         return Ok(Acquired::Busy(busy));
     }
-    let granted = token::grant(store, step, false)?;
+    let is_holder = false;
+    let granted = token::grant(store, step, is_holder)?;
     store.put(target.key(), new_hash(step), Some(step.lease));
     store.remove_score(&target.writers_key(), step.owner.as_str());
     Ok(granted.into())
@@ -147,10 +166,12 @@ fn upgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockHas
     if lock.writes || !lock.holds(from) || store.ttl(&key).is_none() {
         return Err(not_held());
     }
+    // Only `Some(0)` proves that all other read holds have expired.
     if lock.longest_read_ttl(store, target, Some(from)) != Some(0) {
         return Ok(Acquired::Busy(Busy::until(lock.time_left)));
     }
-    let granted = token::grant(store, step, false)?;
+    let is_holder = false;
+    let granted = token::grant(store, step, is_holder)?;
     store.put(target.key(), new_hash(step), Some(step.lease));
     store.remove(&key);
     Ok(granted.into())
@@ -199,6 +220,7 @@ fn release_read(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result
     lock.holders.remove(owner.as_str());
     store.remove_field(target.key(), owner.as_str());
     let mut receivers = 0;
+    // A hash in write mode must keep its writer's lease, so it is left alone while it has a holder.
     if !lock.writes || lock.holders.is_empty() {
         let longest = lock.longest_read_ttl(store, target, None);
         expire_with(store, target, longest);
@@ -214,6 +236,7 @@ fn release_write(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Resul
     let written = read_lock(store, target)?.filter(|lock| lock.writes);
     let had_intent = store.remove_score(&target.writers_key(), owner.as_str()).is_some();
     let Some(lock) = written.as_ref().filter(|lock| lock.holds(owner)) else {
+        // The last intent is withdrawn and no writer holds the lock, so the blocked readers can enter.
         if had_intent && written.is_none() && fairness::intent_left(store, target).is_none() {
             store.publish(target.channel(), WAKE_ALL);
         }
@@ -229,7 +252,9 @@ fn release_write(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Resul
     Ok(Released::Freed { receivers })
 }
 
-/// Sets the TTL of the hash to that of the longest read hold, if it is known.
+/// Sets the TTL of the hash to that of the longest read hold.
+///
+/// `Some(0)` means that all have expired, and `None` that there were too many holds to examine.
 fn expire_with(store: &mut Store<'_>, target: &Target, longest: Option<u64>) {
     match longest {
         Some(0) => store.remove(target.key()),

@@ -7,8 +7,8 @@
 //!   two seconds after the writer's last request.
 //! - A stream of writers could then block the readers. So a reader that has waited for more than a second ignores the
 //!   intents once the lock is free. If a writer acquires the lock first, that reader sets the *reader priority*. After
-//!   this writer's release, the other writers get a busy reply for one short turn, and all readers that have waited
-//!   long enter together.
+//!   this writer's release, the other writers get a busy reply for one short turn, and all readers that have waited for
+//!   more than a second enter together.
 //!
 //! So a writer waits for the current readers and at most one more group of them. A reader waits for the current holders
 //! and at most two more writers. Redisson's callers ignore both keys. All times here are milliseconds.
@@ -35,6 +35,10 @@ const READER_TURN: u64 = 50;
 /// How long the reader priority outlives the current writer's lease.
 pub(super) const PRIORITY_EXTRA_TTL: u64 = 1_000;
 
+/// The Lua functions that the lock's scripts share. Each listed constant replaces its placeholder `${NAME}` in Lua.
+///
+/// `MAX_READ_HOLDS` bounds how many read holds a script examines. `WAKE_ALL` and `WAKE_ONE` are the messages that wake
+/// all waiters, or one in each process.
 pub(crate) const RWLOCK_LUA: LuaLibrary = library!(
     "shared.lua",
     MAX_READ_HOLDS,
@@ -63,6 +67,8 @@ pub(super) fn intent_left(store: &mut Store<'_>, target: &Target) -> Option<u64>
 }
 
 /// Records or renews a write intent. A key of another type is left alone.
+///
+/// The intents are a sorted set of the writers' owner ids, each scored by its expiry.
 pub(super) fn record_intent(store: &mut Store<'_>, target: &Target, owner: &Owner) {
     let (key, now) = (target.writers_key(), store.now.milliseconds());
     if store.check_kind(&key, "zset").is_ok() {
@@ -78,6 +84,7 @@ pub(super) fn record_intent(store: &mut Store<'_>, target: &Target, owner: &Owne
 /// Steps call this when no writer holds the lock, because the readers' turn has then begun.
 pub(super) fn limit_priority(store: &mut Store<'_>, target: &Target) -> Option<u64> {
     let key = target.readers_key();
+    // The key exists only while the priority is set. The minimum of 0 below means that its TTL is never raised.
     store.ttl(&key)?;
     store.clamp_ttl(&key, 0, READER_TURN)
 }

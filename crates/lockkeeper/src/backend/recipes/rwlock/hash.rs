@@ -1,9 +1,9 @@
 //! Reads the holders of a read-write lock for the embedded steps. `shared.lua` does the same for the scripts.
 //!
 //! The lock is a hash with the field `mode`, and with each holder's hold count. The count can exceed 1 for Redisson's
-//! re-entrant holders. A field cannot expire by itself, so each read hold also has a key whose TTL is its lease. A
-//! reader whose keys have expired no longer holds the lock, even if its field is still there. The hash expires with the
-//! read hold that lasts longest.
+//! re-entrant holders. A field cannot expire by itself, so each read hold also has a key whose TTL is its lease. An
+//! owner with the count 2 thus has two such keys, numbered 1 and 2. A reader whose keys have expired no longer holds
+//! the lock, even if its field is still there. The hash expires with the read hold that lasts longest.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,8 @@ use crate::engine::{StepError, Target};
 
 /// The maximum number of read holds that one step examines.
 ///
-/// Each hold is a key to read, and the counts in the hash can be arbitrarily large.
+/// Each hold is a key to read, and the counts in the hash can be arbitrarily large. Without a limit, one script could
+/// block the server for a long time.
 pub(super) const MAX_READ_HOLDS: u64 = 1_000;
 
 /// A snapshot of a held lock.
@@ -92,6 +93,8 @@ pub(super) fn read_lock(store: &mut Store<'_>, target: &Target) -> Result<Option
     };
     let mut holders = BTreeMap::new();
     for (owner, holds) in fields.iter().filter(|(owner, _)| *owner != "mode") {
+        // Any client can have written the count. One that overflows counts as the maximum, and one that is no number as
+        // 0.
         let holds = is_digits(holds).then(|| holds.parse().unwrap_or(u64::MAX));
         holders.insert(owner.clone(), holds.unwrap_or(0));
     }

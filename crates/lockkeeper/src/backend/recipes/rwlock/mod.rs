@@ -1,7 +1,7 @@
 //! The read-write lock, stored as in Redisson.
 //!
-//! The lock is a hash with the field `mode`, which is `read` or `write`, and one field for each holder. Each read hold
-//! also has a key of its own, whose TTL is its lease.
+//! The lock is a hash with the field `mode`, which is `read` or `write`, and one field for each holder, whose value is
+//! its hold count. Each read hold also has a key of its own, whose TTL is its lease.
 //!
 //! `hash` reads these keys, and `fairness` keeps readers and writers from starving each other. `redis` builds the
 //! script calls, and `embedded` has the same steps in Rust.
@@ -30,16 +30,21 @@ const WAKE_ALL: i64 = 1;
 pub(super) struct RwLockSteps;
 
 /// Describes the lock for an inspection: its readers or its writer, and the waiting writers.
+///
+/// `fields` is the lock's hash, and `stored` has what was read from its other keys. Returns `None` if `mode` is missing
+/// or a hold count is not a number.
 pub(super) fn inspect(fields: &BTreeMap<String, String>, stored: &StoredKeys) -> Option<Inspection> {
     let is_written = fields.get("mode")? == WRITER.mode();
     let holders = fields.iter().filter(|(field, _)| *field != "mode");
     let holder = |(owner, holds): (&String, &String)| {
+        // A Redisson writer can also have read holds, so a hash in write mode may list readers too. The suffix of the
+        // owner id marks the writer.
         let writes = is_written && is_writing(owner);
         let reads_for = stored.read_holds.get(owner).filter(|_| !writes).copied();
         Some(Holder {
             holds: holds.parse().ok()?,
             writes,
-            // Each read hold expires on its own.
+            // A reader has the time left of its own holds, and the writer that of the hash.
             ..Holder::new(owner.clone(), reads_for.unwrap_or(stored.time_left))
         })
     };

@@ -2,6 +2,10 @@
 //!
 //! The target says whether the caller reads or writes. An acquire that replaces another hold (`from`) is an upgrade or
 //! a downgrade.
+//!
+//! Besides the lock's hash, the scripts use three kinds of keys. Each read hold has a *hold key*, whose TTL is its
+//! lease. The *intents* list the waiting writers, which block new readers. The reader *priority* gives the next turn to
+//! readers that have waited long. A `Window` is a request's use-by and timeout.
 
 use super::{RWLOCK_LUA, RwLockSteps, WAKE_ALL, WAKE_ONE};
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call, renew_locks_call, renewal_call};
@@ -27,11 +31,14 @@ impl Calls for RwLockSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
+        // `record` is the key of the writer's grant record.
         let (target, owner, record) = (&*step.target, &step.owner, step.target.token_key());
         let (intents, priority) = (target.writers_key(), target.readers_key());
+        // The first value is true for a reader, and false for a writer.
         Ok(match (target.spec == &READER, &step.from) {
             (true, None) => {
                 let keys = [target.key(), &target.hold_key(owner), &intents, &priority];
+                // -1 tells the script that the caller does not wait.
                 let waited = step.waiting.map_or(-1, |waiting| signed(waiting.waited));
                 ACQUIRE_READ.call(&keys, &[owner, &step.lease, &waited, &window])
             }
@@ -53,6 +60,8 @@ impl Calls for RwLockSteps {
                     record,
                     target.yield_key(),
                 ];
+                // Two arguments: whether the writer will wait, and its role in the priority among the writers'
+                // processes. That priority is stored under `yield_key`, and is separate from the reader priority.
                 let terms = (step.waiting.is_some(), priority_terms(step));
                 grant_call(&ACQUIRE_WRITE, step, window, &keys, &terms)
             }
@@ -68,6 +77,7 @@ impl Calls for RwLockSteps {
     }
 
     fn renew(&self, batch: &[&Renew], window: Window) -> ScriptCall {
+        // A batch has only readers or only writers. A write hold is renewed like a mutex.
         if batch[0].target.spec != &READER {
             return renew_locks_call(&RENEW, batch, window);
         }
@@ -75,6 +85,7 @@ impl Calls for RwLockSteps {
         let holds: Vec<_> = batch.iter().map(hold_key).collect();
         let mut keys: Vec<_> = batch.iter().map(|entry| entry.target.key()).collect();
         keys.extend(holds.iter().map(String::as_str));
+        // `None` adds no argument: the script has only those that all renewals have.
         renewal_call(&RENEW_READ, batch, window, &keys, &None::<&str>)
     }
 
@@ -92,6 +103,8 @@ impl Calls for RwLockSteps {
     }
 
     fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
+        // Releasing the readers wakes one waiter in each process. Releasing a writer wakes all waiters, because many
+        // readers can then enter together.
         let message = if target.spec == &READER { WAKE_ONE } else { WAKE_ALL };
         Ok(FORCE_RELEASE.call(
             &[target.key(), target.channel(), target.token_key()],

@@ -4,7 +4,7 @@
 //! the source that is sent to the server from these parts:
 //!
 //! 1. The header.
-//! 2. The check of the script's [`permissions`].
+//! 2. The check of the script's [`permissions`], which fails before any write if an ACL forbids one of its commands.
 //! 3. The library definitions that the body uses, directly or indirectly. A library is a file of shared Lua functions.
 //!    Every script may use those in this folder and in `turns`, and an object can name further ones.
 //! 4. The body.
@@ -16,11 +16,12 @@
 //!
 //! - A library is split into *paragraphs* at its empty lines, so a function in a library must not contain an empty
 //!   line. Each paragraph defines one `local`, and may use only the definitions above it.
-//! - A script that builds key names must start with `--!df flags=allow-undeclared-keys`. Dragonfly requires that line,
-//!   and for Redis it is a comment.
+//! - A script that builds key names must start with `--!df flags=allow-undeclared-keys`. Dragonfly, a server that is
+//!   compatible with Redis, requires that line, and for Redis it is a comment.
 //! - A script whose name ends in `_uncontended` gets no check of its permissions, so it must not be able to fail
-//!   halfway. It changes a lock with one command, or only with commands that it has already run. If the server refuses
-//!   a command, the script declines the request. The general script then runs, and reports the error.
+//!   halfway. Either it changes the lock with a single command, or it has already run each of those commands earlier in
+//!   the same call, which proves that they are allowed. If the server refuses a command, the script declines the
+//!   request. The general script then runs, and reports the error.
 
 mod permissions;
 
@@ -50,8 +51,14 @@ macro_rules! scripts {
 pub(crate) use scripts;
 
 /// The libraries that every script may use.
+///
+/// Each entry is a Lua file, with the Rust constants that replace its `${NAME}` placeholders.
 const COMMON: &[LuaLibrary] = &[
+    // The constants say how long an operation's result is stored, how long a `mode` field may be, and below which bound
+    // tokens and counts stay.
     library!("basics.lua", IDEMPOTENCY_TTL, MAX_MODE_LEN, NUMBER_LIMIT),
+    // Fencing tokens. The constants are the error for a token that would be too high, the suffix of a grant record's
+    // field, and four bounds on how tokens are reserved (`store/token.rs`).
     library!(
         "grant.lua",
         TOKENS_EXHAUSTED,
@@ -63,6 +70,7 @@ const COMMON: &[LuaLibrary] = &[
     ),
     library!("renewal.lua"),
     library!("uncontended.lua"),
+    // The yield and the priority, and the key in which both are stored.
     RECORD_LUA,
     YIELD_LUA,
     PRIORITY_LUA,
@@ -112,7 +120,7 @@ impl Script {
         self.name
     }
 
-    /// Returns the source and its hash. The `sharded` variant uses sharded pub/sub.
+    /// Returns the source and its hash. The `sharded` variant uses sharded pub/sub, for a cluster that has it.
     pub(crate) fn variant(&self, sharded: bool) -> (&str, &str) {
         let (source, hash) = self.variants[usize::from(sharded)].get_or_init(|| {
             let mut source = self.assemble();
@@ -154,6 +162,7 @@ impl Script {
 
     /// The commands that the script runs, spelled as in an ACL rule.
     pub(crate) fn commands(&self) -> Vec<String> {
+        // `false` selects the variant with ordinary pub/sub, and `.0` is its source.
         commands_in(self.variant(false).0)
     }
 
@@ -168,6 +177,7 @@ impl Script {
         let key_bytes: usize = keys.iter().chain(more).map(|key| key.len()).sum();
         // Enough for an acquire or a release. A batch of renewals grows the buffers.
         let mut command = Cmd::with_capacity(count + 10, key_bytes + 288);
+        // This is the hash of the variant with ordinary pub/sub. A connection to a cluster replaces it if necessary.
         command.arg("EVALSHA").arg(self.variant(false).1).arg(count);
         command.arg(keys).arg(more);
         for argument in arguments {
@@ -180,6 +190,7 @@ impl Script {
     pub(crate) fn whole_call(&self, call: &Cmd, sharded: bool) -> Cmd {
         let mut command = redis::cmd("EVAL");
         command.arg(self.variant(sharded).0);
+        // Skips `EVALSHA` and the hash. The rest is the same for both commands.
         words_of(call).skip(2).for_each(|word| _ = command.arg(word));
         command
     }
@@ -206,6 +217,9 @@ fn with_definitions(code: &str, definitions: Vec<&str>) -> String {
 }
 
 /// The commands that some code runs, spelled as in an ACL rule.
+///
+/// It finds them by the text `call('`, which `pcall('` contains too. `PUBSUB` gets its subcommand, as in
+/// `pubsub|numsub`.
 fn commands_in(code: &str) -> Vec<String> {
     let command = |call: &str| {
         let mut words = call.split('\'');
@@ -245,6 +259,7 @@ pub(crate) fn words_of(command: &Cmd) -> impl Iterator<Item = &[u8]> {
 
 /// The keys of a script call.
 pub(crate) fn keys_of(call: &Cmd) -> Vec<&str> {
+    // After `EVALSHA` and the hash come the number of keys, and then the keys.
     let mut words = words_of(call).skip(2).map_while(|word| str::from_utf8(word).ok());
     let count = words.next().and_then(|count| count.parse().ok());
     words.take(count.unwrap_or(0)).collect()

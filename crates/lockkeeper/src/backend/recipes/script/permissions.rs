@@ -11,14 +11,18 @@
 /// The template of the check. Its placeholder `${TRIES}` stands for the commands to try.
 const CHECK: &str = include_str!("permissions.lua");
 
-/// All commands that scripts use, in the order in which they are tried.
+/// The commands that the check knows, in the order in which they are tried.
 ///
-/// Each row has the names of some commands, and Lua code for arguments with which they do not create the missing key.
+/// Each row has the names of some commands, and Lua code for their arguments. These are chosen so that the missing key
+/// is not created: `XX` writes only to an existing key, and `'no value'` and `'no number'` make the command fail as
+/// malformed. `RPUSH` is the one exception.
 ///
-/// `PUBLISH` and `PUBSUB` are left out, because the scripts also work without them. Waiters then only poll.
+/// `PUBLISH` and `PUBSUB` are the only commands of the scripts that are left out, because the scripts also work without
+/// them. Waiters then only poll.
 const TRIES: [(&str, &str); 10] = [
-    // A server that is out of memory refuses the next four rows, but only until the script has tried another write. The
-    // check must not lift that protection. So these commands come first, and such a refusal ends the check.
+    // A server that is out of memory refuses the commands of the next four rows. But once a script has run any other
+    // write, such as `DEL`, the server allows it everything. A `DEL` in the check would thus let an acquire write to a
+    // full server. So these commands come first, and such a refusal ends the check.
     ("set", ", key, '1', 'XX'"),
     ("zadd", ", key, 'XX', '1', '1'"),
     ("hset", ", key, '1', '1', 'no value'"),

@@ -1,7 +1,8 @@
 //! The embedded operations on a semaphore's counter of available permits. The counting semaphore uses them too.
 //!
-//! Redis does not return an expired permit to the counter by itself. The next step that changes the semaphore
-//! *reclaims* such permits: it removes their ids and adds them to the counter.
+//! The leased permits are in a sorted set of ids, each scored by its expiry in milliseconds. Redis does not return an
+//! expired permit to the counter by itself. The next step that changes the semaphore *reclaims* such permits: it
+//! removes their ids and adds them to the counter.
 //!
 //! A step that makes permits available publishes the new count. It never publishes a number below one, because
 //! Redisson's listener fails on such a message.
@@ -14,6 +15,7 @@ use crate::backend::recipes::stored::{LeasedPermits, NEVER, NUMBER_LIMIT};
 use crate::engine::{Action, Holder, Operation, Outcome, StepError, Target};
 use crate::error::Refusal;
 
+/// The message of the error for a count that Lua's numbers could not represent exactly.
 pub(crate) const OUT_OF_RANGE: &str = "the number of permits must stay between -2^53 and 2^53";
 
 /// A copy of the leased permits: each id with its expiry.
@@ -21,6 +23,7 @@ pub(super) fn leased(store: &mut Store<'_>, target: &Target) -> BTreeMap<String,
     store.scores(&target.permits_key()).cloned().unwrap_or_default()
 }
 
+/// Whether a permit has expired. Like the scripts, this ignores a negative score, which Lockkeeper never writes.
 fn has_expired(expiry: i64, now: Now) -> bool {
     (0..=now.milliseconds()).contains(&expiry)
 }
@@ -29,7 +32,8 @@ fn has_expired(expiry: i64, now: Now) -> bool {
 ///
 /// If the count has risen and is positive, it is published. Returns the number of receivers.
 pub(crate) fn add(store: &mut Store<'_>, target: &Target, permits: i64) -> u64 {
-    // This avoids `read_counter`, which would reject a count that reclaimed permits have just taken beyond its limit.
+    // This avoids `read_counter`, which rejects a count of 2^53 or more. Reclaimed permits may have just raised the
+    // count that far, and the step must not fail halfway.
     let sum = store.text(target.key()).and_then(|text| text.parse().ok()).unwrap_or(0) + permits;
     store.update(target.key(), Value::Text(sum.to_string()));
     if permits > 0 && sum > 0 {
@@ -75,19 +79,24 @@ pub(super) fn declare(store: &mut Store<'_>, target: &Target, total: u32) -> Res
 }
 
 /// Performs an operation of either semaphore.
+///
+/// Most actions return 1 if they have taken effect, and otherwise 0. A drain returns how many permits it has removed.
 pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
     let target = &*step.target;
     if step.action == Action::CountPermits {
         return count(store, target);
     }
     let available = reclaim(store, target)?;
+    // `available` is `None` if the semaphore does not exist. `more` is the number to add to the counter.
     let more = match step.action {
         Action::TrySetPermits { permits, life } if available.is_none() => {
+            // The counter starts at 0, with the optional TTL `life`. `add` below fills it.
             store.put(target.key(), Value::Text("0".to_owned()), life);
             signed(permits)
         }
         Action::TrySetPermits { .. } => {
-            // Clients call this when they start, which keeps the kind record alive.
+            // The semaphore exists already. Its kind record expires after a day, and clients typically call this when
+            // they start, so the call renews that record.
             refresh_kind(store, target);
             return Ok(Outcome::Number(0));
         }
@@ -114,6 +123,7 @@ pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome
             store.remove(&target.kind_record_key());
             return Ok(Outcome::Number(available.is_some().into()));
         }
+        // This includes adding permits with `if_there` to a semaphore that does not exist.
         _ => return Ok(Outcome::Number(0)),
     };
     add(store, target, more);
@@ -137,6 +147,7 @@ pub(crate) fn leased_permits(store: &mut Store<'_>, target: &Target) -> Option<L
     let ids = &*store.scores(&target.permits_key())?;
     let expired = ids.values().filter(|expiry| has_expired(**expiry, now)).count();
     let held = ids.iter().filter(|(_, expiry)| **expiry > now.milliseconds());
+    // Redisson writes the expiry `NEVER` for a permit without a lease.
     let holders = held.map(|(id, expiry)| Holder::new(id.clone(), (*expiry < NEVER).then(|| now.until(*expiry))));
     Some(LeasedPermits {
         held: signed(ids.len() - expired),

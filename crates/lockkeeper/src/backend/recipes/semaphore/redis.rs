@@ -2,6 +2,9 @@
 //! arguments.
 //!
 //! The counting semaphore uses the same scripts for its operations, such as adding or counting permits.
+//!
+//! `counter_call` puts three keys before a script's own: the counter of available permits, the set of leased permits,
+//! and the kind record. A `Window` is a request's use-by and timeout.
 
 use super::SemaphoreSteps;
 use super::permits::OUT_OF_RANGE;
@@ -13,6 +16,9 @@ use crate::backend::recipes::stored::NEVER;
 use crate::backend::recipes::turns::priority::priority_terms;
 use crate::engine::{Acquire, Action, ObjectSpec, Operation, Release, Renew, StepError};
 
+/// The Lua functions that the semaphores' scripts share, with two constants for their `${NAME}` placeholders.
+///
+/// `NEVER` is Redisson's expiry for a permit without a lease. `OUT_OF_RANGE` is the error for too large a count.
 pub(crate) const SEMAPHORE_LUA: LuaLibrary = library!("shared.lua", NEVER, OUT_OF_RANGE);
 
 scripts! { "semaphore" with [NUMBER_LUA, SEMAPHORE_LUA];
@@ -36,7 +42,9 @@ impl Calls for SemaphoreSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
+        // A caller may declare the total number of permits. -1 tells the script to keep the stored total.
         let (target, total) = (&*step.target, step.total_permits.map_or(-1, i64::from));
+        // The last argument says whether the caller respects or claims the priority, which is stored under `yield_key`.
         let arguments: &[&dyn ScriptArg] = &[&step.owner, &step.lease, &window, &total, &priority_terms(step)];
         Ok(counter_call(
             &ACQUIRE,
@@ -53,6 +61,7 @@ impl Calls for SemaphoreSteps {
     fn renew(&self, batch: &[&Renew], window: Window) -> ScriptCall {
         let keys: Vec<_> = batch.iter().map(|entry| entry.target.permits_key()).collect();
         let keys: Vec<_> = keys.iter().map(String::as_str).collect();
+        // `None` adds no argument: the script has only those that all renewals have.
         renewal_call(&RENEW, batch, window, &keys, &None::<&str>)
     }
 
@@ -63,11 +72,14 @@ impl Calls for SemaphoreSteps {
 
     fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
         let (target, kind) = (&*step.target, step.target.spec.kind.name());
+        // Builds the call of a script that changes the semaphore, and stores its result for a retry. A tuple adds one
+        // argument for each element, and `None` adds none.
         let change = |script, arguments: &dyn ScriptArg| {
             let keys = [target.channel(), &target.result_key(&step.idempotency_key)];
             counter_call(script, target, &keys, &[&window, &kind, arguments])
         };
         Ok(match step.action {
+            // `life` is the semaphore's TTL. The script takes an empty argument for no expiry.
             Action::TrySetPermits { permits, life: None } => change(&TRY_SET, &(permits, "")),
             Action::TrySetPermits { permits, life } => change(&TRY_SET, &(permits, life)),
             Action::SetPermits(permits) => change(&SET, &permits),

@@ -69,6 +69,8 @@ impl Value {
             Self::Text(_) => "string".to_owned(),
             Self::Hash(fields) => match fields.get("mode") {
                 Some(mode) if mode.len() <= MAX_MODE_LEN => format!("hash {mode}"),
+                // The mode is too long to be one of Lockkeeper's. The trailing space still distinguishes this hash from
+                // one without a mode, which could be a mutex.
                 Some(_) => "hash ".to_owned(),
                 None => "hash".to_owned(),
             },
@@ -112,7 +114,7 @@ impl KeyEntry {
 #[derive(Default)]
 pub(crate) struct Keyspace {
     entries: HashMap<String, KeyEntry>,
-    /// The number of keys at which the expired ones are removed next.
+    /// When the map has this many entries, the next `put` first *sweeps* it: it deletes all expired keys.
     sweep_at: usize,
 }
 

@@ -21,15 +21,17 @@ use crate::engine::{Cause, SignalTable, StepError};
 pub(crate) struct Store<'a> {
     keyspace: &'a mut Keyspace,
     pub(crate) now: Now,
+    /// The current subscriptions, from which `publish` counts its receivers.
     signals: &'a SignalTable,
     /// The messages that the step has published, each with its channel.
     ///
     /// The engine delivers them only after it has unlocked the keyspace, because a subscriber may perform a step at
-    /// once.
+    /// once, and that step needs the same lock.
     pub(crate) outbox: Vec<(String, Message)>,
     /// Whether a free lock may be kept for certain waiters for some milliseconds, as in a yield or a priority.
     ///
-    /// This is off on a manual clock, where such a turn would never end by itself.
+    /// That time is called a *turn*. Turns are off if the engine has a manual clock, which only a test advances,
+    /// because a turn would then never end by itself.
     pub(crate) has_timed_turns: bool,
 }
 

@@ -7,16 +7,19 @@
 //! The time alone is not enough, because a clock can step back, and because a block reaches into the future. So many
 //! names share one *clock key*. It is a sorted set that never expires, and has two kinds of members:
 //!
-//! - The score of the empty member is the *mark*. Every grant raises the mark to the server time, and at least by one.
-//!   No new token is below the mark, so tokens still rise after the clock has stepped back. If the key is lost, the
-//!   server time alone keeps them rising.
+//! - The score of the empty member is the *mark*. It has nothing to do with a job's mark. Every grant raises the mark
+//!   to the server time, and at least by one. No new token is below the mark, so tokens still rise after the clock has
+//!   stepped back. If the key is lost, the server time alone keeps them rising.
 //! - A name is a member while its last token is above the mark, as after a block. The score is that token, and the
 //!   name's next block starts above it. Once the mark has passed the score, a later block removes the member.
 //!
 //! The mark affects all names, so normally only clocks may move it. If a block moved it, a few contended names would
-//! drive all tokens ahead of the clock. For the same reason, a token that is ahead only for one name, for example
-//! because of Redisson's token, is stored under that name. The one exception is in [`raise`], when a quorum writes back
-//! such tokens for many names.
+//! drive all tokens ahead of the clock. For the same reason, a token that is ahead only for one name is stored under
+//! that name. That happens for example with *Redisson's token*, the counter that Redisson's fenced lock keeps for a
+//! name, which new tokens must exceed.
+//!
+//! The one exception is in [`raise`]. Each node of a quorum proposes a token, and the client *writes back* the chosen
+//! one to the nodes. If many names get tokens that are far ahead in this way, they do move the mark.
 
 use super::{Store, Value, signed};
 use crate::backend::recipes::stored::{GrantRecord, NUMBER_LIMIT, TOKENS_EXHAUSTED, grant_field, parse_token};
@@ -27,10 +30,11 @@ use crate::error::Refusal;
 /// The member of the clock key whose score is the mark. No name is empty.
 pub(crate) const MARK: &str = "";
 
-/// The size below which a block is not cut.
+/// The smallest size to which a block is reduced.
 ///
-/// If a block starts ahead of the mark, its size is reduced by that lead, but not below this. A grant takes more than
-/// this many microseconds, so the tokens of a contended name do not outrun the clock.
+/// If a block starts ahead of the mark, its size is reduced by that lead, but not below this. The clock advances by one
+/// token each microsecond, and a grant takes more than this many microseconds. So the clock gains on a name that gets
+/// only such blocks.
 pub(crate) const MIN_BLOCK: u32 = 16;
 
 /// The maximum number of outdated names that one grant removes from the clock key.
@@ -73,6 +77,7 @@ pub(crate) fn grant(store: &mut Store<'_>, step: &Acquire, is_holder: bool) -> R
     } else if let Some(key) = target.grant_key() {
         store.put_text(key, &record.to_string(), step.lease);
     } else if target.spec == &FENCED_MUTEX {
+        // This mutex shares its tokens with Redisson's fenced lock, so it creates the key of Redisson's token.
         store.put(target.peer_token_key(), Value::Text(record.last().to_string()), None);
     }
     Ok(record)
@@ -87,6 +92,7 @@ pub(crate) fn next_block(store: &mut Store<'_>, target: &Target, size: u32) -> R
     let own = token_after(store, target, target.key())?;
     let first = mark.max(own).max(peer_token(store, target)?.map_or(0, |peer| peer + 1));
     let lead = u32::try_from(first - mark).unwrap_or(u32::MAX);
+    // The block shrinks by its lead over the mark, but keeps `MIN_BLOCK` tokens, or all if fewer were requested.
     let size = size.saturating_sub(lead).max(size.clamp(1, MIN_BLOCK));
     if first + u64::from(size) > NUMBER_LIMIT {
         return Err(exhausted());
@@ -174,12 +180,14 @@ pub(crate) fn raise(
         store.add_score(clock, MARK.to_owned(), signed(token), i64::max);
     } else {
         store.add_score(clock, target.key().to_owned(), signed(token), i64::max);
+        // The member with the `MAX_NAMES_AHEAD`-th highest score, if there are that many. The mark rises to it.
         let crowded = store.sorted(clock).into_iter().nth_back(MAX_NAMES_AHEAD - 1);
         if let Some((score, _)) = crowded {
             store.add_score(clock, MARK.to_owned(), score, i64::max);
         }
         prune_clock(store, clock);
     }
+    // The grant record gets the chosen token too, so that a retry of the acquire finds it.
     if let Some(text) = stored_record(store, target, owner)
         && let Some(GrantRecord { first, since, .. }) = GrantRecord::parse(text)
         && first < token
@@ -208,6 +216,7 @@ fn peer_token(store: &mut Store<'_>, target: &Target) -> Result<Option<u64>, Ste
     }
 }
 
+/// The error for a token that would reach 2^53. It is also used if a key for tokens holds unrelated data.
 fn exhausted() -> StepError {
     StepError::refused(Refusal::TokenExhausted, TOKENS_EXHAUSTED.to_owned())
 }

@@ -1,14 +1,16 @@
 //! The yield record: the key that says for which waiters a free object is kept.
 //!
-//! It stores the state of both kinds of turns, the yield (`yielding.rs`) and the priority (`priority.rs`). Its value is
-//! the string `<ends> <polled>`. While a process has the priority, `<id> <since> <expires> <turn_ends>` follows.
-//! `record.lua` reads and writes the same format on Redis.
+//! Such a time is a *turn*, and the record stores the state of both kinds: the yield (`yielding.rs`) and the priority
+//! (`priority.rs`). Its value is the string `<ends> <polled>`. While a process has the priority, `<id> <since>
+//! <expires> <turn_ends>` follows. `record.lua` reads and writes the same format on Redis.
 
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::store::Store;
 use crate::engine::{MAX_YIELD_US, Target};
 
 /// The longest time for which a polling client counts as waiting after one request, in milliseconds.
+///
+/// Such a client gets no signals and has no queue entry. While it counts as waiting, releases now and then yield.
 pub(super) const MAX_POLLS_FOR: u64 = 60_000;
 
 /// How long a free object is kept for the process with the priority, in microseconds.
@@ -19,6 +21,9 @@ pub(super) const TURN_US: u64 = 250_000;
 /// How long a priority lasts after the last request of its process, or after the start of its turn, in milliseconds.
 pub(super) const PRIORITY_TTL: u64 = 2_000;
 
+/// The Lua version of this file. Each listed constant replaces the placeholder `${NAME}` there.
+///
+/// `MAX_YIELD_US` is the length of the longest yield, and the others are defined above.
 pub(crate) const RECORD_LUA: LuaLibrary = library!("record.lua", MAX_YIELD_US, MAX_POLLS_FOR, TURN_US, PRIORITY_TTL);
 
 /// The yield record. All times are microseconds of server time.
@@ -88,13 +93,16 @@ pub(super) struct Priority {
     pub(super) id: u64,
     /// When the process first found the object busy.
     pub(super) since: u64,
+    /// When the priority lapses, unless it is renewed.
     pub(super) expires: u64,
     /// When the turn of the process ends. 0 until the turn has started.
     pub(super) turn_ends: u64,
 }
 
 impl Priority {
-    /// Whether the priority is valid: it has not expired, and was not written before the server's clock stepped back.
+    /// Whether the priority is valid: it has not expired, and its times are not too far ahead.
+    ///
+    /// A time beyond the maximum duration can only have been written before the server's clock stepped back.
     const fn is_current(&self, now: u64) -> bool {
         now < self.expires && self.expires <= now + PRIORITY_TTL * 1_000 && self.turn_ends <= now + TURN_US
     }

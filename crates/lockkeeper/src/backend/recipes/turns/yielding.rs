@@ -4,11 +4,16 @@
 //! But some clients can acquire only a free lock: Redisson, spin locks, and loops of `SET NX` or `try_lock`. These
 //! *outside waiters* would starve. Most of them leave no trace on the server, so the scripts cannot look for them.
 //!
-//! Instead, while any client is known to wait, a release now and then *yields*: it leaves the lock free for an eighth
-//! of the time since the last yield. During the yield, Lockkeeper's own waiters get a busy reply, unless they poll.
+//! So the scripts assume that outside waiters may exist whenever any client is known to wait. A release then
+//! occasionally *yields*: it leaves the lock free for an eighth of the time since the last yield. During the yield,
+//! Lockkeeper's own waiters get a busy reply, unless they poll.
 //!
-//! A client is known to wait if it has a queue entry, or if its recent acquire said that it polls. If there is a queue,
-//! the next yield comes only after all entries that were made before the end of the last one have been served.
+//! A client is known to wait if it has a queue entry, or if its recent acquire said that it *polls*, that is, retries
+//! on a timer because no signal wakes it. If there is a queue, the next yield comes only after all entries that were
+//! made before the end of the last one have been served.
+//!
+//! The *yield record* is a helper key. It stores when the latest yield ends (`ends`), and until when some client polls
+//! (`polled`).
 
 use super::record::{MAX_POLLS_FOR, YieldRecord};
 use crate::backend::recipes::library::{LuaLibrary, library};
@@ -24,6 +29,7 @@ const YIELD_RATIO: u64 = 8;
 /// TTL of the queue and of its yield record in milliseconds. It is longer than the time between two polls of a waiter.
 pub(crate) const QUEUE_TTL: u64 = 10 * 60 * 1000;
 
+/// The same rules in Lua. Each of the constants above replaces its placeholder `${NAME}` there.
 pub(crate) const YIELD_LUA: LuaLibrary = library!("yielding.lua", MIN_YIELD_US, YIELD_RATIO, QUEUE_TTL);
 
 /// Returns how an acquire takes part in yields.
@@ -32,10 +38,13 @@ pub(crate) const YIELD_LUA: LuaLibrary = library!("yielding.lua", MIN_YIELD_US, 
 /// the caller counts as polling after it has found the lock held.
 pub(crate) fn yield_terms(step: &Acquire) -> (bool, u64) {
     if step.queue_entry().is_some() {
+        // A queued waiter always respects a yield, and its entry already shows that it waits.
         (true, 0)
     } else if step.target.hands_off_locally() {
+        // A caller that has no queue entry states both values in its step.
         (step.yields, step.polls_for.min(MAX_POLLS_FOR))
     } else {
+        // Other objects have no hand-offs, and so need no yields.
         (false, 0)
     }
 }
@@ -69,6 +78,7 @@ pub(crate) fn record_poll(store: &mut Store<'_>, step: &Acquire) {
 pub(crate) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u64>) -> Option<u64> {
     let (now, mut record) = (store.now.server_time, YieldRecord::read(store, target));
     let YieldRecord { ends, polled, .. } = record;
+    // The record must last as long as the queue, or else as long as a client polls. 0 means that no client waits.
     let ttl = head_since.map_or(polled.saturating_sub(now).div_ceil(1_000), |_| QUEUE_TTL);
     if ttl == 0 {
         if record.priority.is_none() {
@@ -81,6 +91,8 @@ pub(crate) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u
     let mut length = 0;
     if ends > 0 {
         length = (now.saturating_sub(ends) / YIELD_RATIO).min(MAX_YIELD_US);
+        // No yield is due if it would be too short, or if the first entry has waited since before the last yield ended.
+        // Yields are also off on a manual clock, where they would never end.
         if length < MIN_YIELD_US || head_since.is_some_and(|since| since <= ends) || !store.has_timed_turns {
             return None;
         }

@@ -29,7 +29,7 @@ impl SlotMap {
         Self::parse(&reply, node).map_err(connecting_error)
     }
 
-    /// The configuration of each master, with the settings of `seed`.
+    /// The configuration of each master: its address, with all other settings from `seed`, a node that the URL lists.
     pub(crate) fn masters_like(&self, seed: &RedisConfig) -> Vec<RedisConfig> {
         self.masters().iter().map(|(host, port)| seed.at(host, *port)).collect()
     }
@@ -65,6 +65,7 @@ impl SlotMap {
     pub(super) fn move_slot(&mut self, slot: u16, to: HostAndPort) {
         if let Some(index) = self.range_of(slot) {
             let (first, last, master) = self.0.remove(index);
+            // The parts of the range before and after the slot stay with the old master.
             self.0.extend((first < slot).then(|| (first, slot - 1, master.clone())));
             self.0.extend((slot < last).then(|| (slot + 1, last, master)));
         }

@@ -48,7 +48,9 @@ pub(crate) struct ClusterEngine {
 }
 
 impl ClusterEngine {
-    /// Creates an engine that reads the slot map from the `seeds` on first use.
+    /// Creates an engine that reads the slot map on first use, from the `seeds`, the nodes that the URL lists.
+    ///
+    /// `keeper` is the runtime on the keeper's thread.
     pub(crate) fn new(seeds: &[RedisConfig], clock: &Arc<dyn Clock>, keeper: &Handle) -> Arc<Self> {
         let shards = Shards::new(seeds, clock, keeper);
         let weak = Arc::downgrade(&shards);
@@ -56,7 +58,7 @@ impl ClusterEngine {
         Arc::new(Self { shards, signals })
     }
 
-    /// Runs [`Shards::discover`] for a caller that may be outside any tokio runtime.
+    /// Reads the first slot map with [`Shards::discover`], for a caller that may be outside any tokio runtime.
     async fn discover(&self, timeout: Duration) -> Result<(), StepError> {
         let shards = Arc::clone(&self.shards);
         let work = async move { shards.discover(Instant::now() + timeout).await };
@@ -76,12 +78,14 @@ fn in_slot(
         let until = Instant::now() + timeout;
         let mut engine = shards.master_of(slot, until).await?;
         // The engine may send a step on two connections (see `hedging.rs`). The second request can be redirected
-        // although the first has run, so the final result must allow for that.
+        // although the first has run without a reply. `after_unanswered` then adjusts the final result, so that an
+        // error, for example, does not claim that the step had no effect.
         let mut may_have_run = false;
         let result = 'redirects: {
             for _ in 0..MAX_REDIRECTS {
                 let timeout = until.saturating_duration_since(Instant::now());
                 let result = engine.perform(connection_kind, step.clone(), timeout).await;
+                // The error of the step, or else one from inside a reply to renewals, which has a result for each hold.
                 let error = result.as_ref().map_or_else(Some, renewal_error);
                 may_have_run |= error.is_some_and(|error| error.effect == Effect::Possible);
                 match error.and_then(|error| shards.redirect(&engine, &error.cause)) {
@@ -119,6 +123,7 @@ async fn processes(shards: Arc<Shards>, request: ProcessRequest, timeout: Durati
     let until = Instant::now() + timeout;
     let left = || until.saturating_duration_since(Instant::now());
     let id = match request {
+        // The keeper writes its own record. `template` is the configuration that all nodes share.
         ProcessRequest::Record(_) => shards.template.process,
         ProcessRequest::Read(id) => id,
         ProcessRequest::ListConnected => {
@@ -143,6 +148,7 @@ impl Engine for ClusterEngine {
     }
 
     fn ready(&self) -> BoxFuture<'_, Result<(), Error>> {
+        // Connecting and reading the map, with as much again to spare.
         let timeout = (self.shards.template.options.connect_timeout + MAP_TIMEOUT) * 2;
         Box::pin(async move { self.discover(timeout).await.map_err(connecting_error) })
     }
@@ -154,6 +160,9 @@ impl Engine for ClusterEngine {
     }
 
     /// Scans the masters one after another.
+    ///
+    /// The cursor remembers the masters from the start of the scan, and `server` is the index of the current one. If
+    /// that node has stopped being a master, the scan fails, because its position means nothing on another node.
     fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, timeout: Duration) -> Listing<'a> {
         let mut at: ScanPosition = cursor.position();
         Box::pin(async move {
@@ -186,7 +195,10 @@ impl Engine for ClusterEngine {
         self.signals.subscribe(&target.channel_of(topic))
     }
 
-    /// Puts each slot into a renewal group of its own, because one script cannot use keys of different slots.
+    /// Describes what the engine offers for this object.
+    ///
+    /// Only holds of the same *renewal group* are renewed in one step. Each slot is a group of its own, because one
+    /// script cannot use keys of different slots.
     fn support(&self, target: &Target) -> Support {
         Support {
             hands_off_remotely: self.shards.template.hands_off(),

@@ -31,7 +31,8 @@ use crate::error::Refusal;
 /// How long the slot map is polled after a refresh was requested, since a failover takes time.
 const MAP_POLL_DURATION: Duration = Duration::from_secs(10);
 
-/// The pause between two polls of the slot map. The idle task also checks this often whether the engine was dropped.
+/// The pause between two polls of the slot map. While the task is not polling, it wakes at the same interval to see
+/// whether the cluster engine was dropped.
 const MAP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long one node may take to return the slot map.
@@ -42,6 +43,7 @@ pub(super) struct Shards {
     /// The configuration of every node, apart from its address.
     pub(super) template: RedisConfig,
     pub(super) clock: Arc<dyn Clock>,
+    /// The runtime on the keeper's thread.
     pub(super) keeper: Handle,
     /// Notified when a connection to any master breaks.
     pub(super) disconnections: Arc<Notify>,
@@ -70,7 +72,7 @@ struct RoutingTable {
     /// The engines of the seeds, which are used to read the first slot map. Empty once there is a map.
     seed_engines: Vec<Arc<RedisEngine>>,
     engines: HashMap<SlotRoute, Arc<RedisEngine>>,
-    /// The round trips of engines that have been removed.
+    /// How many requests the removed engines have sent, so that the total never falls.
     past_round_trips: u64,
 }
 
@@ -118,6 +120,7 @@ impl Shards {
             // Report an error reply if there is one. A wrong password, for example, explains more than a seed that is
             // down.
             let most_telling = errors.into_iter().min_by_key(StepError::is_unanswered);
+            // Without any error there was no seed engine to query, which means that a map is already installed.
             most_telling.map_or(Ok(()), Err)
         })
     }
@@ -139,6 +142,7 @@ impl Shards {
             if let Some(engine) = self.known_master(slot) {
                 return Ok(engine);
             }
+            // The seed engines are dropped with the first map. So there is a map, but it lacks this slot.
             if self.read().seed_engines.is_empty() {
                 self.refresh_wanted.notify_one();
             } else {
@@ -286,6 +290,8 @@ async fn query_seed(seed: &RedisEngine, until: Instant) -> Result<(SlotMap, bool
 async fn refresh_on_demand(shards: Weak<Shards>) {
     let mut poll_until = Instant::now();
     while let Some(shards) = shards.upgrade() {
+        // While polling, refresh after the interval, or earlier on request. Otherwise only a request causes a refresh,
+        // and it starts a new period of polling.
         let wanted = shards.refresh_wanted.notified();
         if Instant::now() < poll_until {
             let _ = timeout(MAP_POLL_INTERVAL, wanted).await;
@@ -296,6 +302,7 @@ async fn refresh_on_demand(shards: Weak<Shards>) {
         }
         shards.refresh().await;
         drop(shards);
+        // This pause limits the rate of refreshes when many requests fail at once.
         sleep(MIN_POLL_PAUSE).await;
     }
 }

@@ -11,6 +11,9 @@ use crate::backend::redis::slot::slot_of;
 use crate::engine::Channel;
 
 /// Relays the signals from the current master of the channel's slot to `channel`, until the task is aborted.
+///
+/// A `Channel` does not queue its messages. It counts them, and keeps only the last one. Hand-off *notices*, which tell
+/// a waiter of a remote hand-off, are the exception, and are relayed one by one.
 pub(super) async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
     let slot = slot_of(channel.name());
     let current_master = || shards.upgrade()?.known_master(slot);
@@ -21,8 +24,12 @@ pub(super) async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
         };
         let subscription = master.listen(channel.name());
         let source = subscription.channel();
+        // `count` rises with every event of the channel, `messages` with each ordinary message, and `zeros` with each
+        // message that is the number 0.
         let (mut seen, mut messages_seen, mut zeros_seen) = (source.count(), source.messages(), source.zeros());
         loop {
+            // A channel is *live* while its subscription is in effect on the server. Each change of that wakes the
+            // waiters, so that they retry.
             channel.set_live(source.is_live());
             let has_moved = tokio::select! {
                 () = source.changed(seen) => false,
@@ -32,8 +39,8 @@ pub(super) async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
                 break;
             }
             seen = source.count();
-            // Several messages may have arrived since the last round. Waiters need only the last one, and whether any
-            // of them was 0, which for example opens a latch.
+            // Several messages may have arrived since the last pass of this loop. Waiters need only the last one, and
+            // whether any of them was 0, which for example opens a latch.
             let (zeros, messages, last) = (source.zeros(), source.messages(), source.last_message());
             if zeros != zeros_seen {
                 channel.message(Some(0));
@@ -46,6 +53,7 @@ pub(super) async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
             }
             (messages_seen, zeros_seen) = (messages, zeros);
         }
+        // Messages can be missed until the new master has confirmed the subscription.
         channel.set_live(false);
     }
 }

@@ -52,7 +52,8 @@ pub(crate) struct QuorumConfig {
     pub(crate) nodes: Vec<RedisConfig>,
     /// How long the grants of a restarted node do not count, because it may have lost locks.
     ///
-    /// The engine raises this to the longest lease that it has requested.
+    /// Those locks have expired by the end of this time, provided that it covers their leases. So the engine raises it
+    /// to the longest lease that it has requested.
     pub(crate) quarantine: Duration,
 }
 
@@ -63,7 +64,8 @@ pub(crate) struct SentinelConfig {
     pub(crate) hosts: Vec<(String, u16)>,
     /// The credentials for the sentinels, which have their own users.
     pub(crate) login: Login,
-    /// The address that the sentinels have announced. It is set only in the copies that word error messages.
+    /// The master's address, as the sentinels have announced it. It is only for error messages, and only
+    /// `RedisConfig::announcing` sets it.
     announced: Option<String>,
 }
 
@@ -78,7 +80,7 @@ impl SentinelConfig {
 pub(crate) struct RedisConfig {
     /// The server's address. Behind sentinels it is only a placeholder.
     ///
-    /// This type of the driver also has a login, which is not used. The login comes from `options`.
+    /// The driver's `ConnectionInfo` also has room for a login, which is not used. The login comes from `options`.
     pub(super) info: ConnectionInfo,
     pub(crate) database: i64,
     /// The prefix of all names. It is the same for all nodes of a deployment.
@@ -104,8 +106,8 @@ pub(crate) struct RedisConfig {
 impl RedisConfig {
     /// Whether a release may hand a lock off to another process.
     ///
-    /// That is possible only if this server alone decides on a grant, without replicas or other nodes that must confirm
-    /// it.
+    /// In a hand-off, the release script grants the lock, and the receiver may use it at once. That is safe only if
+    /// this server alone decides on a grant, without replicas or other nodes of a quorum that must confirm it.
     pub(crate) const fn hands_off(&self) -> bool {
         self.replicas == 0 && self.quorum_quarantine.is_none()
     }
@@ -124,7 +126,8 @@ impl RedisConfig {
         }
     }
 
-    /// Returns this configuration, whose messages also name the `master` that the sentinels have announced.
+    /// Returns a copy whose description in error messages includes the address of `master`, as the sentinels announced
+    /// it.
     ///
     /// A sentinel may announce an address that this client cannot reach, such as one inside a container network. A
     /// message with only the sentinel's address would send the user to the wrong server.

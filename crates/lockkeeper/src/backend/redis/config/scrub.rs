@@ -24,9 +24,11 @@ impl RedisConfig {
     /// Replaces the user names in a message of the server or of the `redis` crate.
     pub(crate) fn scrub(&self, message: &str) -> String {
         let mut clean = message.to_owned();
+        // The application may supply a function that returns changing credentials. Its latest user names count too.
         let source = self.options.credentials.as_ref();
         let mut users = source.map(|source| source.users()).unwrap_or_default();
         users.extend(self.logins().filter_map(|login| login.user.clone()));
+        // `default` is the built-in user of Redis. That name is no secret.
         for user in users.iter().filter(|user| !matches!(user.as_str(), "" | "default")) {
             clean = replace_word(&clean, user, "<user>");
         }

@@ -23,7 +23,10 @@ const DEFAULT_PORT: u16 = 6379;
 
 const DEFAULT_SENTINEL_PORT: u16 = 26379;
 
-/// How long the grants of a restarted quorum node do not count. It is slightly longer than the default lease.
+/// The default *quarantine*: how long the grants of a restarted quorum node do not count.
+///
+/// The node may have forgotten locks that are still held. This time is slightly longer than the default lease, so that
+/// those locks expire first.
 const DEFAULT_QUORUM_QUARANTINE: Duration = Duration::from_secs(32);
 
 impl Deployment {
@@ -38,6 +41,8 @@ impl Deployment {
 
     fn from_parts(url: ServerUrl<'_>) -> Result<Self, Error> {
         let scheme = url.scheme.clone();
+        // A scheme is `protocol+form`, as in `rediss+cluster`. `unix` and `quorum` are short for `redis+unix` and
+        // `redis+quorum`.
         let (protocol, form) = match &*scheme {
             "unix" | "quorum" => ("redis", &*scheme),
             _ => scheme.split_once('+').unwrap_or((&scheme, "one server")),
@@ -82,7 +87,9 @@ impl Deployment {
             user: settings.username().map(str::to_owned),
             password: settings.password().map(str::to_owned),
         };
-        let parameters = UrlParameters::parse(parameters, &["prefix", "replicas", "quarantine"], &[], true)?;
+        // The empty list means that there are no undocumented parameters. An error may quote an unknown one.
+        let may_quote = true;
+        let parameters = UrlParameters::parse(parameters, &["prefix", "replicas", "quarantine"], &[], may_quote)?;
         let is_tls_setting = |name: &&str| name.starts_with("tls-") && parameters.get(name).is_some();
         if let ConnectionAddr::TcpTls {
             tls_params: Some(_), ..
@@ -154,6 +161,7 @@ impl RedisConfig {
             durable: parameters.flag("durable")?,
             of_cluster: false,
             replicas: (parameters.read("replicas", "a number", |count| count.parse().ok())?).unwrap_or(0),
+            // The cluster engine sets these two for each of its nodes.
             sharded: false,
             asking: false,
         })
@@ -163,6 +171,7 @@ impl RedisConfig {
 /// Reads `user:password@host:port,host:port/database` into one configuration for each host.
 fn each_host(url: ServerUrl<'_>, is_encrypted: bool) -> Result<Vec<RedisConfig>, Error> {
     let mut nodes = Vec::new();
+    // Each host may have a login of its own, as in `a:one@host1,b:two@host2`.
     for url in url.split_by_login() {
         for (host, port) in url.hosts(DEFAULT_PORT)? {
             if host.parse().is_ok_and(|address: IpAddr| address.is_unspecified()) {
@@ -188,7 +197,9 @@ fn socket(url: &ServerUrl<'_>) -> Result<RedisConfig, Error> {
         return Err(invalid("the form is unix://user:password@/path?db=1"));
     }
     let address = ConnectionAddr::Unix(decode(url.path)?.into());
-    RedisConfig::at_address(address, url.parameters.get("db").unwrap_or_default(), url, false)
+    let database = url.parameters.get("db").unwrap_or_default();
+    let is_encrypted = false;
+    RedisConfig::at_address(address, database, url, is_encrypted)
 }
 
 /// Reads the URL of a Sentinel deployment: `user:password@host:port,host:port/master-name/database`.
@@ -210,6 +221,7 @@ fn behind_sentinels(url: &ServerUrl<'_>, is_encrypted: bool) -> Result<RedisConf
     }
     let with_password = |text: &str| Some(Login::parse(text)).filter(|login| login.password.is_some());
     let login = (url.parameters).read("sentinel-login", "USER:PASSWORD or :PASSWORD", with_password)?;
+    // This address is never used. The sentinels supply the master's address when the client connects.
     let placeholder = ConnectionAddr::Tcp("localhost".to_owned(), DEFAULT_PORT);
     Ok(RedisConfig {
         sentinels: Some(SentinelConfig {

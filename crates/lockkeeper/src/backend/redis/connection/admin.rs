@@ -1,4 +1,6 @@
-//! A simple connection for tools that work without a keeper: the loading of scripts, and the doctor.
+//! A simple connection for tools that work without a keeper.
+//!
+//! These are the loading of Lua scripts by an administrator, and the *doctor*, which checks a deployment's settings.
 
 use std::sync::Arc;
 
@@ -13,9 +15,10 @@ use crate::backend::redis::server::Server;
 use crate::base::clock::SystemClock;
 use crate::error::Error;
 
-/// A connection that sends only what its caller asks for, apart from the handshake.
+/// A connection that sends only what its caller asks for, apart from the few commands that set up every connection.
 ///
-/// It neither reconnects nor retries, so its requests have a longer timeout than those of a keeper.
+/// It neither reconnects nor retries, so a request has only one chance. Its timeout is therefore longer than a
+/// keeper's.
 pub(crate) struct AdminConnection(Connection);
 
 impl AdminConnection {
@@ -29,6 +32,7 @@ impl AdminConnection {
         &self.0.endpoint.config
     }
 
+    /// When a request that is sent now times out.
     fn until(&self) -> Instant {
         Instant::now() + self.peer().options.round_trip_timeout()
     }
@@ -48,12 +52,16 @@ impl AdminConnection {
     /// Returns the replicas that `ROLE` reports. The list is empty if the request fails or the server is not a master.
     pub(crate) async fn replicas(&self) -> Vec<RedisConfig> {
         let role = self.request(&cmd("ROLE")).await.ok().filter(is_master);
+        // A master's reply is its role, its replication offset, and the list of its replicas.
         let replicas = role.as_ref().and_then(|role| role.as_sequence()?.get(2)?.as_sequence());
         let addresses = replicas.unwrap_or_default().iter().filter_map(host_and_port);
         addresses.map(|(host, port)| self.peer().at(&host, port)).collect()
     }
 
-    /// Finds out whether the keys behind this address are spread over several servers. `None` if the probe fails.
+    /// Finds out whether the keys behind this address are spread over several servers, as by a proxy.
+    ///
+    /// This may write a temporary key, and look for it with many requests. Returns `None` if that test fails or times
+    /// out.
     pub(crate) async fn sharding(&self) -> Option<super::sharding::Sharding> {
         tokio::time::timeout_at(self.until(), self.0.probe()).await.ok()?.ok()
     }

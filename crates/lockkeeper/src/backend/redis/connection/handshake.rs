@@ -31,8 +31,9 @@ impl Connection {
     ///
     /// Getting the credentials and connecting each have the connect timeout.
     pub(crate) fn open(server: &Arc<Server>) -> ReplyFuture<'_, Self> {
-        // A broken connection may mean that the server has restarted, so it is reported to `server.disconnections`. A
-        // failed attempt to connect means no such thing, so the handler is armed only once the connection is open.
+        // A broken connection may mean that the server has restarted, so it is reported to `server.disconnections`,
+        // which makes the keeper check its holds. A failed attempt to connect means no such thing, so the handler is
+        // armed only once the connection is open.
         let disconnections = Arc::new(OnceLock::<Arc<Notify>>::new());
         let once_open = Arc::clone(&disconnections);
         let on_push = move |push: PushInfo| {
@@ -52,9 +53,11 @@ impl Connection {
         let timeout = connect_timeout(server);
         let opening = move |config: RedisConfig| async move {
             let endpoint = server.endpoint().await?;
+            // From here on, error messages also name the address that the sentinels have announced.
             let config = config.announcing(&endpoint.config);
             tokio::select! {
                 biased;
+                // An endpoint is the master's address. It is retired when the sentinels report another master.
                 () = endpoint.retired.wait() => Err(StepError::not_sent(MASTER_CHANGED)),
                 result = Self::handshake(server, &config, &endpoint, on_push) => result,
             }
@@ -72,6 +75,7 @@ impl Connection {
             let config = server.config.with_login(&login);
             let started = Instant::now();
             let opened = time::timeout(timeout, opening(config)).await;
+            // The next attempt derives its timeout from this duration.
             server.connect_pace.note(started.elapsed());
             opened.map_err(timed_out)?
         })
@@ -84,6 +88,7 @@ impl Connection {
         endpoint: &Arc<Endpoint>,
         on_push: PushHandler,
     ) -> Result<Self, StepError> {
+        // The connection counts as closed once the `redis` crate reports a disconnection, or drops this handler.
         let closed = Arc::new(AtomicBool::new(false));
         let closing = SetOnDrop(Arc::clone(&closed));
         let on_push = move |push: PushInfo| {
@@ -104,6 +109,7 @@ impl Connection {
         }
         server.count_request();
         let sent = server.now();
+        // 0 is the number of replies to skip, so all of them are returned.
         let replies = driver
             .multiplexed
             .send_packed_commands(&commands, 0, commands.len())
@@ -116,6 +122,7 @@ impl Connection {
             server: Arc::clone(server),
             endpoint: Arc::clone(endpoint),
             offset: ServerOffset::new(server_time, sent, received),
+            // This is the reply to `CLIENT SETNAME`. The connection also works without a name.
             is_named: !matches!(replies[1], Value::ServerError(_)),
             has_refused_slots: AtomicBool::new(false),
             driver,
@@ -125,6 +132,7 @@ impl Connection {
         if config.learns_uptime() {
             let until = Instant::now() + connect_timeout(server);
             match connection.request(redis::cmd("INFO").arg("server"), until).await {
+                // The request got no reply, so the connection is of no use.
                 Err(error) if !error.is_final() => return Err(error),
                 // If the server refuses `INFO`, that error is stored in place of the uptime. The connection is still
                 // usable.
@@ -136,6 +144,8 @@ impl Connection {
 }
 
 /// The timeout for connecting. It grows beyond the configured one if the previous attempt was slow.
+///
+/// That growth is bounded in proportion to a lease. No particular lock is involved here, so the default lease is used.
 fn connect_timeout(server: &Server) -> Duration {
     server
         .connect_pace
@@ -170,7 +180,8 @@ fn check_replies(server: &Server, replies: &[Value]) -> Result<u64, Cause> {
         }
     }
     check_version(hello).map_err(|message| Cause::Refused(Refusal::TooOld, message))?;
-    // During a failover the sentinels may report a server that is not yet, or no longer, a master.
+    // During a failover the sentinels may report a server that is not yet, or no longer, a master. Without sentinels,
+    // `role` is empty.
     if !role.iter().all(is_master) {
         let message = "the server that the sentinels report is not a master";
         return Err(Cause::Refused(Refusal::ReadOnly, message.to_owned()));

@@ -6,7 +6,7 @@
 //!
 //! [`handshake`] opens a connection, and [`sharding`] finds out whether its address stands for several servers.
 //!
-//! The futures are boxed, so that they are compiled once and do not enlarge the futures of their callers.
+//! Most futures here are boxed, so that they are compiled once and do not enlarge the futures of their callers.
 
 pub(crate) mod admin;
 mod handshake;
@@ -51,10 +51,11 @@ pub(super) struct Connection {
     /// Identifies the connection within this process.
     pub(super) id: u64,
     pub(super) server: Arc<Server>,
+    /// The address of the server. It is *retired* when the sentinels report another master.
     pub(super) endpoint: Arc<Endpoint>,
     /// The estimate of the server's clock, from which requests get their use-by.
     pub(super) offset: ServerOffset,
-    /// Whether the server accepted the connection's name.
+    /// Whether the server accepted `CLIENT SETNAME`, so that `CLIENT LIST` shows this keeper.
     pub(super) is_named: bool,
     /// Whether the server has refused a script because its keys were in different slots.
     has_refused_slots: AtomicBool,
@@ -81,8 +82,9 @@ impl Connection {
 
     /// Runs a script with `EVALSHA`, and sends its source if the server lacks it. The caller enforces the timeout.
     pub(super) async fn evaluate(&self, script: &Script, command: &Cmd, follow_ups: &FollowUps<'_>) -> RepliesResult {
-        // A server that turns out to check slots refuses the first try. `send` records that, so the second try uses the
-        // clock key of the right slot, and ends the loop.
+        // A script that grants a lock also uses the *clock key*, which all names share for their fencing tokens. A
+        // server that requires all keys of a script to be in one slot therefore refuses the first try. `send` records
+        // that, so the second try uses a clock key in the lock's own slot, and ends the loop.
         loop {
             let checks_slots = self.checks_slots();
             let in_slot = checks_slots.then(|| self.call_in_slot(script, command));
@@ -104,6 +106,7 @@ impl Connection {
         let keys = keys_of(call);
         let mut copy = Cmd::with_capacity(call.args_iter().len(), words_of(call).map(<[u8]>::len).sum());
         copy.arg("EVALSHA");
+        // A script has a second variant for sharded pub/sub, with another hash.
         copy.arg(script.variant(self.server.config.sharded).1).arg(keys.len());
         for key in &keys {
             match key.strip_prefix(CLOCK_KEY) {
@@ -111,6 +114,7 @@ impl Connection {
                 None => copy.arg(key),
             };
         }
+        // The arguments follow `EVALSHA`, the hash, the number of keys, and the keys.
         words_of(call).skip(3 + keys.len()).for_each(|word| _ = copy.arg(word));
         copy
     }
@@ -137,8 +141,8 @@ impl Connection {
                     result => return result,
                 }
             }
-            // The user may not run `SCRIPT`, or a proxy sends it to another server, or the script cache keeps being
-            // flushed.
+            // Loading has not helped. The user lacks the permission for `SCRIPT`, or a proxy sends that command to
+            // another server, or the script cache keeps being flushed.
             let whole_call = script.whole_call(command, config.sharded);
             match self.send(&whole_call, follow_ups()).await {
                 Err(error) if is_script_missing(&error) => Err(not_loaded(script)),
@@ -169,6 +173,8 @@ impl Connection {
     }
 
     /// Sends `PING`, and returns when any reply arrives, even an error. Never returns if the connection is broken.
+    ///
+    /// Callers use this as a sign of life, so a failure must not look like a reply.
     pub(super) async fn ping(&self) {
         let mut driver = self.driver.multiplexed.clone();
         let reply = driver.send_packed_command(&redis::cmd("PING")).await;
@@ -180,6 +186,7 @@ impl Connection {
     /// Sends a command and its follow-ups with no other command in between.
     fn send<'a>(&'a self, command: &'a Cmd, follow_ups: Vec<Cmd>) -> BoxFuture<'a, RepliesResult> {
         Box::pin(async move {
+            // A cluster's node accepts a request for a slot that is still migrating to it only after `ASKING`.
             let asking = self.server.config.asking;
             let (reply, rest) = if follow_ups.is_empty() && !asking {
                 let mut driver = self.driver.multiplexed.clone();
@@ -215,6 +222,7 @@ impl Connection {
     pub(super) fn send_all<'a>(&'a self, commands: &'a Pipeline) -> ReplyFuture<'a, Vec<Value>> {
         let mut driver = self.driver.multiplexed.clone();
         let count = commands.len();
+        // 0 is the number of replies to skip, so all of them are returned.
         Box::pin(async move { self.round_trip(driver.send_packed_commands(commands, 0, count)).await })
     }
 

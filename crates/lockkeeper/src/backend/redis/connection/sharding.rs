@@ -5,12 +5,14 @@
 //!
 //! The *probe* detects it. The client writes a key with a random name, and then looks for that key with many scripts
 //! that each have a different random first key. If one of them does not find it, that script has run on another server.
-//! Ordinary locks work without the probe, because each acquire is a script for one name. Only the doctor needs it, and
-//! a keeper with `replicas=`, whose `WAIT` would reach only one of the servers.
+//! Ordinary locks work without the probe, because each acquire is a script for one name. It has only two users. One is
+//! the *doctor*, which checks a deployment. The other is a keeper with `replicas=`, whose `WAIT` would reach only one
+//! of the servers.
 //!
-//! Slots also decide which clock key a script gets its fencing tokens from. All keepers must agree on that key, so the
-//! choice depends only on the server's own replies. Scripts use the one shared clock key until the server refuses a
-//! script because of its slots, and from then on the clock key of their slot. That refused script may be the probe.
+//! Slots also matter for the *clock key*, a key that many names share, and from which scripts take their fencing
+//! tokens. Scripts use one such key until the server refuses a script, possibly the probe, because its keys are in
+//! different slots. From then on they use the clock key of their own slot. All keepers must use the same key for a
+//! name, or its tokens could fall. So outside a cluster, only the server's own refusal causes this switch.
 
 use std::sync::atomic::Ordering;
 
@@ -65,6 +67,7 @@ impl Connection {
         if self.server.config.has_sentinels() {
             return Ok(Sharding::None);
         }
+        // An earlier probe or renewal has already revealed such a proxy.
         if self.server.is_spread() {
             return Ok(Sharding::ByProxy);
         }
@@ -75,9 +78,10 @@ impl Connection {
     /// Runs the probe in one round trip: writes a key, looks for it on all routes, and removes it.
     async fn probe_round(&self) -> Result<Sharding, StepError> {
         // The seed comes from the system, because a simulation or the application may have seeded the thread's
-        // generator.
+        // generator. Two clients could then choose the same key.
         let mut random = fastrand::Rng::with_seed(u64::from_ne_bytes(crate::base::random::bytes()));
         let key = probe_key(random.u64(..));
+        // These calls are pipelined right behind the write: all the lookups, and then the removal.
         let follow_ups = || {
             let mut routes = fastrand::Rng::with_seed(random.get_seed());
             let finds = (0..ROUTES).map(|_| probe_call(&probe_key(routes.u64(..)), &key, "find").1);
@@ -96,8 +100,8 @@ impl Connection {
             self.has_refused_slots.store(true, Ordering::Relaxed);
             return Ok(Sharding::BySlot);
         }
-        // The final removal found both the key and the script, so they existed throughout. A request that missed either
-        // of them must have run on another server.
+        // The final removal found both the key and the script, so they existed throughout. A request that missed the
+        // key (reply 0) or the script must have run on another server.
         if replies.last() == Some(&FOUND) && (replies.contains(&Value::Int(0)) || errors.iter().any(is_script_missing))
         {
             self.server.note_spread();
@@ -117,6 +121,7 @@ fn probe_key(number: u64) -> String {
     format!("{PROBE_PREFIX}{{{number:016x}}}")
 }
 
+/// Builds a call of the probe's script. `route` is its first key, which only decides where a proxy sends it.
 pub(in crate::backend::redis) fn probe_call(route: &str, key: &str, action: &str) -> ScriptCall {
     PROBE.call(&[route, key], &[&action])
 }

@@ -121,6 +121,7 @@ impl Updates {
             let transaction = Transaction::begin(&self.pool, &keys).await?;
             let mut changes = Changes(Vec::new());
             let outcome = decide(&transaction.values, &mut changes);
+            // `commit` returns `false` after a conflict, when a watched key has changed.
             if transaction.commit(&self.pool, changes.0).await? {
                 return Ok(outcome);
             }

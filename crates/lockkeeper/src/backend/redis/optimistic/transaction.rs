@@ -53,6 +53,7 @@ impl Transaction {
         for key in keys {
             commands.cmd("GET").arg(*key);
         }
+        // Reply 0 is that of `WATCH`, and reply `index` is that of the `GET` of `keys[index - 1]`.
         for (index, reply) in this.send(&commands, Effect::None).await?.into_iter().enumerate() {
             match reply {
                 Value::ServerError(error) if error.code() == "WRONGTYPE" && index > 0 => {
@@ -87,6 +88,7 @@ impl Transaction {
             }
             let replies = self.send(commands.cmd("EXEC"), Effect::Possible).await?;
             let is_written = match replies.last() {
+                // `EXEC` replies with nil if a watched key has changed.
                 Some(Value::Nil) => false,
                 Some(Value::Array(results)) => match first_error(results) {
                     // One command failed, but the others ran.

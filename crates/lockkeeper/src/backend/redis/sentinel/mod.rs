@@ -5,7 +5,8 @@
 //! then checks that this server really is a master.
 //!
 //! [`watch`] subscribes to the sentinels' announcements, so that the client learns of a failover at once. A failover
-//! retires the old [`Endpoint`]: the client stops using its connections, and stops waiting for their replies.
+//! *retires* the old master's [`Endpoint`], which represents its address: the client stops using its connections, and
+//! stops waiting for their replies.
 
 mod watch;
 
@@ -27,7 +28,9 @@ use crate::engine::{Cause, StepError};
 
 /// A client for the sentinels of one master.
 pub(super) struct Sentinels {
+    /// The settings for connections to the master.
     config: RedisConfig,
+    /// The sentinels' addresses and login, and the name under which they know the master.
     group: SentinelConfig,
     /// The connection settings of each sentinel.
     members: Vec<RedisConfig>,
@@ -46,13 +49,14 @@ struct MasterState {
     next_lookup: u64,
     /// Lookups with a lower number began before the current master was found. Their result must not replace it.
     stale_below: u64,
-    /// The new master that a sentinel has announced, until a majority confirms it.
+    /// The new master that a sentinel has announced, until a majority confirms it. Only [`watch`] uses this field.
     announced: Option<HostAndPort>,
 }
 
 impl Sentinels {
     pub(super) fn new(config: &RedisConfig, group: &SentinelConfig) -> Self {
         let mut template = config.with_login(&group.login);
+        // A sentinel has no databases, so the connection must not select the one that the URL names for the master.
         template.database = 0;
         let members = group.hosts.iter().map(|(host, port)| template.at(host, *port));
         Self {
@@ -77,6 +81,7 @@ impl Sentinels {
         let mut votes: Vec<Option<HostAndPort>> = Vec::new();
         let mut failures = Vec::new();
         let mut most_votes = 0;
+        // Go on only while the leading address could still reach a majority with the replies that are outstanding.
         while most_votes + pending.len() >= self.group.majority()
             && let Some(reply) = pending.next().await
         {
@@ -89,6 +94,7 @@ impl Sentinels {
                     most_votes = count.max(most_votes);
                     votes.push(Some(address));
                 }
+                // This sentinel does not know the master's name.
                 Ok(None) => votes.push(None),
                 Err(error) => failures.push(error),
             }
@@ -146,6 +152,7 @@ impl Sentinels {
         let mut command = redis::cmd("SENTINEL");
         command.arg(subcommand).arg(&self.group.master);
         let reply = async move {
+            // This connection subscribes to nothing, so its handler for push messages just drops them.
             let mut driver = connect(sentinel, &self.config, Box::new(drop)).await?;
             match driver.multiplexed.send_packed_command(&command).await {
                 Ok(Value::ServerError(error)) => Err(server_refused(&self.config, &error)),
@@ -166,6 +173,8 @@ impl Sentinels {
     }
 
     /// Records the result of a lookup. If the master has changed, retires the old endpoint.
+    ///
+    /// Returns the endpoint to use. That stays the current one if the lookup is stale (see `MasterState::stale_below`).
     fn adopt(&self, address: HostAndPort, lookup: u64) -> Arc<Endpoint> {
         let mut state = lock(&self.state);
         if let Some((current, endpoint)) = &state.master

@@ -25,7 +25,8 @@ const FAILOVER_CHANNEL: &str = "+switch-master";
 const MAX_LOOKUPS: u32 = 30;
 
 impl Sentinels {
-    /// Starts one subscriber for each sentinel, and one task that verifies their announcements.
+    /// Starts one subscriber for each sentinel, and one task that verifies their announcements. They run on `keeper`,
+    /// the runtime of the keeper's thread.
     pub(crate) fn watch(self: &Arc<Self>, keeper: &Handle) {
         for sentinel in &self.members {
             spawn(keeper, Arc::clone(self).stay_subscribed(sentinel.clone()));
@@ -41,6 +42,8 @@ impl Sentinels {
             self.recheck.notified().await;
             let mut backoff = Backoff::new();
             for _ in 0..MAX_LOOKUPS {
+                // `endpoint` is the lookup. If a majority reports a new master, it also switches the client to that
+                // master.
                 if let Err(error) = self.endpoint().await {
                     tracing::debug!(?error, "no majority of the sentinels");
                 }
@@ -72,7 +75,8 @@ impl Sentinels {
         }
     }
 
-    /// Subscribes to one sentinel, and returns when that connection is lost. Returns `None` if subscribing failed.
+    /// Subscribes to one sentinel, and returns when that connection is lost. Returns `Some(())` then, or `None` if
+    /// subscribing failed.
     async fn subscribe(self: &Arc<Self>, sentinel: &RedisConfig) -> Option<()> {
         let disconnected = Arc::new(Notify::new());
         let sentinels = Arc::downgrade(self);
@@ -96,6 +100,7 @@ impl Sentinels {
         let mut driver = timeout(self.query_timeout(), subscribing).await.ok()??;
         // A failover may have been announced before the subscription took effect, so look up the master again.
         self.recheck.notify_one();
+        // A connection can also die without any notice. So until it reports a disconnection, ping it regularly.
         while timeout(PING_INTERVAL, disconnected.notified()).await.is_err() {
             let reply = timeout(
                 self.query_timeout(),
@@ -110,7 +115,9 @@ impl Sentinels {
     }
 }
 
-/// Parses `<name> <old host> <old port> <new host> <new port>`. Returns the new address if the name is `master`.
+/// Parses an announcement, and returns the new address if it is about the master with the name `master`.
+///
+/// `data` has the channel and then the message, `<name> <old host> <old port> <new host> <new port>`.
 fn switched_to(data: &[Value], master: &str) -> Option<HostAndPort> {
     let words: Vec<&str> = text(data.get(1)?)?.split(' ').collect();
     match words.as_slice() {

@@ -2,7 +2,8 @@
 //!
 //! The contender's list `entries` must cover everything that the owner id has on the servers. That is hard after a
 //! write without a reply, which may have added an entry or may still add one. The contender is then *unresolved*.
-//! Before it leaves, it settles the session, which stops the write for good, and then reads which entries exist.
+//! Before it *leaves* the queue, which means removing all its entries, it calls `Session::settle`. That stops the write
+//! for good, so a read then shows which entries exist.
 
 use std::slice::from_ref;
 
@@ -21,7 +22,8 @@ impl Contender {
         self.set_standing(Standing::Idle);
         if self.is_unresolved {
             self.session.settle().await?;
-            let snapshot = self.read(true).await?;
+            let must_be_durable = true;
+            let snapshot = self.read(must_be_durable).await?;
             self.entries = self.own_entries(&snapshot);
             self.is_unresolved = false;
         }
@@ -35,8 +37,10 @@ impl Contender {
         }
         let removed = self.session.remove(&entries).await;
         // A removal that has failed may still run later. If these entries became a hold in the meantime, it would end
-        // that hold unnoticed. So the contender gives them up.
+        // that hold unnoticed. So the contender gives them up: in the state `Idle` it neither waits nor holds, and only
+        // removes what is left.
         let removed = removed.inspect_err(|_| self.set_standing(Standing::Idle))?;
+        // Show the services that the store is replying, so that they do not take a burst for silence.
         self.engine.note_reply();
         let is_removed = |own: &Entry| entries.iter().any(|gone| gone.key == own.key);
         self.entries.retain(|own| !is_removed(own));
@@ -75,6 +79,8 @@ impl Contender {
         self.entries = found;
     }
 
+    /// Reads the name. The snapshot may have only the entries that matter to this owner id. `must_be_durable` requires
+    /// that no crash or failover can undo what the read returns.
     pub(super) async fn read(&mut self, must_be_durable: bool) -> Result<Snapshot, StepError> {
         let read = NameChange {
             must_be_durable,
@@ -87,7 +93,8 @@ impl Contender {
     /// session.
     ///
     /// Such an entry disappears when its own session expires, however long the current session lasts. So it must never
-    /// become a hold. It gets another owner id here, and the contender waits for it like for any other caller's entry.
+    /// become a hold. In the snapshot, its owner id is therefore replaced with its key, and the contender waits for it
+    /// like for any other caller's entry.
     async fn commit_in_session(&mut self, change: &NameChange) -> Result<(bool, Snapshot), StepError> {
         let mut committed = self.session.commit(from_ref(change)).await?;
         let mut snapshot = committed.snapshots.remove(0);
@@ -104,8 +111,8 @@ impl Contender {
         snapshot.entries.iter().filter(is_own).cloned().collect()
     }
 
-    /// Whether the entry belongs to the current session. A moved entry may still have the key that its first session
-    /// gave it, so it is recognized by being in `entries`.
+    /// Whether the entry belongs to the current session. `has_added` judges by the entry's key. An entry that has moved
+    /// here from a waiter's shorter session may still have its old key, so it is recognized by being in `entries`.
     fn is_in_session(&self, entry: &Entry) -> bool {
         self.session.has_added(entry) || self.entries.iter().any(|own| own.key == entry.key)
     }

@@ -55,7 +55,8 @@ pub(super) type ReplySender<T> = oneshot::Sender<Result<T, StepError>>;
 /// A step for a contender, with the channel for its reply.
 #[derive(Debug)]
 pub(super) enum ContenderStep {
-    /// Acquires the object or waits for it. The reply comes with the waiter's [stamp](Contender::stamp).
+    /// Acquires the object or waits for it. The reply comes with the waiter's [stamp](Contender::stamp), a number that
+    /// orders it among the other waiters.
     Acquire(ReplySender<(Acquired, u64)>),
     /// Reads the entries, and extends the lease if they still exist.
     Renew(Duration, ReplySender<Renewed>),
@@ -71,9 +72,10 @@ pub(super) struct ContenderHandle {
 
 /// When the lease of a hold ends, or `None` while the owner id has no hold. The engine and the contender share it.
 ///
-/// A background renewal only raises this time. It needs no request, because heartbeats keep the entries alive and a
-/// watch reports their removal. The renewal does not go through the contender's channel either. It would have to wait
-/// its turn there, and the contender may be stuck in a read on a silent connection.
+/// A background renewal, which is the keeper's automatic one, only raises this time. It needs no request, because
+/// heartbeats keep the entries alive and a watch reports their removal. The renewal does not go through the contender's
+/// channel either. It would have to wait its turn there, and the contender may be stuck in a read on a silent
+/// connection.
 #[derive(Debug, Default)]
 pub(super) struct LeaseEnd(Mutex<Option<Moment>>);
 
@@ -91,7 +93,7 @@ impl LeaseEnd {
         *lock(&self.0) = end;
     }
 
-    /// Ends the lease if it has run out at `now`. Otherwise returns when it ends.
+    /// Ends the lease if it has run out at `now`. Returns when it will end, or `None` if there is no hold any more.
     fn expire(&self, now: Moment) -> Option<Moment> {
         let mut end = lock(&self.0);
         *end = end.filter(|end| *end > now);
@@ -119,8 +121,8 @@ pub(super) struct Contender {
     pub(super) step: Acquire,
     /// The session of the entries.
     pub(super) session: SessionUse,
-    /// Whether `session` is [only for waiting](waiting_session), so that the entries must move before the grant is
-    /// reported.
+    /// Whether `session` is a shorter one [only for waiting](waiting_session). The entries must then move to the
+    /// session of the lease before the grant is reported.
     must_move: bool,
     /// The entries that the owner id is known to have on the servers.
     pub(super) entries: Vec<Entry>,
@@ -138,7 +140,8 @@ pub(super) struct Contender {
     /// A retry that is already in the channel then gets that busy reply from memory. Finding a lock busy can take
     /// several round trips. If each retry started again on a slow server, they might all time out.
     has_unread_busy: bool,
-    /// When the contender will remove its entries, unless a renewal has raised `lease_end` by then.
+    /// When the contender will remove its entries, unless a renewal has raised `lease_end` by then. `Moment::MAX` means
+    /// never, here and in `next_check`.
     expires: Moment,
     lease_end: Arc<LeaseEnd>,
     /// When a holder that has no watch will read its entries, and start to watch them.
@@ -160,6 +163,7 @@ pub(super) async fn run(
                 let contender = Contender::new(&engine, &step, session, &lease_end);
                 contender.serve(&mut steps).await;
             }
+            // No session could be opened, so the owner id has no entries. Reply to the next step accordingly.
             Err(error) => match steps.try_recv() {
                 Ok(ContenderStep::Acquire(reply)) => drop(reply.send(Err(error))),
                 Ok(ContenderStep::Renew(.., reply)) => drop(reply.send(Ok(Renewed::Gone))),
@@ -168,8 +172,8 @@ pub(super) async fn run(
             },
         }
         lease_end.set(None);
-        // The engine sends steps under this lock. So no step can arrive between the check and the removal, and get
-        // lost.
+        // The engine sends steps under this lock. So no step can arrive between the check and the removal of this
+        // contender, and get lost.
         let mut contenders = lock(&engine.contenders);
         if steps.is_empty() {
             contenders.remove(&(step.target.name.clone(), step.owner));
@@ -226,18 +230,22 @@ impl Contender {
                 biased;
                 Some(step) = steps.recv() => self.perform(step).await,
                 event = watched => self.changed(event).await,
+                // Some session of the keeper was lost. The check below finds out whether it is this one.
                 () = &mut session_lost => session_lost.set(engine.session_lost.notified()),
                 () = sleep(left), if self.expires < Moment::MAX => {
+                    // A renewal may have postponed the expiry. If not, remove the entries, and retry after a failure.
                     self.expires = self.lease_end.expire(self.engine.now()).unwrap_or(self.expires);
                     if self.expires <= self.engine.now() && self.leave().await.is_err() {
                         self.expires = self.engine.now().plus(backoff.next());
                     }
                 }
+                // A holder starts its watch. `_slot` counts against `MAX_HOLDER_CHECKS` until the read is done.
                 _slot = check_slot, if is_unwatched => {
                     drop(self.check_entries().await);
                     self.next_check = self.engine.now().plus(WATCH_DELAY);
                 }
             }
+            // Keep a missed busy reply only for a retry that is already in the channel.
             self.has_unread_busy &= !steps.is_empty();
             if self.entries.is_empty() && !self.is_unresolved && !self.has_unread_busy {
                 return;
@@ -259,9 +267,11 @@ impl Contender {
 
     async fn perform(&mut self, step: ContenderStep) {
         match step {
+            // A closed channel means that the caller has stopped waiting for the reply.
             ContenderStep::Acquire(reply) if reply.is_closed() => {}
             ContenderStep::Acquire(reply) => {
                 let unread = reply.send(self.acquire().await.map(|acquired| (acquired, self.stamp())));
+                // A try has no `waiting`. If the caller is gone, `send` returns the unsent result inside `Err`.
                 self.has_unread_busy = self.step.waiting.is_none() && matches!(unread, Err(Ok((Acquired::Busy(_), _))));
             }
             ContenderStep::Renew(.., reply) if reply.is_closed() => {}
@@ -276,6 +286,7 @@ impl Contender {
         let is_known = match self.standing {
             Standing::Idle | Standing::Waiting { .. } if self.has_unread_busy => true,
             Standing::Idle => false,
+            // A recent busy result is reused if a watch will report changes, and it has no time that could be stale.
             Standing::Waiting { busy, .. } => is_fresh && self.watch.is_some() && busy.time_left.is_none(),
             Standing::Holding(_) => is_fresh || self.check_entries().await?,
         };
@@ -312,8 +323,10 @@ impl Contender {
 
     /// Asks the servers for the object, and updates the standing.
     ///
-    /// A queued waiter keeps its position after a transient error. After other errors, the entries are removed.
+    /// A queued waiter keeps its position after a transient error. After other errors, the entries are removed: at
+    /// once, or by the timer in `serve` if a write has an unknown outcome.
     async fn contend(&mut self) -> Result<(), StepError> {
+        // First remove anything that an earlier attempt has left.
         if matches!(self.standing, Standing::Idle) {
             self.leave().await?;
         }
@@ -330,6 +343,7 @@ impl Contender {
     /// Acquires the object or waits for it, in the present session.
     async fn request(&mut self) -> Result<Standing, StepError> {
         match self.step.from.clone() {
+            // An upgrade or a downgrade of a read-write lock. `from` is the owner id of the hold that it replaces.
             Some(from) => self.convert(&from).await,
             None if self.step.target.spec.kind == ObjectKind::Semaphore => self.acquire_permits().await,
             None => self.enqueue().await,
@@ -338,7 +352,8 @@ impl Contender {
 
     /// The *stamp* of a reply: a number that orders the waiters of a name like their entries in the queue.
     ///
-    /// It is 0 unless the owner id is queued and has a watch that will wake it.
+    /// The services use it to let only the earliest local waiter poll. It is 0 unless the owner id is queued and has a
+    /// watch that will wake it.
     fn stamp(&self) -> u64 {
         let entry = self
             .entries
@@ -359,6 +374,7 @@ impl Contender {
         }
         self.confirmed = self.engine.now();
         self.next_check = self.confirmed.plus(WATCH_DELAY.min(lease_of(&self.step) / 3));
+        // An idle contender removes its entries at once, a waiter never, and a holder at the end of its lease.
         self.expires = match standing {
             Standing::Idle => {
                 self.watch = None;
@@ -385,13 +401,16 @@ impl Contender {
             return;
         };
         match event {
+            // The entry ahead is gone and no other is ahead, so the lock is granted. The tokens are those that the
+            // store has fixed when it added the entry, or else those for the revision of that removal.
             Ok(WatchEvent::FirstRemoved { revision, none_ahead }) if is_next || none_ahead => {
                 let fixed = self.entries.first().and_then(|entry| entry.token);
                 self.set_standing(Standing::Holding(
                     fixed.unwrap_or_else(|| self.session.tokens_at(revision)),
                 ));
             }
-            // The error can be dropped. The waiter is woken below, and its retry reports the error if that persists.
+            // Something else has changed, so read the queue again. An error can be dropped. The waiter is woken below,
+            // and its retry reports the error if that persists.
             Ok(_) => drop(self.contend().await),
             Err(_) => sleep(MIN_POLL_PAUSE).await,
         }
@@ -401,6 +420,7 @@ impl Contender {
     /// Signals the waiter of this owner id, so that it retries its acquire.
     fn wake_waiter(&self) {
         if let Some(waiter) = self.engine.waiter_signals.get(self.step.owner.as_str()) {
+            // `None` is a signal without content.
             waiter.message(None);
         }
     }
@@ -414,15 +434,18 @@ impl Contender {
 
     /// Returns whether all entries of the hold still exist, and starts to watch them.
     async fn check_entries(&mut self) -> Result<bool, StepError> {
-        let mut snapshot = self.read(false).await?;
-        // This read counts as a reply of the store. Each new holder makes one, and in a burst the later acquires wait
-        // behind those reads, which must not look like silence. `read` does not note replies itself, because it also
-        // runs after a failed write. A store that serves reads but cannot commit would then look merely slow for ever.
+        let must_be_durable = false;
+        let mut snapshot = self.read(must_be_durable).await?;
+        // Count this read as a reply of the store. Each new holder makes such a read, and in a burst the later acquires
+        // wait behind them. If the reads did not count, those acquires would take the store for silent, and time out.
+        // `read` does not note replies itself, because it also runs after a failed write. A store that serves reads but
+        // cannot commit would then look merely slow for ever.
         self.engine.note_reply();
         if self.own_entries(&snapshot).len() < self.entries.len() {
-            // Confirm the loss with a durable read. After a PostgreSQL failover, the old primary still serves plain
-            // reads, although it lacks the newest entries.
-            snapshot = self.read(true).await?;
+            // Confirm the loss with a durable read, one whose result no failover can undo. After a PostgreSQL failover,
+            // the old primary still serves plain reads, although it lacks the newest entries.
+            let must_be_durable = true;
+            snapshot = self.read(must_be_durable).await?;
         }
         let own = self.own_entries(&snapshot);
         let found = own.len();
@@ -441,6 +464,7 @@ impl Contender {
         // The contender keeps retrying the removal after a failure. So the error must say that the release may take
         // effect, and the caller's retry may find nothing left to release.
         let all_existed = self.leave().await.map_err(|error| StepError::possible(error.cause))?;
+        // `Some(0)` reports a released hold with no pub/sub receivers, and `None` that there was no hold.
         Ok(Released::of((is_held && all_existed).then_some(0)))
     }
 }

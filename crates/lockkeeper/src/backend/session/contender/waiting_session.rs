@@ -5,6 +5,9 @@
 //!
 //! A holder needs the long session, so that its hold survives an outage, but a waiter does not. So the caller waits in
 //! a session of at most 30 seconds. When its turn comes, one transaction moves its entry to the session of its lease.
+//!
+//! There are two exceptions. ZooKeeper cannot move entries, and a caller may want more permits than one transaction can
+//! move. Such callers wait in the session of their lease.
 
 use std::slice::from_ref;
 use std::time::Duration;
@@ -24,6 +27,7 @@ impl Contender {
     /// It first tries once in the session of its lease, without waiting, so that a free lock needs no move.
     pub(super) async fn request_in_short_session(&mut self) -> Result<Standing, StepError> {
         if let Some(timeout) = self.shorter_timeout() {
+            // Without `waiting`, the step is a try.
             let waiting = self.step.waiting.take();
             let tried = self.request().await;
             self.step.waiting = waiting;
@@ -50,16 +54,20 @@ impl Contender {
         let target = self.engine.session(lease_of(&self.step)).await?;
         let Committed { is_applied, snapshots } = self.commit_move(&*target).await?;
         self.engine.note_reply();
+        // A retry of the move fails its condition if the first request has already moved the entries. The snapshot then
+        // shows them in `target`.
         let is_moved = |entry: &Entry| entry.belongs_to(&self.step.owner) && target.has_added(entry);
         let has_moved = is_applied || snapshots[0].entries.iter().any(is_moved);
         let granted = self.entries.len();
         if has_moved {
+            // If a failover undoes the move, the old session must remove the entries that come back.
             self.session.note_moved(&self.entries);
             self.session = target;
             self.must_move = false;
             self.watch = None;
             self.note_entries(&snapshots[0]);
         }
+        // `Idle` gives up the grant. The contender then removes the entries that are left.
         if !has_moved || self.entries.len() < granted {
             self.set_standing(Standing::Idle);
         }
@@ -74,6 +82,7 @@ impl Contender {
         let step = &self.step;
         let change = NameChange::moving(&step.target.name, &step.owner, &self.entries, step.candidate.as_ref());
         let mut result = target.commit(from_ref(&change)).await;
+        // A reply, or an error without effect, leaves no doubt about the outcome.
         if !result.as_ref().is_err_and(|error| error.effect == Effect::Possible) {
             return result;
         }
@@ -83,19 +92,22 @@ impl Contender {
         {
             if !error.is_transient() {
                 // Retrying may never succeed, for example on a server that is out of space. So give up the grant, and
-                // remove the old entries. If they all still existed, the move has not run, and cannot run later.
+                // remove the old entries. If they all still existed, the move has not run. It cannot run later either,
+                // because it requires the old entries to exist.
                 self.set_standing(Standing::Idle);
                 if self.session.remove(&change.remove).await == Ok(change.remove.len()) {
                     break;
                 }
             }
             sleep(backoff.next()).await;
+            // `settle` makes sure that the earlier requests for the move can no longer run.
             result = match target.settle().await {
                 Ok(()) => target.commit(from_ref(&change)).await,
                 Err(error) => Err(error),
             };
         }
-        // A delayed move could still put these entries into the lost session, so they must never become a hold.
+        // If the error remains because `target` is lost, a delayed move could still put the entries into that session,
+        // where they would expire unnoticed. So they must never become a hold.
         result.inspect_err(|_| self.set_standing(Standing::Idle))
     }
 }

@@ -3,7 +3,9 @@
 //! The engine uses them through the trait `NameAccess`, for example for inspections and forced releases. A session
 //! passes its own removals to this module too.
 //!
-//! A removal is normally a transaction, which deletes the entry's key only if the key still belongs to that entry.
+//! A removal is normally a transaction, which deletes the entry's key only if the key still belongs to that entry. The
+//! check is needed because a keeper reuses a few keys, its *slots*, for one entry after another. The key's value tells
+//! those entries apart. A *foreign* entry is one of another library, such as etcd's Go client.
 //!
 //! These calls must also work when etcd is *full*, which means that its database has reached its space quota. A full
 //! etcd grants no lease, so no session can be opened. Older versions then also refuse the transaction of a removal, but
@@ -26,13 +28,16 @@ use crate::error::Refusal;
 
 impl NameAccess for EtcdClient {
     fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
-        self.read_name(name, false).boxed()
+        let is_inspection = false;
+        self.read_name(name, is_inspection).boxed()
     }
 
     fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
-        self.read_name(name, true).boxed()
+        let is_inspection = true;
+        self.read_name(name, is_inspection).boxed()
     }
 
+    /// Reads several names, without conditions. `may_lag` allows the read to miss the latest writes of other clients.
     fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>> {
         Box::pin(async move {
             Ok(self
@@ -43,6 +48,7 @@ impl NameAccess for EtcdClient {
     }
 
     fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
+        // Without entries to watch, any change of the name counts.
         self.watch(seen, Vec::new())
     }
 
@@ -53,8 +59,10 @@ impl NameAccess for EtcdClient {
     fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize> {
         Box::pin(async move {
             let mut removed = 0;
+            // Each removal is a nested transaction, whose own operation also counts against etcd's limit.
             for chunk in entries.chunks(MAX_OPERATIONS - 1) {
                 removed += match self.remove_chunk(chunk).await {
+                    // An earlier chunk has removed entries, so the call has had an effect.
                     Err(error) if removed > 0 => return Err(StepError::possible(error.cause)),
                     result => usize::try_from(result?).unwrap_or(0),
                 };
@@ -93,13 +101,14 @@ impl EtcdClient {
     /// Removes one entry, and returns 1 if it existed. The request may share a transaction with others (see
     /// `group.rs`).
     async fn remove_one(&self, entry: &Entry) -> Result<i64, StepError> {
+        // `prefix` is the start of all keys of the entry's name.
         let (prefix, _) = self.root.split(entry.key.as_bytes()).unwrap_or_default();
         match self.transact(&[prefix], removal(entry)).await {
             Ok(response) => Ok(response.succeeded.into()),
             Err(error) if is_full(&error) => match self.delete(entry).await? {
                 // The key is gone, but the failed transaction may have deleted it: etcd can apply the write that
-                // exceeds its quota, and still reply with an error. So report that error instead of "not found". This
-                // happens only once, because a retry finds the slot already free.
+                // exceeds its quota, and still reply with an error. So report that error instead of "not found". `free`
+                // returns true only the first time, so a retry does report "not found".
                 0 if self.slots.free(StoredKey::of(entry)) => Err(error),
                 deleted => Ok(deleted),
             },
@@ -145,8 +154,9 @@ pub(super) fn still_exists(entry: &Entry) -> Compare {
     let StoredKey { key, value } = StoredKey::of(entry);
     match value {
         Some(value) => Compare::has_value(key, value),
-        // Go's client uses the same key again for its next entry.
+        // Go's client uses the same key again for its next entry. An entry's position is its key's create revision.
         None if entry.is_foreign => Compare::created_at(key, entry.position),
+        // Lockkeeper's other keys are used only once, except that all marks of a job share one.
         None => Compare::exists(key),
     }
 }

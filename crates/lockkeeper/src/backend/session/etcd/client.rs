@@ -40,13 +40,15 @@ const MAX_IN_FLIGHT: usize = 64;
 #[derive(Debug)]
 pub(super) struct EtcdClient {
     pub(super) config: Arc<SessionConfig>,
+    /// The start of all keys, from the URL's path.
     pub(super) root: KeyRoot,
     pub(super) round_trips: AtomicU64,
     pub(super) this: Weak<Self>,
-    /// The writes that wait to share a transaction.
+    /// The writes that wait to share a transaction with others. Such writes form a *group*.
     pub(super) grouping: Mutex<Grouping<QueuedWrite>>,
     /// The running watches.
     pub(super) feeds: Arc<Feeds>,
+    /// The keys that this client reuses for new entries, and which of them are in use.
     pub(super) slots: SlotTable,
     /// The shortest and the longest timeout of all sessions so far. Both start at the default lease.
     timeouts: Mutex<(Duration, Duration)>,
@@ -98,12 +100,14 @@ impl EtcdClient {
         (*shortest, *longest) = (timeout.min(*shortest), timeout.max(*longest));
     }
 
-    /// How long the client waits for a reply before it probes the member, and again before it tries other members.
+    /// How long the client waits for a reply before it probes the member, and again before it tries other members. The
+    /// delay shrinks with the shortest session timeout, so that a switch comes before that session expires.
     fn hedge_delay(&self) -> Duration {
         hedge_delay(self.config.options.response_timeout.min(lock(&self.timeouts).0 / 4))
     }
 
-    /// How long the client waits for a reply before it gives up the connection.
+    /// How long the client waits for a reply before it gives up the connection. On a slow cluster this time grows,
+    /// within a bound that depends on the longest session timeout.
     pub(super) fn reply_timeout(&self) -> Duration {
         self.reply_pace
             .silence_timeout(self.config.options.response_timeout, lock(&self.timeouts).1)
@@ -111,12 +115,14 @@ impl EtcdClient {
 
     /// Sends a request that changes no key. It is safe to retry, so its errors never report a possible effect.
     pub(super) fn read<R: Rpc>(&self, request: R) -> SessionFuture<'_, R::Response> {
-        self.call(request, false).boxed()
+        let is_write = false;
+        self.call(request, is_write).boxed()
     }
 
-    /// Sends a request that must run at most once.
+    /// Sends a request that must not run twice. It is retried only if it certainly had no effect.
     pub(super) fn write<R: Rpc>(&self, request: R) -> SessionFuture<'_, R::Response> {
-        self.call(request, true).boxed()
+        let is_write = true;
+        self.call(request, is_write).boxed()
     }
 
     /// Sends a request, and retries it at most once on a new connection.
@@ -139,8 +145,10 @@ impl EtcdClient {
                     return Ok(response);
                 }
                 Err(error) if is_write => error,
+                // A read has no effect, even if it has run.
                 Err(error) => StepError::none(error.cause),
             };
+            // `take` allows only one retry.
             let may_retry = retry_until.take().is_some_and(|until| Instant::now() < until);
             if !(may_retry && error.effect == Effect::None && is_member_fault(&error)) {
                 return Err(error);
@@ -201,6 +209,7 @@ impl EtcdClient {
         Box::pin(async move {
             let asked = Instant::now();
             let mut last_search = self.last_search.lock().await;
+            // If another search has ended while this caller waited for the lock, use its result.
             if let Some((result, ended)) = &*last_search
                 && *ended > asked
             {
@@ -210,9 +219,12 @@ impl EtcdClient {
             // Reuse the auth token only if the last search succeeded. A rebuilt cluster may never respond to an old
             // token.
             let token = last_search.as_ref().and_then(|(last, _)| last.as_ref().ok()?.token());
+            // Two candidates race, and the first `Ok` wins. Candidate 0 probes the current connection. Candidate 1
+            // opens a new one, and starts only if the probe has failed or is slow.
             let attempt = |candidate| match candidate {
                 0 => check_member(current.clone()).map_ok(Ok).boxed(),
-                // `map(Ok)` makes a failure to connect end the race too, instead of waiting for the probe.
+                // `map(Ok)` wraps even a failure to connect in `Ok`. So that failure ends the race too, and the search
+                // does not keep waiting for the probe.
                 _ => self.connect(current.as_deref(), token.clone()).map(Ok).boxed(),
             };
             let race = Race::staggered(self.hedge_delay()).run(2, attempt);
@@ -234,8 +246,8 @@ impl EtcdClient {
             .connect_pace
             .connect_timeout(self.config.options.connect_timeout, longest);
         if old.is_some_and(|old| !old.is_retired()) {
-            // The old member may only be slow. A failure here ends the search, so wait long enough for the reply to its
-            // probe.
+            // The old member may only be slow. A failure to connect ends the search, and with it the probe of that
+            // member. So do not time out before the probe's reply is overdue.
             timeout = timeout.max(self.reply_timeout());
         }
         let search = HostSearch {

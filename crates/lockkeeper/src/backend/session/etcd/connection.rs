@@ -42,7 +42,7 @@ pub(super) struct MemberConnection {
     grpc: Grpc<Channel>,
     /// Locked during a login, so that concurrent requests share one. Each login costs the server a password hash.
     token: Mutex<AuthToken>,
-    /// The Raft term of the latest probe; 0 before the first.
+    /// The Raft term that the latest `probe` has seen, or 0 before the first. The term rises with each leader election.
     term: AtomicU64,
     /// Is set when the connection is retired, with the reason.
     retirement: SetOnce<Cause>,
@@ -66,6 +66,7 @@ impl MemberConnection {
             retirement: SetOnce::new(),
         };
         if needs_login {
+            // `None`: there is no rejected token to replace.
             connection.log_in(None).await?;
         }
         connection.probe().await?;
@@ -77,6 +78,8 @@ impl MemberConnection {
     ///
     /// Returns the Raft term of that leader, or a later term.
     pub(super) async fn probe(&self) -> Result<u64, StepError> {
+        // Any key that the user may read will do. `fence(0)` is `lockkeeper_session:0` below the URL's path, which no
+        // session uses.
         let read = RangeRequest::key(&KeyRoot::new(&self.config.root).fence(0));
         let term = self.call(&read).await?.header.raft_term;
         self.term.fetch_max(term, Ordering::Relaxed);
@@ -101,6 +104,7 @@ impl MemberConnection {
         let first = async { self.watch(requests).await?.message().await };
         let failed = |status| StepError::none(self.error(&status).cause);
         match first.await.map_err(failed)? {
+            // The request has asked for the id 1, so 0 means that the server has ignored it.
             Some(response) if response.watch_id == 0 && !response.canceled => {
                 let why = "this is etcd's gRPC proxy, which merges keep-alives, so its replies cannot prove that a \
                            lock is still held; name the members in the URL, or use a TCP proxy such as etcd gateway";
@@ -184,7 +188,8 @@ impl MemberConnection {
     /// Converts a gRPC status. If the server may not be etcd at all, it adds advice about the port.
     pub(super) fn error(&self, status: &Status) -> StepError {
         let mut error = status::to_error(&self.address.to_string(), status);
-        // The port accepted the connection, but has never responded like etcd.
+        // The port accepted the connection, but has never responded like etcd: the term is still 0, so no probe has
+        // succeeded. And a status with a source comes from the transport, not from a server's reply.
         if let (Cause::Unreachable(detail), 0, Some(_)) = (&mut error.cause, self.term(), status.source()) {
             detail.push_str(match self.config.options.tls {
                 Some(_) => TLS_PORT_ADVICE,

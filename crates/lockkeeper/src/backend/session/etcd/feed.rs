@@ -4,8 +4,9 @@
 //! client share one gRPC stream, which runs while there are any. If the stream breaks, all mirrors end, and the next
 //! subscriber starts a new stream.
 //!
-//! etcd could start a watch at the revision of an earlier read, but it serves such a watch only every 100 ms. So each
-//! watch starts at the present, and the mirror's keys are read once the server has confirmed the watch.
+//! etcd could start a watch at the revision (its counter of writes) of an earlier read, but it serves such a watch only
+//! every 100 ms. So each watch starts at the present, and the mirror's keys are read once the server has confirmed the
+//! watch.
 
 use std::convert::Infallible;
 use std::mem;
@@ -27,9 +28,10 @@ use crate::base::task;
 use crate::base::timeouts::PING_INTERVAL;
 
 impl Feeds {
-    /// Returns the mirror of a name's prefix, and starts a watch for it if necessary.
+    /// Returns the mirror of a name, and starts a watch for it if necessary. All keys of the name start with `prefix`.
     ///
-    /// The mirror ends if the stream breaks, or if the server cancels any watch on the stream.
+    /// The mirror *ends* if the stream breaks, or if the server cancels any watch on the stream. All waits on it then
+    /// fail.
     pub(super) fn subscribe(self: &Arc<Self>, client: &Arc<EtcdClient>, prefix: &str) -> Arc<KeyMirror> {
         let table = &mut *lock(&self.0);
         if let Some(feed) = table.feed_of(prefix) {
@@ -68,10 +70,12 @@ impl Feeds {
         if let Ok(connection) = client.connection().await {
             tokio::select! {
                 Err(status) = self.receive(&client, &connection, requests) => tracing::debug!(%status, "the watch stream ended"),
+                // The client has given up this connection.
                 _ = connection.retired() => {}
                 () = self.keep_up(&client) => {}
             }
         }
+        // Dropping the feeds ends their mirrors.
         *lock(&self.0) = FeedTable::default();
     }
 
@@ -89,18 +93,20 @@ impl Feeds {
         Err(Status::unavailable("closed by the server"))
     }
 
-    /// The stream's periodic upkeep: cancels unused watches, and probes the member if the stream is silent.
+    /// The stream's periodic upkeep: cancels unused watches, and checks the connection if the stream is silent.
     ///
-    /// Returns when the stream should end: no watch is left, a mirror has waited in vain for events, or no member
-    /// responds.
+    /// Returns when the stream should end: no watch is left, or the stream is silent and seems broken. It seems broken
+    /// if a mirror has waited in vain for events, or if no member of the cluster responds.
     async fn keep_up(&self, client: &EtcdClient) {
         loop {
             sleep(PING_INTERVAL).await;
+            // A mirror ends by itself if events that it expects do not arrive, or if its keys cannot be read.
             let has_stalled = lock(&self.0).feeds.values().any(|feed| feed.mirror.has_ended());
             if !lock(&self.0).cancel_unused() {
                 return;
             }
             let is_silent = !mem::take(&mut lock(&self.0).has_responded);
+            // `search` probes the current member, and switches to another if that one does not respond.
             if is_silent && (has_stalled || client.search().await.is_err()) {
                 return;
             }
@@ -119,7 +125,8 @@ impl FeedTable {
         self.has_responded = true;
         let feed = self.feeds.get(&response.watch_id);
         // The server has cancelled a watch: the stream's auth token has expired, or a compaction has removed events
-        // that the watch had yet to report. A new stream fixes both.
+        // that the watch had yet to report. A new stream fixes both. A watch that was refused at its start is also
+        // marked as `created`. A watch that this client has cancelled has no feed any more, and is no error.
         if response.canceled && (response.created || feed.is_some()) {
             return Err(Status::cancelled(response.cancel_reason));
         }
@@ -142,6 +149,7 @@ impl FeedTable {
     /// Cancels the watches without subscribers. Returns whether any are left.
     fn cancel_unused(&mut self) -> bool {
         self.feeds.retain(|&watch_id, feed| {
+            // The feed itself has one reference to the mirror, so any further one is a user's.
             let is_used = mem::take(&mut feed.is_recent) || Arc::strong_count(&feed.mirror) > 1;
             if let (false, Some(requests)) = (is_used, &self.requests) {
                 let cancel = Some(WatchCancelRequest { watch_id });

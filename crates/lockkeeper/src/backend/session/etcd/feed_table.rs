@@ -1,4 +1,5 @@
-//! The table of the watches that a client has on its [watch stream](super::feed).
+//! The table of the watches that an etcd client has on its [watch stream](super::feed), one gRPC stream for all of
+//! them.
 //!
 //! This file has only the data. The code that uses it is in `feed.rs`.
 
@@ -11,7 +12,9 @@ use super::mirror::KeyMirror;
 use crate::base::random::HashMap;
 use crate::engine::StepError;
 
-/// The watch of one name, with the local copy of the name's keys. Dropping it ends that copy.
+/// The watch of one name, with the *mirror* that it keeps current: a local copy of the name's keys.
+///
+/// Dropping the feed ends the mirror, which fails all waits on it.
 #[derive(Debug)]
 pub(super) struct Feed {
     pub(super) mirror: Arc<KeyMirror>,
@@ -30,10 +33,11 @@ impl Drop for Feed {
 pub(super) struct FeedTable {
     /// Sends requests on the stream. `None` while no stream runs.
     pub(super) requests: Option<mpsc::UnboundedSender<WatchRequest>>,
-    /// The watch id for each key prefix.
+    /// The watch id for each name, by the prefix of the name's keys.
     pub(super) ids: HashMap<String, i64>,
     /// The feeds by watch id.
     pub(super) feeds: HashMap<i64, Feed>,
+    /// The id of the newest watch. The client chooses the ids itself.
     pub(super) last_id: i64,
     /// Whether the stream has delivered a response since its last periodic check.
     pub(super) has_responded: bool,

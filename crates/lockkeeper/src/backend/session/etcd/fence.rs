@@ -1,12 +1,12 @@
 //! Stops a session's unanswered transactions from taking effect later. This implements `Session::settle` on etcd.
 //!
-//! A frozen member may pass on a transaction long after the client has given up on it. That transaction could add an
-//! entry that no task knows of.
+//! A frozen member of the cluster may pass on a transaction long after the client has given up on it. That transaction
+//! could add an entry that no task knows of.
 //!
 //! So each session has a *fence key*, and each of its transactions has the condition that this key has not been written
-//! since the revision that the client last saw. To invalidate all earlier transactions, the client simply writes the
-//! key. The key does not exist until the session first needs to do that. This fence has nothing to do with fencing
-//! tokens.
+//! since the revision (etcd's counter of writes) that the client last saw. To invalidate all earlier transactions, the
+//! client simply writes the key. The key does not exist until the session first needs to do that. This fence has
+//! nothing to do with fencing tokens.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -21,16 +21,18 @@ const MAX_SENDS: usize = 4;
 #[derive(Debug)]
 pub(super) struct SessionFence {
     key: String,
-    /// The session's current lease. Each write that has a lease gets this one at the moment when it is sent.
+    /// The id of the session's current etcd lease, which is replaced after each leader election. Each write that has a
+    /// lease gets the current one at the moment when it is sent.
     lease: AtomicI64,
     /// The revision at which the fence key was last known to be written, or 0 if it never was.
     written: AtomicI64,
-    /// The highest value of `written` with which a transaction went unanswered, or -1. If it equals `written`, such a
-    /// transaction can still take effect.
+    /// The highest value of `written` with which a transaction went unanswered, or -1 if none did. If it equals
+    /// `written`, the fence key has not been written since, so that transaction can still take effect.
     unanswered: AtomicI64,
 }
 
-/// A drop guard for one transaction. It records the transaction as unanswered, unless `finish` has seen a final result.
+/// A drop guard for one transaction. It records the transaction as unanswered, unless `finish` has seen a final result:
+/// a reply, or an error after which the transaction cannot run any more.
 struct FencedRequest<'a> {
     fence: &'a SessionFence,
     written: i64,
@@ -95,6 +97,7 @@ impl SessionFence {
                 .await;
             request.finish(&result);
             let mut response = result?;
+            // If the fence key is unchanged, one of the caller's own conditions has failed, and a retry would not help.
             if response.succeeded || self.learn(&mut response) <= written {
                 return Ok(response);
             }
@@ -112,10 +115,11 @@ impl SessionFence {
 
     /// Invalidates all transactions that were sent so far, by writing the fence key.
     ///
-    /// This write is fenced too. So if it is delayed itself, it cannot invalidate transactions after a newer write of
-    /// the key.
+    /// This write has the fence's condition too. So if it is delayed until after a newer write of the key, it fails.
+    /// Otherwise it would needlessly invalidate the transactions that were sent since.
     pub(super) async fn invalidate(&self, client: &EtcdClient) -> Result<(), StepError> {
         let written = self.written.load(Ordering::Relaxed);
+        // Also read the key, to learn its new revision. There are no further conditions or reads.
         let writes = [RequestOp::put(self.key.clone(), "", self.lease()), self.read()];
         self.learn(&mut client.write(self.request(written, &[], &writes, &[])).await?);
         Ok(())
@@ -126,6 +130,7 @@ impl SessionFence {
     fn request(&self, written: i64, conditions: &[Compare], writes: &[RequestOp], reads: &[RequestOp]) -> TxnRequest {
         let conditions = [conditions, &[Compare::not_written_after(&self.key, written)]].concat();
         let mut success = [writes, reads].concat();
+        // Replace each write's lease with the current one. A lease of 0 means that the key has none.
         let puts = success.iter_mut().filter_map(|write| write.put.as_mut());
         puts.filter(|put| put.lease != 0)
             .for_each(|put| put.lease = self.lease());

@@ -1,8 +1,12 @@
 //! Sends the writes of concurrent callers as one etcd transaction: a [group](crate::backend::session::grouping).
 //!
+//! A *sender* is a task with one request in flight. While all senders are occupied, writes wait, and the next free
+//! sender takes several of them as a group.
+//!
 //! A write must have the same result in a group as it has alone:
 //!
-//! - Each write is a nested transaction, with its own conditions and its own [fence](super::fence).
+//! - Each write is a nested transaction, with its own conditions. They include its [fence](super::fence), the
+//!   condition with which its session can stop it if it goes unanswered.
 //! - A group has at most one write for each name. All writes of a group get the same revision, and revisions serve as
 //!   queue positions and fencing tokens, so two writes of one name must not share one.
 //! - If the server refuses a whole group, each write is sent again alone.
@@ -35,8 +39,9 @@ const GROUP_CAPACITY: usize = MAX_OPERATIONS / 2;
 
 /// A large write counts as one operation for each this many bytes.
 ///
-/// That keeps a group below 512 KiB, which etcd's gRPC layer always accepts. If the group exceeds a low
-/// `--max-request-bytes`, etcd itself then refuses it, with an error which proves that nothing was written.
+/// That keeps a group below 512 KiB, which etcd's gRPC layer always accepts. A group may still exceed a low
+/// `--max-request-bytes`. But then etcd itself refuses it, and unlike the error of the gRPC layer, that one counts as
+/// proof that nothing was written. So the writes can be sent again alone.
 const BYTES_PER_OPERATION: usize = 2_048;
 
 #[derive(Default)]
@@ -67,6 +72,7 @@ impl EtcdClient {
     /// Dropping the future does not withdraw the transaction, which may still be sent afterwards.
     pub(super) async fn transact(&self, prefixes: &[&str], request: TxnRequest) -> Result<TxnResponse, StepError> {
         let request = RequestOp::transaction(request);
+        // The size is the number of reads and writes in the transaction, or more if they are large.
         let size = request
             .leaves()
             .len()

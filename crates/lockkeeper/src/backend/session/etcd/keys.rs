@@ -1,7 +1,7 @@
 //! The format of Lockkeeper's keys on etcd: builds the keys and values of new entries, and parses those that are read.
 //!
-//! Everything that belongs to a name lies under the *prefix* `NAME/`. If the URL has a path, that path and a slash come
-//! first. For example, with the URL `etcd://host/locks`, a holder of the mutex `order` has a key such as
+//! The entries and the record of a name lie under the *prefix* `NAME/`. If the URL has a path, that path and a slash
+//! come first. For example, with the URL `etcd://host/locks`, a holder of the mutex `order` has a key such as
 //! `/locks/order/9f3c-0`.
 //!
 //! | what | key | value | attached to the lease of |
@@ -12,18 +12,22 @@
 //! | a record | `NAME/lockkeeper_record` | its text | none; the session for a vacant barrier |
 //! | a session's fence (`fence.rs`) | `lockkeeper_session:LEASE` | empty | the session |
 //!
-//! The *description* of an entry is `LEASE-NUMBER-ROLE-OWNER`, where `OWNER` is the owner id. `LEASE` is the first
-//! lease of the session that added the entry, and `NUMBER` is unique in that session. So no two entries have the same
-//! description. `LEASE` only identifies the session: after a leader election or a move to another session, the key is
-//! attached to a different lease.
+//! In this file, a *lease* is an etcd lease, which implements a session. The "text" of a candidate is what observers of
+//! the election see, and that of a process is its host, pid and program. A barrier is *vacant* if it has no
+//! participants and is not broken. A session writes its *fence* key to stop its unanswered transactions.
+//!
+//! The *description* of an entry is `LEASE-NUMBER-ROLE-OWNER`, where `ROLE` is a word such as `mutex` or `reader`, and
+//! `OWNER` is the owner id. `LEASE` is the first lease of the session that added the entry, and `NUMBER` is unique in
+//! that session. So no two entries have the same description. `LEASE` only identifies the session: after etcd has
+//! elected a new leader, or the entry has moved to another session, the key is attached to a different lease.
 //!
 //! `KEEPER` is a random id of the keeper, and `SLOT` is a small number. The keeper [reuses these keys](super::slots)
 //! for later entries. The engine needs a unique [`Entry::key`], so for such an entry that field is `KEY=VALUE`. A
 //! candidate cannot use a slot, because its value must be its text, which etcd's Go client shows as the leader.
 //!
-//! An entry's position in the queue is the create revision of its key, as in the Go client's `concurrency` package. An
-//! upgrade or downgrade must keep the position of an older entry. Its description therefore has `ROLE@POSITION` in
-//! place of `ROLE`.
+//! An entry's position in the queue is the create revision of its key (etcd's counter of writes when the key was
+//! created), as in the Go client's `concurrency` package. An upgrade or downgrade must keep the position of an older
+//! entry. Its description therefore has `ROLE@POSITION` in place of `ROLE`.
 //!
 //! Readers and writers lie in the *folders* `NAME/read/` and `NAME/write/`, like those of Go's experimental `RWMutex`.
 //! Even so, that `RWMutex` cannot share a name with Lockkeeper. It orders keys by their last write, and attaching a key
@@ -111,6 +115,7 @@ impl KeyRoot {
     pub(super) fn name_of(&self, key: &[u8]) -> Option<String> {
         let (prefix, rest) = self.split(key)?;
         let last = without_folder(rest);
+        // Go's client ends its keys with the id of its lease, in hexadecimal.
         let is_known =
             rest == RECORD || parse_own(last).is_some() || is_slot(last) || u64::from_str_radix(last, 16).is_ok();
         unescape(&prefix[self.0.len()..prefix.len() - 1]).filter(|_| is_known)
@@ -219,6 +224,7 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
         _ => return ParsedKey::Unrelated,
     };
     let last = without_folder(rest);
+    // Lockkeeper's own entry has its description in the value if the key is a slot, and otherwise in the key.
     let in_slot = is_slot(last).then(|| parse_own(&text)).flatten();
     let own = in_slot.or_else(|| parse_own(last));
     // Only readers and writers belong in a folder. Any other key that lies deeper below the prefix is not an entry of
@@ -228,6 +234,7 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
         return ParsedKey::Unrelated;
     }
     let (role, position, owner) = own.unwrap_or_else(|| (foreign_role(rest, &text), None, last));
+    // A mark is not queued, so its `position` carries the mark's value.
     let position = if role == Role::Mark {
         text.parse().ok()
     } else {
@@ -239,6 +246,7 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
         is_foreign: own.is_none(),
         role,
         position: position.unwrap_or(stored.create_revision),
+        // A candidate's tokens are fixed when its key is created. Other holders get theirs at the grant.
         token: (role == Role::Candidate).then_some(TokenBlock::of_transaction(stored.create_revision.cast_unsigned())),
         text: (in_slot.is_none() && !text.is_empty()).then(|| text.clone()),
         session: None,
@@ -260,6 +268,7 @@ fn without_folder(rest: &str) -> &str {
 fn parse_own(description: &str) -> Option<(Role, Option<i64>, &str)> {
     let mut fields = description.splitn(4, '-');
     u64::from_str_radix(fields.next()?, 16).ok()?;
+    // `nth(1)` skips `NUMBER`.
     let (role, owner) = (fields.nth(1)?, fields.next()?);
     let (role, position) = match role.split_once('@') {
         Some((role, position)) => (role, Some(position.parse().ok()?)),

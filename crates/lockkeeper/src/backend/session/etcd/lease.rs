@@ -5,7 +5,8 @@
 //!
 //! First, a leader renews a lease without asking the other members, even after they have replaced it. So each
 //! keep-alive is sent together with a read that needs a majority, and counts only if both report the same term. Any
-//! later leader is then elected after the keep-alive was sent, and a new leader restarts the timeouts of all leases.
+//! later leader is then elected after the keep-alive was sent. A new leader restarts the timeouts of all leases, so
+//! under that leader too, the lease lasts for a full timeout after the keep-alive.
 //!
 //! Second, a leader that was frozen has missed the renewals that went to its successor. When it wakes up, it may revoke
 //! the lease as expired, and the other members accept that (seen in etcd 3.4.23 and 3.7.4). So a renewal counts only in
@@ -37,7 +38,8 @@ const MAX_TTL_SECONDS: u64 = 9_000_000_000;
 #[derive(Debug)]
 pub(super) struct SessionLease {
     pub(super) proof: Arc<SessionProof>,
-    /// Sends the session's transactions, and knows the current lease.
+    /// Sends the session's transactions, each with a condition by which `invalidate` can stop it from running later. It
+    /// also stores the id of the current lease.
     pub(super) fence: SessionFence,
     clock: Arc<dyn Clock>,
     /// Locked during a renewal.
@@ -57,6 +59,7 @@ impl SessionLease {
     pub(super) async fn open(client: &EtcdClient, timeout: Duration, clock: Arc<dyn Clock>) -> Result<Self, StepError> {
         let term = client.connection().await?.term();
         let sent = Moment::of(&*clock);
+        // `read` is for any request that changes no key and is safe to retry, as the grant of a lease is.
         let lease = client.read(grant(timeout)).await?;
         let (timeout, replaced) = (Duration::from_secs(lease.ttl.max(0).cast_unsigned()), Vec::new());
         Ok(Self {
@@ -72,11 +75,13 @@ impl SessionLease {
         let origin = &mut *self.origin.lock().await;
         let connection = client.connection().await?;
         let (request, sent) = (KeepAliveRequest { id: self.fence.lease() }, Moment::of(&*self.clock));
+        // `probe` is the read that needs a majority, and returns the term. `supervise` applies the timeouts.
         let both = try_join(connection.call(&request), connection.probe());
         let (lease, term) = client.supervise(&connection, both.boxed()).await?;
         if lease.header.raft_term != term {
             return Err(leader_changed());
         }
+        // etcd reports a TTL of 0 for a lease that does not exist.
         self.require_alive(lease.ttl > 0)?;
         if term != origin.term {
             let new = client.read(grant(self.proof.timeout)).await?;
@@ -86,9 +91,10 @@ impl SessionLease {
         for &old in &origin.replaced {
             self.move_keys(client, old, term).boxed().await?;
         }
+        // Only with all keys on the current lease does the renewal extend the proof.
         self.proof.confirm(sent);
         for old in take(&mut origin.replaced) {
-            // No entry is left on this lease, so it may as well expire.
+            // No entry is left on this lease. If revoking it fails, it just expires.
             drop(revoke(client, old).await);
         }
         Ok(())
@@ -104,7 +110,8 @@ impl SessionLease {
         Ok(())
     }
 
-    /// Moves all keys of an old lease to the current one. They keep their create revisions, and so their positions.
+    /// Moves all keys of an old lease to the current one. They keep their create revisions, which are their positions
+    /// in the queues.
     async fn move_keys(&self, client: &EtcdClient, old: i64, term: u64) -> Result<(), StepError> {
         // A transaction that is still on its way could add a key to the old lease.
         self.fence.invalidate(client).await?;
@@ -115,6 +122,8 @@ impl SessionLease {
             return Err(leader_changed());
         }
         self.require_alive(found.granted_ttl > 0)?;
+        // Each move is a nested transaction, whose own operation also counts against etcd's limit. Its condition skips
+        // a key that has been deleted or reused since the listing.
         for keys in found.keys.chunks(MAX_OPERATIONS - 1) {
             let move_key = |key: &String| {
                 let put = RequestOp::change_lease(key.clone(), self.fence.lease());
@@ -124,8 +133,8 @@ impl SessionLease {
             client.write(TxnRequest::of(moves)).await?;
         }
         // Check that the old lease has outlasted the move. If it had expired, it could have deleted keys before they
-        // were moved. Attaching a key to the old lease fails in that case. Revoking the lease would show the same, but
-        // could not be retried after a lost reply.
+        // were moved. Attaching a key to the old lease fails in that case, so write an otherwise unused key, named
+        // after the new lease. Revoking the lease would show the same, but could not be retried after a lost reply.
         let check = RequestOp::put(client.root.fence(self.fence.lease()), "", old);
         client.write(TxnRequest::of(vec![check])).await.map(drop)
     }

@@ -1,8 +1,8 @@
-//! Writes the mark of a scheduled job on etcd: one key with a lease of its own, which expires the mark.
+//! Writes the mark of a scheduled job on etcd: one key with an etcd lease of its own, which expires the mark.
 //!
-//! All marks of a job use the same key. etcd keeps deleted keys in its index until a compaction, so a new key for each
-//! run would slow down reads. Each write attaches the key to a new lease. The previous lease is left without a key, and
-//! expires by itself.
+//! All marks of a job use the same key. etcd keeps deleted keys in its index until a compaction, and reads walk over
+//! them. So a new key for each run would slow down reads. Each write attaches the key to a new lease. The previous
+//! lease is left without a key, and expires by itself.
 
 use std::time::Duration;
 
@@ -15,8 +15,10 @@ use crate::engine::StepError;
 use crate::error::Effect;
 
 impl EtcdClient {
-    /// Stores the mark `start` for at least `ttl`, unless the name already has a higher mark.
+    /// Stores the mark `start` for at least `ttl`, unless the name already has a higher mark. `start` is the start of
+    /// the period whose run has succeeded.
     pub(super) async fn add_mark(&self, name: &Name, start: i64, ttl: Duration) -> Result<(), StepError> {
+        // Get a new lease. `read` is for any request that changes no key and is safe to retry.
         let lease = self.read(grant(ttl)).await?.id;
         let (key, value) = (mark_key(&self.root.prefix(name)), mark_value(start));
         // In etcd, any comparison of a value fails if the key is missing. So the transaction asks whether the stored
@@ -25,8 +27,8 @@ impl EtcdClient {
         let request = TxnRequest::new(vec![is_higher], Vec::new(), vec![RequestOp::put(key, &value, lease)]);
         let written = self.write(request).await;
         if written.as_ref().is_err_and(|error| error.effect == Effect::None) {
-            // The new lease is unused. Revoke it, or each retry would leave a lease behind for up to three periods of
-            // the job.
+            // The new lease is unused. Revoke it, or each retry would leave a lease behind for the whole `ttl`, which
+            // is up to three periods of the job.
             drop(revoke(self, lease).await);
         }
         written.map(drop)

@@ -1,4 +1,5 @@
-//! Asks one etcd member for its status and for the list of members. Only the doctor (`doctor/`) uses this module.
+//! Asks one etcd member for its status and for the list of members. A *member* is one server of the cluster. Only the
+//! doctor (`doctor/`), which checks a deployment, uses this module.
 
 use std::sync::Arc;
 
@@ -14,14 +15,16 @@ use crate::engine::StepError;
 
 /// The replies of one member.
 pub(crate) struct MemberReplies {
-    /// The id of the cluster, and how many of its members vote.
+    /// The id of the cluster, and how many of its members vote, which excludes learners. `None` if that request failed.
     pub(crate) cluster: Option<(u64, usize)>,
     pub(crate) status: Result<StatusResponse, StepError>,
 }
 
 /// Queries the member at an index in the URL. Returns `None` if it has no leader.
 pub(crate) async fn query(config: &SessionConfig, member: usize) -> Result<Option<MemberReplies>, StepError> {
+    // `None`: there is no auth token to reuse, so the connection logs in.
     let open = |address| MemberConnection::open(Arc::new(config.clone()), address, None).boxed();
+    // Search only this one member, whose host name may have several addresses.
     let connection = match HostSearch::of(&config.members[member..=member]).run(open).await {
         Err(error) if has_no_leader(&error) => return Ok(None),
         opened => opened?,

@@ -11,6 +11,7 @@ pub(super) trait Rpc: Message + Clone + 'static {
     const PATH: &'static str;
 }
 
+/// Implements `Rpc` for each line of the form `"Service/Method": Request => Response`.
 macro_rules! rpcs {
     ($($path:literal: $request:ty => $response:ty,)*) => {
         $(impl Rpc for $request {
@@ -27,7 +28,7 @@ rpcs! {
     "KV/Txn": TxnRequest => TxnResponse,
     "Lease/LeaseGrant": GrantRequest => LeaseResponse,
     "Lease/LeaseRevoke": RevokeRequest => (),
-    // This is a stream, which the client ends after one request.
+    // The keep-alive is a streaming method, but the client ends the stream after one request.
     "Lease/LeaseKeepAlive": KeepAliveRequest => LeaseResponse,
     "Lease/LeaseTimeToLive": TimeToLiveRequest => TimeToLiveResponse,
     "Auth/Authenticate": AuthenticateRequest => AuthenticateResponse,
@@ -116,6 +117,8 @@ pub(super) struct DeleteResponse {
     pub(super) deleted: i64,
 }
 
+/// A condition of a transaction. `target` selects the key's field, and `result` the operator. `txn.rs` names their
+/// values.
 #[derive(Clone, Message)]
 pub(super) struct Compare {
     #[prost(int32, tag = "1")]
@@ -280,6 +283,7 @@ pub(super) struct WatchResponse {
 
 #[derive(Clone, Message)]
 pub(super) struct KeyEvent {
+    /// etcd's enum `type`, in which 0 is a write and 1 a deletion. A `bool` has the same encoding.
     #[prost(bool, tag = "1")]
     pub(super) is_deletion: bool,
     #[prost(message, required, tag = "2")]

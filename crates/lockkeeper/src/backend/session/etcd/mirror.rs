@@ -36,7 +36,8 @@ pub(super) struct KeyMirror {
 #[derive(Debug, Default)]
 struct MirroredKeys {
     phase: MirrorPhase,
-    /// The revision of `keys`, or 0 until they are loaded. Only a change of this name raises it.
+    /// The revision (etcd's counter of writes) of `keys`, or 0 until they are loaded. Only a change of this name raises
+    /// it.
     revision: i64,
     /// The revision of this client's last write under the name. A read waits until the mirror includes that write.
     written: i64,
@@ -69,9 +70,11 @@ pub(super) struct KeyCensus {
     pub(super) revision: i64,
     /// How many keys the name had at that revision.
     pub(super) keys: i64,
-    /// A revision at which the name is known to have changed, or 0. The mirror must reach at least this revision.
+    /// A revision at which the name is known to have changed, or 0 if none is known. The mirror must reach at least
+    /// this revision.
     ///
-    /// If no key was written later, only deletions can have followed. The number of keys then identifies one state.
+    /// If that was the name's last write, only deletions can have followed, and each lowers the number of keys. So a
+    /// mirror that has reached this revision is current as soon as it has the right number of keys.
     pub(super) changed: i64,
 }
 
@@ -99,6 +102,7 @@ impl KeyMirror {
                 return;
             };
             let early = take(early);
+            // Clearing `wakers` below drops their senders, which makes all watchers check the loaded keys.
             (state.phase, state.revision) = (MirrorPhase::Live, revision);
             keys.into_iter().for_each(|stored| state.insert(&self.prefix, stored));
             state.wakers.clear();
@@ -139,10 +143,12 @@ impl KeyMirror {
         lock(&self.state).check().is_err()
     }
 
+    /// Whether the name has more keys than a request reads directly, so that reads depend on this mirror.
     pub(super) fn is_long(&self) -> bool {
         lock(&self.state).keys.len() > SHORT_QUEUE
     }
 
+    /// Records that this client has changed the name at `revision`.
     pub(super) fn note_write(&self, revision: i64) {
         let mut state = lock(&self.state);
         state.written = state.written.max(revision);
@@ -153,7 +159,10 @@ impl KeyMirror {
         self.catch_up(reply_timeout, |state| Some(state.revision)).await
     }
 
-    /// Returns the revision and the keys, once they agree with the census and include the session's own writes.
+    /// Returns the revision and the keys, once they agree with the census and include this client's own writes.
+    ///
+    /// With `excerpt_for`, the result may be an *excerpt*: only the few entries that decide whether this owner id holds
+    /// the lock, and what it waits for.
     pub(super) async fn read(
         &self,
         census: KeyCensus,
@@ -256,6 +265,9 @@ impl MirroredKeys {
     }
 
     /// The event that ends a watch of these entries, or `None` if the watch must go on.
+    ///
+    /// A waiter watches the entry ahead of it and then its own, and a holder watches only its own entries. So the last
+    /// of `watched` is always the caller's.
     fn event_after(&self, seen: i64, watched: &[Entry]) -> Option<WatchEvent> {
         if self.revision <= seen {
             return None;
@@ -263,8 +275,9 @@ impl MirroredKeys {
         let Some(own) = watched.last() else {
             return Some(WatchEvent::Changed);
         };
-        // A key that exists may belong to a later entry. Lockkeeper's later entry has another value, which is part of
-        // `Entry::key`. The later entry of Go's client has another position.
+        // A key that exists may belong to a later entry, because both Lockkeeper and etcd's Go client reuse keys.
+        // Lockkeeper's later entry has another value, which is part of `Entry::key`. That of the Go client has another
+        // position in the queue.
         let is_gone = |entry: &Entry| {
             let now = self
                 .keys
@@ -272,9 +285,11 @@ impl MirroredKeys {
                 .and_then(|(_, now)| now.as_ref());
             now.is_none_or(|now| now.key != entry.key || now.position != entry.position)
         };
+        // If no entry is gone, the watch goes on. If any but the first is gone, the caller must read the name again.
         if watched.iter().rposition(is_gone)? > 0 {
             return Some(WatchEvent::Changed);
         }
+        // `none_ahead` lets a waiter take the lock without another read. It is set only for a mutex or an election.
         let is_exclusive = watched.len() == 2 && matches!(own.role, Role::Mutex | Role::Candidate);
         Some(WatchEvent::FirstRemoved {
             revision: self.revision.cast_unsigned(),

@@ -6,7 +6,7 @@
 //! - `session.rs` and `access.rs` implement the engine's traits, and `keys.rs` describes what they store.
 //! - `lease.rs` renews a session, and `fence.rs` stops its unanswered transactions.
 //! - `client.rs` chooses the member, and `connection.rs` speaks gRPC with it.
-//! - `feed.rs` and `mirror.rs` watch names.
+//! - `feed.rs` and `mirror.rs` watch names, and keep a local copy of their keys.
 
 mod access;
 mod client;
@@ -40,7 +40,8 @@ use crate::backend::session::store::{Ensemble, NameAccess, Session, SessionFutur
 use crate::base::clock::Clock;
 use crate::error::Error;
 
-/// The keeper's access to an etcd cluster. All sessions share one connection for requests, and another for heartbeats.
+/// The keeper's access to an etcd cluster. All sessions share one connection for requests. They share another for
+/// heartbeats, so that no request can delay those.
 #[derive(Debug)]
 pub(crate) struct EtcdCluster {
     client: Arc<EtcdClient>,
@@ -64,6 +65,7 @@ impl EtcdCluster {
 
 impl Ensemble for EtcdCluster {
     fn open(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>> {
+        // Let both clients adapt their own timeouts to that of the new session.
         self.client.serve_session(timeout);
         self.heartbeat_client.serve_session(timeout);
         Box::pin(async move { Ok(Arc::new(EtcdSession::open(&self, timeout).await?) as _) })

@@ -3,6 +3,9 @@
 //! If each of a thousand waiters read the whole queue, the traffic would grow with the square of its length. So a
 //! transaction reads only the first few keys of each name, and the number of keys. If the name has more keys, they are
 //! taken from its [mirror](super::mirror), a local copy that a watch keeps current.
+//!
+//! The mirror may be behind. So the reader first waits until it agrees with a *census*: the number of keys that the
+//! server has reported, and the revision (etcd's counter of writes) at which it has counted them.
 
 use std::sync::Arc;
 
@@ -38,11 +41,14 @@ impl EtcdClient {
         conditions: Vec<Compare>,
     ) -> Result<Committed, StepError> {
         let first_keys = |change: &NameChange| self.first_keys(&self.root.prefix(&change.name));
+        // One name without conditions needs no transaction.
         if let ([change], []) = (changes, &conditions[..]) {
             let found = self.read(first_keys(change)).await?;
-            return self.committed(changes, true, found.header.revision, vec![found]).await;
+            let (is_applied, revision) = (true, found.header.revision);
+            return self.committed(changes, is_applied, revision, vec![found]).await;
         }
         let reads = Vec::from_iter(changes.iter().map(first_keys).map(RequestOp::read));
+        // The same reads run whether or not the conditions hold.
         let response = self.read(TxnRequest::new(conditions, reads.clone(), reads)).await?;
         self.transacted(changes, response).await
     }
@@ -80,17 +86,21 @@ impl EtcdClient {
             return Err(incomplete_reply());
         }
         let has_changed = |change: &NameChange| {
+            // `Some(Some(_))` writes the record, whereas `Some(None)` deletes it.
             let writes_record = matches!(change.record, Some(Some(_)));
             is_applied && (writes_record || !change.add.is_empty() || !change.remove.is_empty())
         };
+        // Later reads from a mirror must wait until it includes this write.
         for change in changes.iter().filter(|change| has_changed(change)) {
             let mirror = self.feeds.existing(&self.root.prefix(&change.name));
             mirror.inspect(|mirror| mirror.note_write(revision));
         }
         let mut snapshots = Vec::new();
+        let is_inspection = false;
         for (change, found) in changes.iter().zip(found) {
-            let mut snapshot = self.snapshot(&change.name, revision, found.kvs, false).await;
-            // A try that has failed on `if_empty` only needs to know that the lock is busy, so the first keys are
+            let mut snapshot = self.snapshot(&change.name, revision, found.kvs, is_inspection).await;
+            // If the name has more keys, take them from the mirror. The exception is a try whose condition `if_empty`
+            // (the name has no keys) has failed. It only needs to know that the lock is busy, so the first keys are
             // enough.
             if found.more && !(change.if_empty && !is_applied && has_only_locks(&snapshot)) {
                 let census = KeyCensus {
@@ -103,12 +113,13 @@ impl EtcdClient {
                     // Retry once. The mirror has ended, and its new stream may use another member or a new login.
                     read = self.read_mirror(change, census).boxed().await;
                 }
+                // If the transaction has written anything, the error must not claim that it had no effect.
                 let writes = |change: &NameChange| has_changed(change) || change.record.is_some();
                 let (revision, keys) = match read {
                     Err(error) if changes.iter().any(writes) => return Err(StepError::possible(error.cause)),
                     read => read?,
                 };
-                snapshot = self.snapshot(&change.name, revision, keys, false).await;
+                snapshot = self.snapshot(&change.name, revision, keys, is_inspection).await;
             }
             snapshots.push(snapshot);
         }
@@ -120,7 +131,8 @@ impl EtcdClient {
         let (mirror, timeout) = (self.mirror(&change.name), self.reply_timeout());
         let mirrored = mirror.revision(timeout).await?;
         // The mirror may be behind although it has the right number of keys, if one key was added and another removed.
-        // So ask the server for the newest write that the mirror lacks, and wait for that too.
+        // So ask the server for the newest write that the mirror lacks, and wait for that too. That is unnecessary if
+        // the caller accepts an old state (`may_lag`), or has just made the newest write itself (`changed` is not 0).
         if !change.may_lag && census.changed == 0 && mirrored < census.revision {
             let newest = RangeRequest::newest_after(&mirror.prefix, mirrored);
             let found = self.read(newest).await?;

@@ -1,7 +1,7 @@
 //! Reads all keys of a name from etcd, parses keys into a snapshot, and lists names.
 //!
 //! These reads fetch every key, page by page. They serve inspections and other calls without a session, and they load a
-//! mirror. Acquires use the cheaper reads in `queue.rs`.
+//! *mirror*, the local copy of a name's keys that a watch keeps current. Acquires use the cheaper reads in `queue.rs`.
 
 use std::time::Duration;
 
@@ -20,25 +20,29 @@ use crate::engine::{Cursor, Page, StepError};
 const KEYS_PER_PAGE: i64 = 1_000;
 
 impl EtcdClient {
-    /// Reads the whole state of a name. An inspection also reports the entries' leases and the time that they have
-    /// left.
+    /// Reads the whole state of a name. An inspection also reports the entries' etcd leases, and for the first few the
+    /// time that they have left.
     pub(super) async fn read_name(&self, name: &Name, is_inspection: bool) -> Result<Snapshot, StepError> {
         let (revision, keys) = self.read_keys(&self.root.prefix(name)).await?;
         Ok(self.snapshot(name, revision, keys, is_inspection).await)
     }
 
-    /// Reads all keys under a prefix in pages. Returns them with their common revision.
+    /// Reads all keys under a prefix in pages. Returns them with the revision (etcd's counter of writes) at which they
+    /// were all read.
     pub(super) async fn read_keys(&self, prefix: &str) -> Result<(i64, Vec<KeyValue>), StepError> {
         let mut request = RangeRequest::prefix(prefix);
         let mut keys = Vec::new();
         request.limit = KEYS_PER_PAGE;
         loop {
             let page = self.read(request.clone()).await?;
+            // 0 asks for the newest state. Read all later pages at the revision of the first, so that they fit
+            // together.
             if request.revision == 0 {
                 request.revision = page.header.revision;
             }
             keys.extend(page.kvs);
             match keys.last().filter(|_| page.more) {
+                // The smallest key after `last` is that key with a zero byte appended.
                 Some(last) => request.key = [&last.key[..], &[0]].concat(),
                 None => return Ok((request.revision, keys)),
             }

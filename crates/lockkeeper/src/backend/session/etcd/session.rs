@@ -1,7 +1,12 @@
 //! A session on etcd: implements the trait `Session`, and turns the engine's changes into etcd transactions.
 //!
-//! The session's lease is in `lease.rs`, and the format of its keys in `keys.rs`. Each transaction that writes goes
-//! through the session's fence (`fence.rs`), so that it can be stopped if it gets no reply.
+//! A session is an etcd lease (`lease.rs`), which is replaced after each leader election. Each transaction that writes
+//! goes through the session's *fence* (`fence.rs`). That adds a condition by which the transaction can be stopped if it
+//! gets no reply.
+//!
+//! Each entry has a unique *description*, with its session, a number, its role and its owner id (`keys.rs`). Most
+//! entries store that as the value of a *slot*, one of a few keys that the keeper reuses (`slots.rs`). The others have
+//! it in their key.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -76,8 +81,9 @@ impl EtcdSession {
             return client.read_names(changes, conditions).await;
         }
         let has_conditions = !conditions.is_empty();
-        // Each new entry requires that its slot's key does not exist. Overwriting a key keeps its create revision, so
-        // the new entry would get the old one's position in the queue.
+        // Each new entry requires that its slot's key does not exist, which etcd expresses as a create revision of 0.
+        // The create revision is an entry's position in the queue. Overwriting a key keeps it, so the new entry would
+        // get the old one's position.
         conditions.extend(in_slots.iter().map(|(key, _)| Compare::created_at(key, 0)));
         let prefixes = Vec::from_iter(prefixes.iter().map(String::as_str));
         let reads = Vec::from_iter(prefixes.iter().map(|prefix| RequestOp::read(client.first_keys(prefix))));
@@ -102,6 +108,7 @@ impl EtcdSession {
             }
             // The entries may still be added, so their slots stay in use.
             Err(error) if error.effect == Effect::Possible => {}
+            // Nothing was written, so the reserved slots are free again.
             _ => {
                 for (key, value) in &in_slots {
                     client.slots.free(StoredKey {
@@ -115,12 +122,15 @@ impl EtcdSession {
     }
 
     /// Adds the writes of one change to the plan, and reserves a slot for each new entry that needs one.
+    ///
+    /// The writes name `self.id` as their lease. The fence replaces that with the current lease when it sends them.
     fn add_writes(&self, plan: &mut TransactionPlan, prefix: &str, change: &NameChange) {
         let TransactionPlan { writes, in_slots, .. } = plan;
         let removed = change.remove.iter().map(|entry| StoredKey::of(entry).key);
         if change.is_move {
-            // A move keeps the keys, and only attaches them to this session's lease. With new keys, Go's client would
-            // take the deletion of the old key for a release, and the new key for a new waiter.
+            // A move brings entries from a waiter's shorter session into this one. It keeps the keys, and only attaches
+            // them to this session's lease. With new keys, etcd's Go client would take the deletion of the old key for
+            // a release, and the new key for a new waiter.
             return writes.extend(removed.map(|key| RequestOp::change_lease(key.to_owned(), self.id)));
         }
         writes.extend(removed.clone().map(RequestOp::delete));
@@ -145,6 +155,7 @@ impl EtcdSession {
         }
         writes.extend(change.record.as_ref().map(|record| match record {
             Some(text) if change.is_record_ephemeral => RequestOp::put(keys::record_key(prefix), text, self.id),
+            // 0 means no lease, so this record outlives the session.
             Some(text) => RequestOp::put(keys::record_key(prefix), text, 0),
             None => RequestOp::delete(&keys::record_key(prefix)),
         }));
@@ -171,6 +182,7 @@ fn add_conditions(conditions: &mut Vec<Compare>, prefix: &str, change: &NameChan
         conditions.push(Compare::nothing_under(prefix));
     }
     if let Some(version) = change.if_record {
+        // `None` requires that there is no record. For etcd, a missing key was last written at revision 0.
         let revision = version.unwrap_or(0).cast_signed();
         conditions.push(Compare::written_at(&keys::record_key(prefix), revision));
     }
@@ -191,6 +203,7 @@ impl NameAccess for EtcdSession {
     }
 
     fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
+        // Without entries to watch, any change of the name counts.
         self.watch(seen, Vec::new())
     }
 
@@ -218,6 +231,8 @@ impl Session for EtcdSession {
 
     fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>> {
         Box::pin(async {
+            // The reply about a lease's TTL also lists its keys, whose values are then read. `supervise` applies the
+            // timeouts.
             let (client, id) = (&self.client, self.lease.fence.lease());
             let (connection, request) = (client.connection().await?, TimeToLiveRequest { id, keys: true });
             let found = client.supervise(&connection, connection.call(&request).boxed()).await?;

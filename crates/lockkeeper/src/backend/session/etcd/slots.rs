@@ -4,6 +4,9 @@
 //! key for each entry, a name would get slower with every hold. So a key consists of a random id of the keeper and a
 //! small number, the *slot*. A new entry takes the lowest slot that is free under its name.
 //!
+//! A *folder* is the start of such a key: `NAME/`, or `NAME/read/` and `NAME/write/` for a read-write lock. The key's
+//! value identifies the entry. It starts with the id of the first etcd lease of the entry's session.
+//!
 //! Safety does not depend on this table being right. A transaction adds an entry only if its key does not exist. It
 //! removes or moves an entry only if the key still has that entry's value, and no value is used twice. Whenever it is
 //! unclear whether a slot is free, the table [starts again](SlotTable::reset) with a new id.
@@ -50,6 +53,7 @@ impl SlotTable {
         let mut table = lock(&self.0);
         let stem = format!("{folder}{:x}", table.id);
         let slots = table.folders.entry(stem.clone()).or_default();
+        // If no slot is free, `used` has exactly the numbers below its length, so that length is the next one.
         let slot = slots.free.pop_first().unwrap_or(slots.used.len());
         slots.used.insert(slot, value.to_owned());
         format!("{stem}-{slot}")

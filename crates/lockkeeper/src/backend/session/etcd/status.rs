@@ -1,7 +1,8 @@
 //! Converts etcd's gRPC errors into `StepError`s.
 //!
 //! Each error says whether the request may have had an effect, and its message tells the operator what to do. etcd uses
-//! one status code for many errors, so most of them are recognized by their text.
+//! one status code for many errors, so most of them are recognized by their text. A *member* is one server of the
+//! cluster.
 
 use std::error::Error;
 use std::iter::successors;
@@ -25,6 +26,7 @@ pub(super) fn needs_login(status: &Status) -> bool {
     texts.iter().any(|text| status.message().ends_with(text))
 }
 
+/// Whether the server does not know the etcd lease of the request, for example because its session has expired.
 pub(super) fn is_lease_gone(error: &StepError) -> bool {
     matches!(&error.cause, Cause::Refused(_, text) if text.contains(LEASE_NOT_FOUND))
 }
@@ -44,6 +46,7 @@ pub(super) fn incomplete_reply() -> StepError {
 
 /// Converts the failure of a request to `member`.
 pub(super) fn to_error(member: &str, status: &Status) -> StepError {
+    // A status with a source comes from the connection, not from a reply of the server.
     if let Some(source) = status.source() {
         return transport_error(member, source);
     }
@@ -53,6 +56,7 @@ pub(super) fn to_error(member: &str, status: &Status) -> StepError {
     let refused = |refusal, advice: &str| Cause::Refused(refusal, format!("{member}: {text}; {advice}"));
     let denied = |advice| StepError::none(refused(Refusal::Permission, advice));
     match (status.code(), text) {
+        // This member cannot serve requests, but another may. A learner is a member that does not vote yet.
         (_, NO_LEADER | "rpc not supported for learner") => StepError::none(unreachable()),
         (_, LEASE_NOT_FOUND) => StepError::none(refused(Refusal::NotReady, "the next request opens a new session")),
         (_, "too many requests") => StepError::none(refused(Refusal::NotReady, "the cluster is overloaded")),
@@ -89,6 +93,7 @@ pub(super) fn to_error(member: &str, status: &Status) -> StepError {
 pub(super) fn transport_error(member: &str, error: &(dyn Error + 'static)) -> StepError {
     let chain = || successors(Some(error), |&error| error.source());
     let detail = format!("{member}: {}", chain().last().unwrap_or(error));
+    // Only a failure to connect proves that the request was never sent.
     if chain().any(|error| error.is::<ConnectError>()) {
         return StepError::not_sent(detail);
     }

@@ -1,4 +1,4 @@
-//! Opens the HTTP/2 channel to an etcd member.
+//! Opens the HTTP/2 channel to an etcd member, which is one server of the cluster.
 //!
 //! The gRPC library, tonic, would normally connect by itself. Lockkeeper instead opens the TCP or TLS stream with the
 //! code that all stores share (`connect/`), and lets tonic run on that stream.
@@ -19,7 +19,8 @@ use crate::error::Error;
 
 /// A connector that gives tonic one open stream, and fails from then on.
 ///
-/// Otherwise tonic would reconnect unnoticed, without resolving the host name again or probing the member.
+/// Otherwise tonic would reconnect unnoticed, without resolving the host name again or checking that the member still
+/// reaches a majority.
 struct SingleStream(Option<ServerStream>);
 
 impl Service<Uri> for SingleStream {
@@ -37,7 +38,7 @@ impl Service<Uri> for SingleStream {
     }
 }
 
-/// Builds tonic's settings for a member.
+/// Builds tonic's settings for a member. `authority` is its `host:port`.
 ///
 /// The address always has the scheme `http`, because with `https` tonic would encrypt the encrypted stream again. Only
 /// the requests' headers say `https`.
@@ -60,6 +61,7 @@ pub(super) async fn open(address: &HostAddress, tls: Option<&TlsSettings>) -> Re
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => " (if this port has no TLS, use etcd://)",
             _ => "",
         };
+        // `tls.cause` recognizes the failures of TLS itself, such as a rejected certificate.
         let cause = tls.and_then(|tls| tls.cause(&member, &error));
         StepError::none(cause.unwrap_or_else(|| Cause::Unreachable(format!("{member}: {error}{advice}"))))
     })?;

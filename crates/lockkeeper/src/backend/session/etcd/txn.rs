@@ -2,6 +2,9 @@
 //!
 //! An etcd transaction has three lists: the conditions (`compare`), the operations to run if they all hold (`success`),
 //! and those to run otherwise (`failure`). An operation is a read, a write, a deletion, or a nested transaction.
+//!
+//! A *revision* is etcd's counter of writes. Each key has a *create revision*, at which it was created, and a *mod
+//! revision*, at which it was last written.
 
 use super::messages::{
     Compare, DeleteRequest, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse,
@@ -145,6 +148,7 @@ impl RequestOp {
         }
     }
 
+    /// Writes a key, and attaches it to the etcd lease with this id. 0 means no lease.
     pub(super) fn put(key: String, value: &str, lease: i64) -> Self {
         let value = value.to_owned();
         Self {
@@ -202,7 +206,8 @@ impl TxnRequest {
     /// Like [`of`](Self::of), but makes the server check the user's permissions for nested operations too.
     ///
     /// Older servers check no permissions inside a nested transaction, but they check both branches of the outer one.
-    /// So the nested operations are also listed in the failure branch, which never runs.
+    /// So the nested operations are also listed in the failure branch. That branch never runs, because the transaction
+    /// has no conditions.
     pub(super) fn authorised(operations: Vec<RequestOp>) -> Self {
         let nested = operations.iter().filter(|operation| operation.txn.is_some());
         let leaves = nested.flat_map(RequestOp::leaves).cloned().collect();
@@ -217,6 +222,8 @@ impl TxnRequest {
     /// Builds a transaction. If `success` exceeds `MAX_OPERATIONS`, it is split into nested transactions, which makes
     /// room for about 4,000 operations.
     pub(super) fn new(compare: Vec<Compare>, mut success: Vec<RequestOp>, failure: Vec<RequestOp>) -> Self {
+        // `longest` bounds the outer transaction's lists, and each nested one gets the rest of etcd's limit. At least
+        // half of the limit is reserved for the outer lists, which allows 64 nested transactions of 64 operations.
         let longest = compare.len().max(failure.len()).max(MAX_OPERATIONS / 2);
         if success.len() > MAX_OPERATIONS && longest < MAX_OPERATIONS {
             let nest = |group: &[RequestOp]| RequestOp::nested(Vec::new(), group.to_vec());

@@ -1,8 +1,8 @@
 //! The *record writer*: a task that performs one keeper's operations on one semaphore, latch or barrier.
 //!
-//! Operations are steps such as counting down, arriving at a barrier or setting the number of permits. They change the
-//! object's *record*, a short text with its state (`record.rs`). The stores cannot run that logic themselves, so the
-//! task works in rounds:
+//! Operations are steps such as counting down, arriving at a barrier or setting the number of permits. They read or
+//! change the object's *record*, a short text with its state (`record.rs`). The stores cannot run that logic
+//! themselves, so the task repeats this cycle:
 //!
 //! 1. It reads the name.
 //! 2. It applies all queued operations to a *draft*, a copy of that state in memory (`draft.rs`).
@@ -12,6 +12,9 @@
 //!
 //! The task also owns the entries of local callers that wait at a latch or a barrier, and removes them when those
 //! callers have gone. It keeps the results of operations in memory, so that a retry does not run an operation twice.
+//!
+//! An operation that only reads, such as getting a latch's count, is a *query*. If only queries are queued, the task
+//! stores nothing.
 
 mod receipt;
 
@@ -65,17 +68,19 @@ struct RecordWriter {
     lease: Duration,
     /// The results for retries, by idempotency key.
     results: HashMap<Owner, KeptResult>,
+    /// The local callers that wait at this latch or barrier.
     waiters: LocalWaiters,
     /// The entries that this task has added and that may still exist, by owner id. Each keeps its session open.
     entries: HashMap<Owner, SessionUse>,
-    /// Set while the record is tied to a session of this keeper: the record's version, and the session to keep open for
-    /// it.
+    /// Set while the record is *ephemeral*, which means that the servers delete it when a session of this keeper ends.
+    /// Only the record of a barrier without participants is stored that way. This field has the record's version, and
+    /// the session to keep open for it.
     ephemeral: Option<(u64, SessionUse)>,
-    /// The last write, if its reply was lost. It must be resolved before the next write.
+    /// The last write, if its reply was lost. Before the next write, `resolve` must find out whether it took effect.
     unanswered: Option<UnansweredWrite>,
     /// Whether this task has tried to write the record. Only then does it stay to delete the record at its expiry.
     has_written: bool,
-    /// When to read the name even without an operation, to delete an expired record.
+    /// When to read the name even without an operation, to delete an expired record. `Moment::MAX` means never.
     next_check: Moment,
 }
 
@@ -129,12 +134,14 @@ impl RecordWriter {
             self.forget_callers();
             self.answer_retries();
             if self.next_check <= self.engine.now() && self.engine.open_sessions().is_empty() {
-                // Deleting an expired record is not worth opening a session. A later sweep will delete it.
+                // Deleting an expired record is not worth opening a session. Some keeper's later sweep will delete the
+                // record.
                 self.next_check = Moment::MAX;
             }
             if !self.queue.is_empty() || self.has_clean_up() {
                 match self.work().await {
                     Ok(true) => backoff.reset(),
+                    // Another process changed the record first. The operations are still queued.
                     Ok(false) => sleep(backoff.next()).await,
                     Err(error) => self.fail(&error),
                 }
@@ -156,6 +163,8 @@ impl RecordWriter {
     fn forget_callers(&mut self) {
         self.results.retain(|_, (_, caller)| caller.strong_count() > 0);
         self.waiters.seats.retain(|_, seat| seat.caller.strong_count() > 0);
+        // A caller that waits for a latch subscribes to the name's signals. All such callers of this keeper share one
+        // entry, which is unneeded once the last of them has gone.
         self.waiters.is_watched = self.engine.name_signals.listeners(self.name.as_str()) > 0;
         if !self.waiters.is_watched {
             self.waiters.latch_entry = None;
@@ -170,6 +179,7 @@ impl RecordWriter {
             // that gives up must break the barrier, which it can do only after it has arrived. A query does if its
             // caller will retry, because the retry then finds the result.
             let is_arrival = matches!(operation.action, Action::Barrier(BarrierAction::Arrive { .. }));
+            // This operation has one reference to `requests`. A further one shows that its caller still exists.
             let is_retried_query = operation.action.is_query() && Arc::strong_count(&operation.requests) > 1;
             match self.results.get(&operation.idempotency_key) {
                 Some((result, _)) => drop(reply.send(result.clone())),
@@ -201,6 +211,7 @@ impl RecordWriter {
             }
             drop(reply.send(Err(error)));
         }
+        // After a lasting error, such as a missing permission, stop trying to delete the expired record.
         if !error.is_transient() {
             self.next_check = Moment::MAX;
         }
@@ -220,6 +231,7 @@ impl RecordWriter {
             return Ok(true);
         }
         self.resolve().await?;
+        // Without operations this is only a clean-up, which adds no entry, so any session will do.
         let lease = self.queue.iter().find_map(|(operation, _)| operation.action.lease());
         self.lease = lease.unwrap_or(self.lease);
         let session = if self.queue.is_empty() {
@@ -228,6 +240,7 @@ impl RecordWriter {
             self.engine.session(self.lease).await?
         };
         let snapshot = self.clean_up(&*session, session.read(&self.name).await?).await?;
+        // `resolve` may have recovered the results of operations that are queued again as retries.
         self.answer_retries();
         let operations = self.next_batch();
         let Some((outcomes, snapshot)) = self.write(&session, snapshot, operations).await? else {
@@ -239,6 +252,7 @@ impl RecordWriter {
             let snapshot = self.clean_up(&*session, snapshot).await?;
             self.write(&session, snapshot, Vec::new()).await
         };
+        // If that clean-up fails or meets a conflict, the outcomes are still valid. Only the clean-up is retried.
         if !matches!(cleaned.await, Ok(Some(_))) {
             self.next_check = self.engine.now();
         }
@@ -250,17 +264,19 @@ impl RecordWriter {
     /// entry.
     const fn only_reads(&self, action: Action) -> bool {
         match action {
+            // `since` is 0 at a caller's first step. Without a subscriber, that caller only wants the count.
             Action::AwaitLatch { since } => since == 0 && !self.waiters.is_watched,
             _ => action.is_query(),
         }
     }
 
-    /// Sends the outcomes to the operations at the front of the queue. An operation without an outcome stays in the
-    /// queue.
+    /// Sends the outcomes to the operations at the front of the queue. An operation without an outcome, `Ok(None)`,
+    /// stays in the queue for the next draft. So do the operations behind the batch.
     fn reply(&mut self, outcomes: Vec<DraftOutcome>) {
         let outcomes = outcomes.into_iter().chain(repeat(Ok(None)));
         for ((operation, reply), outcome) in take(&mut self.queue).into_iter().zip(outcomes) {
             match outcome.transpose() {
+                // Sending fails if the receiver has gone, and then gives the result back.
                 Some(result) => match reply.send(result) {
                     // The request has timed out. Keep the result for the retry, because on a slow server a new read
                     // would time out too.
@@ -307,11 +323,14 @@ impl RecordWriter {
             self.entries
                 .extend(draft.joining.into_iter().map(|owner| (owner, session.clone())));
             let is_ephemeral = change.is_record_ephemeral;
+            // The same transaction adds a receipt: a small entry whose existence proves that the write took effect, in
+            // case the reply is lost. A write without operations has no caller to inform, and so no receipt.
             let receipt = operations.first().map(new_receipt);
             let add = |receipt| NameChange::adding(&receipt_name(receipt), NewEntry::new(receipt, Role::Process));
             let changes: Vec<_> = [change].into_iter().chain(receipt.as_ref().map(add)).collect();
             let mut committed = match session.commit(&changes).await {
                 Ok(committed) if committed.is_applied => committed,
+                // The compare-and-set has failed.
                 Ok(_) => return Ok(None),
                 Err(error) => {
                     let receipt = receipt.filter(|_| error.effect == Effect::Possible);
@@ -324,7 +343,10 @@ impl RecordWriter {
                     return Err(error);
                 }
             };
+            // A record can outlast all of its users, so writing one makes a sweep due.
             self.engine.note_lasting_write(&self.name);
+            // The reply has arrived, so the receipt is unneeded. Snapshot 0 is of the object's name, and snapshot 1 of
+            // the name under which receipts are stored.
             if let Some(receipt) = receipt.and_then(|receipt| committed.snapshots[1].entry_of(&receipt)) {
                 self.engine.discard(session, receipt);
             }
@@ -333,6 +355,7 @@ impl RecordWriter {
             self.ephemeral = record.map(|record| (record.version, session.clone()));
         }
         let version = snapshot.record.as_ref().map(|record| record.version);
+        // If the record has been rewritten or deleted since, it does not depend on this keeper's session any more.
         self.ephemeral.take_if(|(own, _)| Some(*own) != version);
         self.waiters = waiters;
         for (operation, outcome) in operations.iter().zip(&outcomes) {
@@ -365,9 +388,9 @@ impl RecordWriter {
     /// Removes the entries that no local caller needs, and an expired record. Returns the state after that.
     async fn clean_up(&mut self, session: &dyn Session, mut snapshot: Snapshot) -> Result<Snapshot, StepError> {
         let (unneeded, needed) = (self.unneeded_entries(), self.waiters.entries());
-        // A server's crash or a restored backup can bring back an entry that this task has removed and forgotten. No
-        // other task would remove it again, because `restore.rs` skips the participants of a name that has a record
-        // writer.
+        // A server's crash or a restored backup can bring back an entry that this task has removed and forgotten. The
+        // keeper's general check for such entries (`restore.rs`) skips the participants of a name that has a record
+        // writer. So this task must remove them itself.
         let sessions = self.engine.open_sessions();
         let is_revived = |entry: &Entry| {
             let is_own = entry.role == Role::Participant && sessions.iter().any(|own| own.has_added(entry));

@@ -3,9 +3,13 @@
 //! Suppose that a count-down gets no reply. Retrying it blindly could count down twice. The record cannot tell either,
 //! because other clients may have changed or deleted it since.
 //!
-//! So each such write also adds a *receipt* in the same transaction: an entry with a random id, under a name that only
-//! this keeper uses. After a lost reply, the write took effect exactly if the receipt exists. The receipt is removed as
-//! soon as the outcome is known. It also ends with its session, and if that happens first, the outcome stays unknown.
+//! So each write for a caller's operation also adds a *receipt* in the same transaction: an entry with a random id,
+//! under a name that only this keeper uses. After a lost reply, the write took effect exactly if the receipt exists.
+//! The receipt is removed as soon as the outcome is known. It also ends with its session, and if that happens first,
+//! the outcome stays unknown.
+//!
+//! This is part of the `RecordWriter`, the task that performs a keeper's operations on one semaphore, latch or barrier.
+//! One of its writes can contain the operations of several callers.
 
 use tokio::time::sleep;
 
@@ -24,7 +28,9 @@ use crate::engine::{Action, BarrierAction, Cause, Operation, Outcome, StepError}
 /// effect.
 pub(super) struct UnansweredWrite {
     pub(super) session: SessionUse,
+    /// The random id of the write's receipt.
     pub(super) receipt: Owner,
+    /// The local callers that wait at the latch or barrier, as the write would leave them.
     pub(super) waiters: LocalWaiters,
     pub(super) outcomes: Vec<(Operation, DraftOutcome)>,
 }
@@ -46,14 +52,17 @@ impl RecordWriter {
     ///
     /// - If the write took effect, its outcomes are kept for the callers' retries.
     /// - If it did not, the retries run the operations again.
-    /// - If the session is lost, the outcome is unknown. The callers get an error that says so, except that an arrival
-    ///   at a barrier is recorded as being in doubt.
+    /// - If the session is lost, the outcome is unknown. The callers get an error that says so, except for one that has
+    ///   arrived at a barrier. The task remembers the seat which that participant would have got, without an entry, so
+    ///   that its retry does not arrive a second time.
     pub(super) async fn resolve(&mut self) -> Result<(), StepError> {
         let Some(UnansweredWrite { session, receipt, .. }) = &self.unanswered else {
             return Ok(());
         };
         let mut is_applied = false;
         if self.engine.is_alive(&**session) {
+            // The write may still be on its way. Make the servers refuse it from here on, so that a missing receipt
+            // stays missing. The read must be durable, so that no failover can undo what it shows.
             session.settle().await?;
             let read = NameChange {
                 must_be_durable: true,
@@ -70,6 +79,7 @@ impl RecordWriter {
         match self.unanswered.take() {
             Some(write) if is_applied => {
                 self.waiters = write.waiters;
+                // The adopted state dates from the write, and may list callers that have gone since.
                 self.forget_callers();
                 for (operation, outcome) in write.outcomes {
                     self.keep(&operation, outcome);
@@ -78,7 +88,7 @@ impl RecordWriter {
             Some(write) if !self.engine.is_alive(&*write.session) => {
                 for (operation, outcome) in write.outcomes {
                     match (operation.action, outcome) {
-                        // The write did not contain this operation.
+                        // This operation was put off to a later write, so the lost one did not contain it.
                         (_, Ok(None)) => {}
                         (Action::Barrier(BarrierAction::Arrive { .. }), Ok(Some(Outcome::ParticipantState(state)))) => {
                             barrier::doubt_arrival(&mut self.waiters, &operation, state);
@@ -87,6 +97,7 @@ impl RecordWriter {
                     }
                 }
             }
+            // The session is alive and has no receipt, so the write did not take effect.
             _ => {}
         }
         Ok(())

@@ -35,11 +35,13 @@ use crate::error::Refusal;
 
 #[derive(Debug)]
 enum QueuedCall {
-    /// One step of the procedure `perform_v1`, such as a heartbeat. It needs a request of its own.
+    /// One *step* of the general stored procedure `perform_v1`, such as a heartbeat. In this file, a step is one of
+    /// that procedure's named cases, and not a step of the engine. It needs a request of its own.
     Step(ProcedureCall, ReplySender<String>),
     /// A transaction on entries and records. Several can share a request.
     Transact(TransactRequest, ReplySender<TransactReply>),
-    /// A copy of the tables (see `copy.rs`). Several callers can share one.
+    /// A read of all tables with `COPY`, for a login that must not run the schema's procedures (`copy.rs`). Several
+    /// callers can share one copy.
     Copy(ReplySender<Arc<TableCopy>>),
 }
 
@@ -59,7 +61,9 @@ impl QueuedCall {
 struct CallGroup {
     step: Option<(ProcedureCall, ReplySender<String>)>,
     batch: TransactBatch,
+    /// The reply channel for each transaction in `batch`, in the same order.
     callers: Vec<ReplySender<TransactReply>>,
+    /// The reply channels of those who wait for the copy.
     readers: Vec<ReplySender<Arc<TableCopy>>>,
 }
 
@@ -76,8 +80,10 @@ impl Group for CallGroup {
         }
     }
 
-    /// A transaction of another session may be skipped. A request serves only one session, so callers with alternating
-    /// leases would otherwise need a request each.
+    /// Lets later calls overtake a transaction of another session, which stays in the queue for a later request.
+    ///
+    /// A request serves only one session, and each lease has its own session. So callers with alternating leases would
+    /// otherwise need a request each.
     fn may_skip(&self, call: &QueuedCall) -> bool {
         matches!(call, QueuedCall::Transact(request, _) if self.batch.is_for_other_session(request))
     }
@@ -90,6 +96,7 @@ impl Group for CallGroup {
                 self.callers.push(reply);
             }
             QueuedCall::Copy(reply) if !reply.is_closed() => self.readers.push(reply),
+            // The caller has gone, so its call is never sent.
             _ => {}
         }
     }
@@ -118,6 +125,7 @@ pub(super) struct CallQueue {
     /// queue's retries fail at once in that case. Otherwise they would wait too, and use up the server's connections.
     flush_lock: Option<i64>,
     calls: Arc<Mutex<Grouping<QueuedCall>>>,
+    /// Tracks how long recent replies took, so that the timeout grows on a slow server.
     pace: Arc<ReplyPace>,
 }
 
@@ -151,6 +159,7 @@ impl CallQueue {
         let (sender, reply) = oneshot::channel();
         let is_read = request.is_read();
         self.push(QueuedCall::Transact(request, sender));
+        // A read changes nothing, so its failure has no effect even if it has reached the server.
         (reply_of(reply).await).map_err(|error| if is_read { StepError::none(error.cause) } else { error })
     }
 
@@ -161,6 +170,7 @@ impl CallQueue {
     }
 
     fn push(&self, call: QueuedCall) {
+        // The 1 is the most sending tasks for this queue. `push` returns true if that task must be started.
         if lock(&self.calls).push(call, 1) {
             task::spawn(&Handle::current(), self.clone().run());
         }
@@ -168,6 +178,8 @@ impl CallQueue {
 
     /// Runs until no call waits.
     async fn run(self) {
+        // This is the queue's only sending task. `_checkout` counts the connection as in use until the request has
+        // ended.
         while lock(&self.calls).keeps_sender(1) {
             let taken = match self.kind {
                 CallKind::Heartbeat(session_timeout) => self.pool.take_for_heartbeat(session_timeout).await,
@@ -206,6 +218,7 @@ impl CallQueue {
                 .await
                 .map(Arc::new);
             self.note_result(connection, sent, copy.as_ref().err());
+            // After a failed copy, the connection may still be in a transaction, so it is dropped.
             if copy.is_ok() {
                 self.pool.put(pooled);
             }
@@ -214,6 +227,7 @@ impl CallQueue {
                 .into_iter()
                 .for_each(|reader| drop(reader.send(copy.clone())));
         } else {
+            // All callers of this group have gone.
             self.pool.put(pooled);
         }
     }
@@ -237,10 +251,14 @@ impl CallQueue {
         let connection = &mut pooled.connection;
         let timeout = self.call_timeout();
         search.round_trips.fetch_add(call.is_counted.into(), Ordering::Relaxed);
+        // Check the schema's version and whether this login may run its code, and install it if the call opens a
+        // session. If that fails, the call itself was never sent.
         let admitted = admit(connection, &mut pooled.schema, call.purpose, timeout).await;
         admitted.map_err(|error| StepError::none(error.cause))?;
         let reply = within(timeout, &connection.server, call.run(connection, self.flush_lock)).await?;
         if matches!(self.kind, CallKind::Heartbeat(_)) {
+            // A heartbeat is flushed, so its success shows that this server is the real primary. Make it the server
+            // that the keeper's other calls use.
             let confirmed = time::timeout(timeout, search.confirm(connection)).await;
             confirmed.map_err(|_| StepError::no_answer(&connection.server, timeout))?;
             pooled.has_confirmed = true;
@@ -250,14 +268,17 @@ impl CallQueue {
 
     /// Adapts the timeout to the duration of a request, and handles a failure that ends its connection.
     fn note_result(&self, connection: &PostgresConnection, sent: Instant, error: Option<&StepError>) {
-        // `ReplyPace` gives the next request four times the noted duration. Halving it makes that twice, because
-        // otherwise the timeout of a silent statement would outlast its caller.
+        // `ReplyPace` makes the next timeout four times the noted duration. Noting only half makes it twice the real
+        // duration. With faster growth, the queue would still wait for a silent statement after its caller had given
+        // up.
         self.pace.note(sent.elapsed() / 2);
         if let Some(error) = error.filter(|error| ends_connection(error)) {
             self.pool.note_failure();
             // Blame the server only for a timeout or an error reply. After a broken connection, a new one may work at
             // once.
             if matches!(error.cause, Cause::NoReply(..) | Cause::Refused(..)) {
+                // Only a queue that flushes has a `flush_lock`. A failure there can mean that this server has been
+                // replaced as the primary, so the next search for a server tries it last.
                 self.flush_lock.inspect(|_| self.pool.search.avoid(connection.started));
                 self.fail_waiting(&error.cause);
             }
@@ -270,6 +291,8 @@ impl CallQueue {
     /// out the write's outcome.
     fn call_timeout(&self) -> Duration {
         let timeout = self.pool.search.config.session.options.response_timeout;
+        // `Duration::MAX` stands for the lease, which would cap the timeout. Only a heartbeat gets a cap, so that there
+        // is time to retry it before its session expires.
         let timeout = self.pace.silence_timeout(timeout, Duration::MAX);
         match self.kind {
             CallKind::Heartbeat(session_timeout) => timeout.min(session_timeout / 3),

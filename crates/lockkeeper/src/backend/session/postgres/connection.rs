@@ -59,7 +59,7 @@ pub(super) struct PostgresConnection {
     /// Whether the server has warned that a commit may not have reached the standby.
     is_unconfirmed: Arc<AtomicBool>,
     is_pgpool: OnceCell<bool>,
-    driver: SocketTask,
+    socket_task: SocketTask,
 }
 
 /// The task that drives the socket. Dropping this value closes the socket, even during a request.
@@ -71,7 +71,7 @@ struct SocketTask {
 }
 
 impl PostgresConnection {
-    /// Connects to a server that has at least this mode.
+    /// Connects to a server that has at least this mode. Without an `address`, it uses the URL's unix socket.
     pub(super) async fn open(
         config: &Arc<PostgresConfig>,
         address: Option<HostAddress>,
@@ -80,6 +80,8 @@ impl PostgresConnection {
     ) -> Result<Self, StepError> {
         let mut connection = Self::log_in(config, address.clone(), config.driver.get_ssl_mode(), sink.cloned()).await;
         let is_tls_fault = |error: &StepError| matches!(error.cause, Cause::Tls(..));
+        // With `sslmode=prefer`, a failed TLS handshake is followed by an attempt in plain text. If that fails too, the
+        // first error is reported.
         if config.may_be_plain() && connection.as_ref().is_err_and(is_tls_fault) {
             let plain = Self::log_in(config, address, SslMode::Disable, sink.cloned()).await;
             connection = plain.or(connection);
@@ -105,6 +107,7 @@ impl PostgresConnection {
             driver.password(password);
         }
         let stream = match &address {
+            // No TLS yet, because PostgreSQL negotiates it within its own protocol.
             Some(address) => address.open(None).await,
             None => open_socket(&config.session.members[0]).await,
         };
@@ -113,9 +116,10 @@ impl PostgresConnection {
         let warned = Arc::clone(&is_unconfirmed);
         let receive = move |message| match message {
             AsyncMessage::Notification(message) => sink.iter().for_each(|sink| sink(message.payload())),
-            // If a commit's wait for the standby is cancelled, the commit succeeds with only a warning. That warning is
-            // recognized by the server's source file, because its text may be translated. Other warnings, such as those
-            // about vacuum, say nothing about the commit.
+            // If a commit's wait for the standby is cancelled, the commit succeeds with only a warning. Each warning
+            // names the file of PostgreSQL's source code that raised it, here `syncrep.c`. The test uses that name,
+            // because the text may be translated. A warning without a file counts too, to be safe. Other warnings, such
+            // as those about vacuum, say nothing about the commit.
             AsyncMessage::Notice(notice) if *notice.code() == SqlState::WARNING => {
                 warned.fetch_or(
                     notice.file().is_none_or(|file| file.contains("syncrep")),
@@ -125,7 +129,7 @@ impl PostgresConnection {
             _ => {}
         };
         // As with libpq, a unix socket is never encrypted.
-        let started = match options.tls.as_ref().zip(address.as_ref()) {
+        let logging_in = match options.tls.as_ref().zip(address.as_ref()) {
             Some((tls, address)) if ssl_mode != SslMode::Disable => {
                 let tls_config = tls
                     .client_config()
@@ -137,7 +141,7 @@ impl PostgresConnection {
             }
             _ => start(driver.ssl_mode(SslMode::Disable).clone(), stream, NoTls, receive),
         };
-        let (client, driver) = started
+        let (client, socket_task) = logging_in
             .await
             .map_err(|error| StepError::none(to_error(config, &server, &error).cause))?;
         Ok(Self {
@@ -145,10 +149,11 @@ impl PostgresConnection {
             config: Arc::clone(config),
             server,
             address,
+            // `check_server` fills this in.
             started: 0,
             is_pgpool: OnceCell::new(),
             is_unconfirmed,
-            driver,
+            socket_task,
         })
     }
 
@@ -163,6 +168,7 @@ impl PostgresConnection {
             (_, true) => ServerMode::ReadOnly,
             _ => ServerMode::Writable,
         };
+        // `-YB-` appears in the version of YugabyteDB.
         let (refusal, why) = if !program.starts_with("PostgreSQL") || program.contains("-YB-") {
             (
                 Refusal::Unsupported,
@@ -191,9 +197,10 @@ impl PostgresConnection {
 
     /// Completes when the socket has closed.
     pub(super) fn closed(&self) -> impl Future<Output = ()> + use<> {
-        self.driver.ended.clone().map(drop)
+        self.socket_task.ended.clone().map(drop)
     }
 
+    /// Drops the connection, which closes its socket. The future completes when that has happened.
     pub(super) fn close(self) -> impl Future<Output = ()> {
         self.closed()
     }
@@ -218,7 +225,8 @@ impl PostgresConnection {
 
     /// Runs statements and parses the result of the last one, which must be a single JSON value.
     ///
-    /// The search path has only the system catalog, so that another role's function cannot replace a built-in one.
+    /// The search path has only the system catalog, so that another role's function cannot replace a built-in one. The
+    /// `true` in `set_config` limits each setting to this transaction.
     pub(super) async fn query<T: DeserializeOwned>(&self, sql: &str) -> Result<T, StepError> {
         let sql = format!(
             "{ON_PRIMARY} SELECT pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true), \

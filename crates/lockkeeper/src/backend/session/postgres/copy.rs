@@ -1,8 +1,9 @@
 //! Reads all of Lockkeeper's tables with `COPY`, which runs no code that the schema's owner has written.
 //!
 //! Normally even a read calls one of the schema's procedures. Two kinds of login cannot do that to list or inspect
-//! locks: one that may only read the tables, and one whose special rights the author of a procedure could abuse.
-//! `schema.rs` decides that, and such a login then uses this module.
+//! locks: one that may only read the tables, and one with special rights, such as a superuser. A procedure runs with
+//! its caller's rights, so a role that can change the procedure could abuse them. `schema.rs` recognizes both kinds of
+//! login, and they then use this module.
 //!
 //! A plain `SELECT` would not be safe, because it can run a view, a row policy or the function of an index. Checking
 //! for those first would race with the owner, who could add one after the check. `COPY` of a table has no query plan,
@@ -23,9 +24,12 @@ use crate::base::random::HashMap;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
-/// The state of every name at one instant, by escaped name. The snapshots have no revisions.
+/// The state of every name at one instant. The keys are the names as they are stored, which is percent-encoded.
+///
+/// The snapshots lack their revisions (the counters of changes), because the table `counter` is not copied.
 pub(super) type TableCopy = BTreeMap<String, SnapshotRow>;
 
+// The columns to copy from each table. `field` reads them by their index in these lists.
 const SESSION: [(&str, Type); 2] = [("id", Type::INT8), ("expires_at", Type::TIMESTAMPTZ)];
 
 const RECORD: [(&str, Type); 3] = [("name", Type::TEXT), ("version", Type::INT8), ("text", Type::TEXT)];
@@ -59,13 +63,14 @@ pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<Table
     if SchemaFacts::read(connection).await?.versions.is_empty() {
         return Ok(names);
     }
-    // The driver sends COPY as a prepared statement, which crashes the serving process of Pgpool-II 4.3.
+    // The driver sends COPY as a prepared statement, which crashes the serving process of the pooler Pgpool-II 4.3.
     if connection.is_pgpool().await? {
         let detail = format!("{}: {PGPOOL_ADVICE}", connection.server);
         return Err(StepError::refused(Refusal::Unsupported, detail));
     }
     connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
-    // With row security off, a policy that could hide a holder is an error.
+    // `row_security = off` bypasses no policy. It makes the server fail instead of hiding rows, such as a holder's. The
+    // timeouts keep a frozen client from leaving the transaction open, and a locked table from blocking it.
     let start = "SET LOCAL row_security = off; SET LOCAL idle_in_transaction_session_timeout = '10s'; \
         SET LOCAL lock_timeout = '1500ms'; SELECT (date_part('epoch', now()) * 1000000)::int8";
     let now = UNIX_EPOCH + Duration::from_micros(connection.query(start).await?);
@@ -80,7 +85,10 @@ pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<Table
     }
     for row in connection.copy("entry", &ENTRY).await? {
         let session = field(&row, 1)?;
+        // Only a job's mark has an `expires_at` of its own. Any other entry ends with its session, and has no time left
+        // if that is missing.
         let end = field::<Option<_>>(&row, 9)?.or_else(|| ends.get(&session).copied());
+        // The age counts from `granted_at`, or else from `since`, when the entry was added.
         let start = field::<Option<_>>(&row, 10)?.unwrap_or(field(&row, 11)?);
         names.entry(field(&row, 0)?).or_default().entries.push(EntryRow {
             session,

@@ -36,7 +36,10 @@ use crate::engine::{Cursor, Page, StepError};
 
 pub(super) const ROWS_PER_PAGE: usize = 1_000;
 
-/// For a login that reads with `COPY`: how often it polls a watched name, and how long a listing may reuse one copy.
+/// How often a login that reads with `COPY` polls a watched name, and how long a listing may reuse one copy.
+///
+/// Some logins cannot safely run the schema's procedures, or lack the right. Their reads fail with `MUST_COPY`, and
+/// then copy all tables instead (`copy.rs`).
 const COPY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -72,8 +75,9 @@ type SessionMark = SetOnce<Result<bool, StepError>>;
 impl PostgresDatabase {
     pub(super) fn new(config: PostgresConfig) -> Self {
         let pool = Arc::new(ConnectionPool::new(PrimarySearch::new(config)));
-        // The upper 32 bits of a session id are the keeper's notification channel, so all its sessions must share them.
-        // Bit 31 is cleared, so that counting up never carries into them.
+        // The upper 32 bits of a session id are the number of the channel on which the keeper listens. The server takes
+        // them from a waiter's entry to notify that waiter, so all sessions of a keeper must share them. Bit 31 is
+        // cleared, so that counting up never carries into them.
         let first_session = random_id() >> 1 & !(1 << 31);
         Self {
             flushed: CallQueue::new(&pool, CallKind::Flushed),
@@ -93,8 +97,10 @@ impl PostgresDatabase {
     /// Checks that this role can read the tables, or that there are none yet. After one success, it does nothing.
     pub(super) async fn reach(&self) -> Result<(), StepError> {
         if !self.is_reached.load(Ordering::Relaxed) {
+            // List an empty range of names. Only the success of the request matters.
             match self.names(None, "", "", 0).await {
-                // A role that cannot list locks through Pgpool-II may still acquire them, so that error is ignored.
+                // A role that cannot list locks through the pooler Pgpool-II may still acquire them, so that error is
+                // ignored.
                 Err(error) if !is_pgpool_refusal(&error) => return Err(error),
                 _ => self.is_reached.store(true, Ordering::Relaxed),
             }
@@ -118,6 +124,7 @@ impl PostgresDatabase {
             let request = TransactRequest::removing(session, chunk);
             match self.queue(request.may_flush()).transact(request).await {
                 Ok(reply) => count += reply.removed,
+                // Earlier chunks have been removed, so the call as a whole has had an effect.
                 Err(error) if index > 0 => return Err(StepError::possible(error.cause)),
                 Err(error) => return Err(error),
             }
@@ -147,13 +154,16 @@ impl PostgresDatabase {
     }
 
     /// Marks and purges another keeper's session in the background. Concurrent callers share one task.
+    ///
+    /// The returned value is set as soon as the marking has ended, so that a caller need not wait for the purge.
     pub(super) fn expire(self: &Arc<Self>, session: i64) -> Arc<SessionMark> {
         let start = || {
             let this = Arc::clone(self);
             let mark = Arc::<SessionMark>::default();
             let result = Arc::clone(&mark);
             task::spawn(&Handle::current(), async move {
-                let marked = this.mark(session, false).await;
+                let is_closing = false;
+                let marked = this.mark(session, is_closing).await;
                 drop(result.set(marked.clone()));
                 let purged = if marked == Ok(true) {
                     this.purge(session).await
@@ -170,10 +180,11 @@ impl PostgresDatabase {
         Arc::clone(lock(&self.expiring).entry(session).or_insert_with(start))
     }
 
-    /// Returns up to `limit` escaped names in the range `from..to`, in order.
+    /// Returns up to `limit` names in the range `from..to`, in order. All are *escaped*: percent-encoded, as they are
+    /// stored.
     ///
-    /// A name appears once for each of its rows, unless the login reads with `COPY`. That never happens with a
-    /// `session`.
+    /// A name appears once for each of its entries and for its record. If the tables had to be copied, it appears only
+    /// once. A call with a `session` never copies, so its caller can count a name's rows.
     pub(super) async fn names(
         &self,
         session: Option<i64>,
@@ -190,6 +201,7 @@ impl PostgresDatabase {
                 let copy = self.scans.copy().await?;
                 let names = copy.range(from.to_owned()..).map(|(name, _)| name.clone());
                 let names = Vec::from_iter(names.take_while(|name| **name < *to).take(limit));
+                // A full page means that the listing is long, so keep the copy for the inspections that may follow.
                 *lock(&self.listed) = (names.len() == ROWS_PER_PAGE).then(|| (copy, Instant::now()));
                 Ok(names)
             }
@@ -210,6 +222,7 @@ impl PostgresDatabase {
             .get(&escape(name.as_str()))?
             .clone()
             .into_snapshot(name);
+        // The copy is at most `COPY_INTERVAL` old, so an entry that had more time left has not expired yet.
         let is_live = |entry: &Entry| entry.time_left > Some(COPY_INTERVAL);
         snapshot.entries.first().is_some_and(is_live).then_some(snapshot)
     }
@@ -227,6 +240,8 @@ impl PostgresDatabase {
             });
             tasks
         });
+        // The watch ends when a watched entry's session may have expired. The caller then reads the name again, and
+        // thereby expires that session.
         let timeout = watch_timeout(seen, &entries);
         let watch = Arc::clone(&self.watches).watch(escape(seen.name.as_str()), seen.revision, entries);
         async move { time::timeout(timeout, watch).await.unwrap_or(Ok(WatchEvent::Changed)) }.boxed()
@@ -248,6 +263,7 @@ fn without_overdue(mut snapshot: Snapshot) -> Snapshot {
 impl NameAccess for PostgresDatabase {
     fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
         Box::pin(async move {
+            // A read without a session. It adds no entries, so the closure that numbers them is never called.
             let request = TransactRequest::of(None, &[NameChange::of(name)], || 0);
             let read = self.quick.transact(request).await;
             let is_copying = read.as_ref().is_err_and(|error| *error == MUST_COPY);
@@ -273,6 +289,8 @@ impl NameAccess for PostgresDatabase {
     }
 
     fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
+        // Polling would call a procedure, which this login must not do. So report a change after a pause, which makes
+        // the caller read again.
         if self.is_copying.load(Ordering::Relaxed) {
             return sleep(COPY_INTERVAL).map(|()| Ok(WatchEvent::Changed)).boxed();
         }
@@ -282,6 +300,7 @@ impl NameAccess for PostgresDatabase {
     fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page> {
         Box::pin(async move {
             let prefix = escape(prefix);
+            // Escaped names have only characters below 0x7f, so this range covers all names with the prefix.
             let to = format!("{prefix}\x7f");
             let from = prefix.max(cursor.position());
             let mut names = self.names(None, &from, &to, ROWS_PER_PAGE).await?;

@@ -1,4 +1,5 @@
-//! The requests that the doctor (`doctor/session/postgres/`) sends to PostgreSQL, to check the servers' setup.
+//! The requests that the doctor (`doctor/session/postgres/`) sends to PostgreSQL, to check the servers' setup. The
+//! doctor is the feature that reports unsafe or broken settings to an operator.
 
 use std::sync::Arc;
 
@@ -21,9 +22,11 @@ impl PostgresServers {
 
     /// Runs a query on one host, which may be a standby, and returns its result as JSON.
     ///
-    /// In `sql`, `$1` is replaced by the schema's name, and `{survey}` by the query in `survey.sql`.
+    /// In `sql`, `$1` is replaced by the schema's name, and `{survey}` by the query in `survey.sql`, which reports the
+    /// schema's versions and who can change its code.
     pub(crate) async fn query(&self, host: &(String, u16), sql: &str) -> Result<String, StepError> {
         let (options, name) = (&self.config().session.options, &self.config().schema);
+        // `Standby` is the least that can be required of a server, so a primary is accepted too.
         let connection = self.connect(std::slice::from_ref(host), ServerMode::Standby).await?;
         let sql = sql
             .replace("$1", &format!("'{name}'::text"))
@@ -51,6 +54,9 @@ impl PostgresServers {
                 SchemaFacts::read(&connection),
             );
             let facts = facts.await?;
+            // `distrust` is set if this login is a superuser's and another role can change the schema's code. `allow`
+            // reports that case. Otherwise, a missing or outdated schema and a missing right to write get the same
+            // advice.
             if facts.distrust.is_none() && !(facts.is_current() && facts.may_write) {
                 let detail = format!("{}: {}", connection.server, rights_advice(self.config()));
                 return Err(StepError::refused(Refusal::Permission, detail));
@@ -60,6 +66,7 @@ impl PostgresServers {
         checked.await.err()
     }
 
+    /// Opens a connection outside the pool, which receives no notifications, to the first host that allows `mode`.
     async fn connect(&self, hosts: &[(String, u16)], mode: ServerMode) -> Result<PostgresConnection, StepError> {
         let search = HostSearch {
             timeout: self.config().session.options.connect_timeout,
@@ -70,6 +77,7 @@ impl PostgresServers {
 
     /// Whether `LISTEN` succeeds but no notification arrives, as happens through a pooler.
     pub(crate) async fn drops_notifications(&self) -> bool {
+        // `open_listener` sends itself a test notification, and returns `Ok(None)` if that does not arrive.
         matches!(open_listener(&self.database.pool, Arc::new(|_| {})).await, Ok(None))
     }
 }

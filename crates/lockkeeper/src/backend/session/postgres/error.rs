@@ -33,6 +33,7 @@ pub(super) fn to_error(config: &PostgresConfig, server: &str, error: &tokio_post
     let innermost = successors(error.source(), |&error| error.source()).last();
     let text = innermost.map_or_else(|| error.to_string(), ToString::to_string);
     let denied = |advice| StepError::refused(Refusal::Permission, format!("{server}: {text}; {advice}"));
+    // The driver has no error codes for its own failures, so they are recognized by their text.
     match &*text {
         "password missing" => denied("put it into the URL, or set PGPASSWORD"),
         "server does not support TLS" => {
@@ -46,7 +47,8 @@ pub(super) fn to_error(config: &PostgresConfig, server: &str, error: &tokio_post
     }
 }
 
-/// Whether the role lacks a privilege. An error from row level security has the same code, and is excluded.
+/// Whether the role lacks a privilege (code 42501). An error from row level security has the same code. It is excluded
+/// by the name of the server's function that raises it.
 fn lacks_grant(error: &DbError) -> bool {
     *error.code() == SqlState::INSUFFICIENT_PRIVILEGE && error.routine() != Some("check_enable_rls")
 }
@@ -59,7 +61,8 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
     let (code, text) = (error.code().code(), error.message());
     let refused = |refusal, advice: &str| Cause::Refused(refusal, format!("{server}: {text}; {advice}"));
     let (none, possible) = (StepError::none, StepError::possible);
-    // PgBouncer uses one code for all its errors. Translate them by their text into the codes of PostgreSQL.
+    // PgBouncer uses one code for all its errors. Translate them by their text into the codes of PostgreSQL for a wrong
+    // password, an unknown database, too many connections and an unsupported feature.
     let code = match code {
         "08P01" if text.contains("authentication failed") || text.starts_with("no such user") => "28P01",
         "08P01" if text.starts_with("no such database") => "3D000",
@@ -69,6 +72,7 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
     };
     match code {
         "28P01" => none(refused(Refusal::Permission, "check the user and the password")),
+        // The login was rejected for another reason than its password, usually by a rule in `pg_hba.conf`.
         "28000" if config.session.options.tls.is_none() => none(refused(
             Refusal::Permission,
             "check the user and pg_hba.conf; if the server requires TLS, remove sslmode=disable, and enable \
@@ -76,16 +80,22 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
         )),
         "28000" => none(refused(Refusal::Permission, "check the user and pg_hba.conf")),
         _ if lacks_grant(error) => none(refused(Refusal::Permission, &rights_advice(config))),
+        // What remains of this code after `lacks_grant` comes from row level security.
         "42501" => none(refused(
             Refusal::Permission,
             "a policy could hide a holder; disable row level security on Lockkeeper's tables",
         )),
+        // The installation has stopped: this login is a superuser's, and another role can change the schema's code.
+        // This message and the next already contain their advice.
         "LK003" => none(Cause::Refused(Refusal::Permission, format!("{server}: {text}"))),
+        // The installation has stopped, because logical replication would publish the new tables.
         "LK004" => none(Cause::Refused(Refusal::Unsupported, format!("{server}: {text}"))),
+        // The database does not exist.
         "3D000" => none(refused(
             Refusal::Other,
             "compare the path of the URL with that of the other clients",
         )),
+        // A write in a read-only transaction.
         "25006" => none(refused(
             Refusal::ReadOnly,
             &format!(
@@ -96,21 +106,28 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
             Refusal::TooManyClients,
             "a keeper uses one to four connections; raise the limit, or use a pooler",
         )),
+        // The server is starting or shutting down.
         "57P03" => none(refused(Refusal::NotReady, "the keeper tries again")),
+        // A wait for a row or table lock has timed out.
         "55P03" => possible(refused(Refusal::NotReady, "look for the blocking backend in pg_locks")),
         // The table `session` has two unique indexes, and `ON CONFLICT` covers only one. Two simultaneous inserts of
         // the same session can collide in the other, so this error is transient.
         "23505" if error.table() == Some("session") => possible(Cause::Unreachable(format!("{server}: {text}"))),
+        // An earlier request still waits for the disk or the synchronous standby, so this one did not start.
         "LK002" => none(refused(Refusal::Durability, "check pg_stat_replication")),
         // The schema, a function or a table is missing. This error closes the connection, and the next one checks the
         // schema again.
         "3F000" | "42883" | "42P01" => possible(Cause::Unreachable(format!("{server}: {text}; {REPAIR_ADVICE}"))),
+        // The installation has found a table, a type or a function that already has one of its names.
         "42P07" | "42710" | "42723" => none(refused(
             Refusal::Other,
             "Lockkeeper needs a schema to itself, and all clients need the same ?lockkeeper-schema=",
         )),
+        // An unsupported feature, or a procedure that may not commit because a transaction is open around it.
         "0A000" | "2D000" => none(refused(Refusal::Unsupported, "check the URL and the pooler")),
         "53100" | "53200" => possible(refused(Refusal::OutOfMemory, "free disk space or memory on the server")),
+        // These classes of codes are transient: connection failures, rollbacks such as after a deadlock, a lack of
+        // resources, and interventions such as a shutdown.
         _ if ["08", "40", "53", "57"].iter().any(|class| code.starts_with(class)) => {
             possible(Cause::Unreachable(format!("{server}: {text}")))
         }
@@ -149,11 +166,12 @@ pub(super) fn session_gone() -> StepError {
     StepError::refused(Refusal::NotReady, detail.to_owned())
 }
 
-/// The error for a procedure's reply `"settled"`: the commit was sent before the session's last `settle`, and has not
-/// run.
+/// The error for a procedure's reply `"settled"`: the commit has not run, because it arrived after the session's
+/// `settle`. That call makes the server refuse all commits that were sent before it.
 pub(super) const SETTLED: StepError = StepError::none(Cause::Late);
 
-/// An internal error: this login must not read through the schema's procedures. The caller then uses `copy.rs` instead.
+/// An internal error: this login must not read through the schema's procedures. The caller then reads the tables with
+/// `COPY` (`copy.rs`). Callers compare errors with this constant, and its empty message tells it from a real refusal.
 pub(super) const MUST_COPY: StepError = StepError::refused(Refusal::Permission, String::new());
 
 /// Waits for a reply from `server`, at most for `timeout`.

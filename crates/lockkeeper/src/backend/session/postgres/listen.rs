@@ -1,7 +1,8 @@
 //! Receives a keeper's notifications with `LISTEN`, on one of its pooled connections.
 //!
-//! The server sends a notification when a waiter of this keeper may be able to go on. The watches (`watch/`) then poll
-//! that name at once. Without notifications they still work, by polling more often.
+//! The server sends a notification when a waiter of this keeper may be able to go on. A waiter's *watch* (`watch/`)
+//! polls the state of its name, and a notification makes it poll at once. Without notifications, watches still work, by
+//! polling more often.
 //!
 //! Each listening connection makes every `NOTIFY` on the server slower, so the keeper listens only while callers wait.
 //!
@@ -27,8 +28,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Opens a listener when callers wait, and opens a new one after it has closed. It runs until the future is dropped.
 pub(super) async fn keep_listening(pool: &Arc<ConnectionPool>, watches: &Arc<PolledWatches>) {
     let mut backoff = Backoff::after_denial();
-    // After a probe that did not arrive, the next one comes much later. Each probe needs a second connection, and can
-    // leave one of a pooler's server connections listening.
+    // After a probe that did not arrive, the next one comes much later, because probes are costly. Each needs a second
+    // connection. And a pooler may send the `UNLISTEN` to another server connection than the `LISTEN`, which leaves
+    // that first one listening.
     let mut probes = Backoff::between(Duration::from_secs(4 * 60), Duration::from_secs(24 * 60 * 60));
     loop {
         drop(watches.waiters.subscribe().wait_for(|count| *count > 0).await);
@@ -58,6 +60,7 @@ async fn follow_waiters(pool: &Arc<ConnectionPool>, watches: &PolledWatches) -> 
         drop(waiters.wait_for(|count| *count > 0).await);
         run_on_listener(pool, &format!("LISTEN lockkeeper_{}", watches.channel)).await?;
         watches.set_listening(true);
+        // Keep listening until there has been no waiter for `IDLE_TIMEOUT`.
         while time::timeout(IDLE_TIMEOUT, waiters.changed()).await.is_ok() || *waiters.borrow() > 0 {}
         watches.set_listening(false);
         run_on_listener(pool, &format!("UNLISTEN lockkeeper_{}", watches.channel)).await?;
@@ -90,6 +93,7 @@ pub(super) async fn open_listener(
     let arrived = Arc::new(Notify::new());
     let notify = Arc::clone(&arrived);
     let receive = move |message: &str| {
+        // Only the probe has no payload.
         if message.is_empty() {
             notify.notify_one();
         } else {
@@ -109,6 +113,8 @@ pub(super) async fn open_listener(
 
 async fn send_probe(pool: &Arc<ConnectionPool>, channel: i64) -> Result<(), StepError> {
     let (sender, _checkout) = pool.take().await?;
+    // `NOTIFY` takes a server-wide lock until its commit has ended. So wait only briefly for that lock, and do not hold
+    // it during a wait for the disk.
     let statement =
         format!("SET LOCAL lock_timeout = '1500ms'; SET LOCAL synchronous_commit = off; NOTIFY lockkeeper_{channel}");
     execute(&sender.connection, &statement).await?;

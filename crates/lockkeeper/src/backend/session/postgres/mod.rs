@@ -4,7 +4,8 @@
 //! are rows. Each request calls a stored procedure, and keeps no state on the connection, so it also works through a
 //! pooler such as PgBouncer.
 //!
-//! - `session.rs` and `database.rs` implement the engine's traits.
+//! - `session.rs` and `database.rs` implement the traits through which the engine uses a store: `Session`, and
+//!   `NameAccess` for the calls that need no session. This file implements `Ensemble`, which opens sessions.
 //! - Their calls wait in queues (`calls.rs`), where concurrent transactions are merged (`transaction/`).
 //! - The queues take connections from `pool.rs`, which finds the primary with `primary.rs`.
 //! - Watches are implemented by polling (`watch/`), which notifications speed up (`listen.rs`).
@@ -72,6 +73,7 @@ impl Ensemble for PostgresServers {
 
     fn without_session(&self) -> SessionFuture<'_, Option<Arc<dyn NameAccess>>> {
         Box::pin(async {
+            // Fail here if no server can be reached, or if this role may not read the tables.
             self.database.reach().await?;
             Ok(Some(Arc::clone(&self.database) as _))
         })

@@ -8,7 +8,8 @@
 //! prefers a new connection, and uses a suspect one only if connecting is slow or fails.
 //!
 //! After a failover, connections to the old server may still work. Ordinary calls use only connections to the *current*
-//! server, which `primary.rs` tracks.
+//! server: the one that has most recently accepted a new connection or confirmed a heartbeat (`primary.rs`). Heartbeats
+//! may also use another server (see `has_confirmed`).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -42,15 +43,16 @@ const WAIT_WINDOW: Duration = Duration::from_secs(1);
 /// A heartbeat regards an attempt to connect as stalled after the session's timeout divided by this number.
 const STALLS_PER_TIMEOUT: u32 = 6;
 
-/// The `place` of the connection that receives notifications. The lowest place is used first, so this connection is the
-/// last to become idle.
+/// The `place` of the connection that receives notifications. A place is a connection's rank in the pool, and the
+/// lowest free one is used first. So this connection gets the most use, and is the last to be closed as idle.
 const LISTENER: u64 = 0;
 
 pub(super) struct ConnectionPool {
     pub(super) search: PrimarySearch,
     state: Mutex<PoolState>,
-    /// Serves the callers in their order of arrival. So if the server allows no further connections, an overloaded
-    /// queue of calls cannot starve the heartbeats.
+    /// A fair lock that callers hold while they wait for a connection, so that they are served in their order of
+    /// arrival. If the server allows no further connections, a busy queue of calls could otherwise take the only one
+    /// again and again, and starve the heartbeats.
     turn: tokio::sync::Mutex<()>,
     /// Is notified when a connection becomes free, and when an attempt to connect ends.
     changed: Notify,
@@ -81,8 +83,8 @@ pub(super) struct PooledConnection {
     pub(super) schema: Option<SchemaFacts>,
     /// Whether a heartbeat has succeeded on this connection.
     ///
-    /// Heartbeats then keep using it, even if a newer connection has found another server. That server may be an old
-    /// primary, while this one has shown that it can flush.
+    /// Heartbeats then keep using it, even if a newer connection has found another server. The newly found server may
+    /// be an old primary, whereas this connection's server has shown that it can flush.
     pub(super) has_confirmed: bool,
     /// The connection's number in the order of opening. Lower numbers are used first, so that the others can become
     /// idle.
@@ -137,14 +139,15 @@ impl ConnectionPool {
     /// An attempt to connect runs as its own task. If it is too slow for this call, its connection serves the next
     /// call.
     pub(super) async fn take(self: &Arc<Self>) -> Result<TakenConnection<'_>, StepError> {
-        self.take_in_turn(false).await
+        let is_heartbeat = false;
+        self.take_in_turn(is_heartbeat).await
     }
 
     /// Like [`take`](Self::take), for a heartbeat, which must get through before its session expires.
     ///
-    /// A heartbeat has its own pauses between retries, so it skips the pool's pause after a failure. A short session
-    /// also cannot wait until a stalled attempt to connect is retried. So the heartbeat starts extra attempts, one at a
-    /// time.
+    /// A heartbeat has its own pauses between retries, so it skips the pool's pause after a failure. Also, a session
+    /// with a short timeout could expire while the pool's attempt to connect hangs. So the heartbeat then starts extra
+    /// attempts beside that one, one at a time.
     pub(super) async fn take_for_heartbeat(
         self: &Arc<Self>,
         session_timeout: Duration,
@@ -162,7 +165,8 @@ impl ConnectionPool {
                 }
             }
         };
-        tokio::select! { biased; taken = self.take_in_turn(true) => taken, never = retrying => never }
+        let is_heartbeat = true;
+        tokio::select! { biased; taken = self.take_in_turn(is_heartbeat) => taken, never = retrying => never }
     }
 
     /// Makes an extra attempt to connect. It ignores a failure, because the pool's regular attempt reports its own.
@@ -182,6 +186,7 @@ impl ConnectionPool {
                 if let Some(result) = self.try_take(asked, is_heartbeat) {
                     return result.map(|connection| (connection, ConnectionInUse(self)));
                 }
+                // Look again even without a change, because the wait itself can make a new connection due.
                 drop(time::timeout(GROW_AFTER_WAIT, changed).await);
             }
         };
@@ -194,20 +199,23 @@ impl ConnectionPool {
 
     /// Takes a free connection, and starts to open one if that is due. Returns `None` if the caller must keep waiting.
     ///
-    /// A failure to connect is returned only if no connection is in use, because the caller can otherwise wait for that
-    /// one.
+    /// A failure to connect is returned only if no connection is in use, because the caller can otherwise wait until
+    /// one becomes free. `asked` is when the caller began to wait.
     fn try_take(self: &Arc<Self>, asked: Instant, is_heartbeat: bool) -> Option<Result<PooledConnection, StepError>> {
         let state = &mut *lock(&self.state);
         let waited = asked.elapsed();
         if state.waited.0.elapsed() > WAIT_WINDOW {
             state.waited = (Instant::now(), Duration::ZERO);
         }
+        // Only an attempt that has failed during this caller's wait counts.
         let failure = state.failure.as_ref().filter(|(time, _)| *time >= asked);
         let is_current = |idle: &PooledConnection| self.search.is_current(&idle.connection);
         (state.idle).retain(|_, idle| !idle.connection.is_closed() && (idle.has_confirmed || is_current(idle)));
         let accepts_suspect = failure.is_some() || waited >= NO_REPLY_AFTER;
         let is_usable =
             |idle: &&PooledConnection| (is_heartbeat || is_current(idle)) && (accepts_suspect || !idle.is_suspect);
+        // `false` sorts first. So a connection that is not suspect wins, and then one to a server that is not current.
+        // Only a heartbeat can get such a connection, and only if a heartbeat has succeeded on it before.
         let best = state
             .idle
             .values()
@@ -215,6 +223,8 @@ impl ConnectionPool {
             .min_by_key(|idle| (idle.is_suspect, is_current(idle)));
         if let Some(place) = best.map(|idle| idle.place) {
             state.in_use += 1;
+            // Count the wait towards opening another connection, unless one is being opened or this one is new. A new
+            // connection has no `schema` yet.
             if !state.is_connecting && state.idle[&place].schema.is_some() {
                 state.waited.1 += waited;
             }
@@ -250,6 +260,7 @@ impl ConnectionPool {
         }
     }
 
+    /// Adds a new connection, which replaces the suspect ones.
     fn add(self: &Arc<Self>, state: &mut PoolState, connection: PostgresConnection) {
         state.idle.retain(|_, idle| !idle.is_suspect);
         state.last_place += 1;
@@ -259,6 +270,8 @@ impl ConnectionPool {
     /// Takes back a connection whose request was answered.
     pub(super) fn put(self: &Arc<Self>, connection: PooledConnection) {
         let mut state = lock(&self.state);
+        // An old connection can work while new ones fail, as at the server's limit of connections. So the pauses
+        // between attempts to connect are reset only after none has failed for a while.
         if state
             .failure
             .as_ref()
@@ -360,5 +373,6 @@ impl PooledConnection {
 /// A random positive number, which is large enough to be unique among all keepers.
 pub(super) fn random_id() -> i64 {
     let random = u64::from_ne_bytes(crate::base::random::bytes());
+    // Clear the sign bit, and set the lowest bit so that the number is never 0.
     (random >> 1 | 1).cast_signed()
 }

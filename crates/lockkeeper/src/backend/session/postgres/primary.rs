@@ -1,7 +1,9 @@
 //! Finds the primary among the hosts of a URL, and opens the pool's connections to it.
 //!
-//! After a failover, two servers may both claim to be the primary, and only a flush reveals that one of them is
-//! deposed. A keeper should not mix their replies. So it treats one server as *current*: the one that has most recently
+//! After a failover, two servers may both claim to be the primary, because the old one may keep running. It still
+//! serves reads, but it has lost its synchronous standby, so it cannot finish a flushed commit. Only that reveals it.
+//!
+//! A keeper should not mix the replies of the two. So it treats one server as *current*: the one that has most recently
 //! accepted a new connection or confirmed a heartbeat. If a flush fails there, the next search tries that server last.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,9 +24,10 @@ use crate::error::Refusal;
 #[derive(Debug)]
 pub(super) struct PrimarySearch {
     pub(super) config: Arc<PostgresConfig>,
+    /// Counts the keeper's requests, for its statistics.
     pub(super) round_trips: AtomicU64,
     /// When the current server was started, in microseconds. Unlike its address, this identifies it even behind a
-    /// proxy.
+    /// proxy. It is 0 before the first connection.
     current: AtomicU64,
     /// The address of the current server, and whether a flush has failed there.
     last_used: Mutex<Option<(HostAddress, bool)>>,
@@ -42,11 +45,16 @@ impl PrimarySearch {
         }
     }
 
-    /// Connects to a server that accepts writes, or else to a primary that can only be read.
+    /// Connects to a server that accepts writes, or else to a primary that is read-only for this role, which is enough
+    /// for inspections.
+    ///
+    /// The connection passes its notifications to `sink`, if there is one.
     pub(super) async fn connect(&self, sink: Option<NotificationSink>) -> Result<PostgresConnection, StepError> {
         let last_used = lock(&self.last_used).clone();
         let session = &self.config.session;
         let failed = last_used.as_ref().filter(|(_, has_failed)| *has_failed);
+        // Begin with the host of the current server. But if a flush has failed there, pass it as `previous`, which the
+        // search tries last.
         let search = || HostSearch {
             previous: failed.map(|(address, _)| address),
             first: last_used.as_ref().map_or(0, |(address, _)| address.index),
@@ -63,7 +71,7 @@ impl PrimarySearch {
         opened.inspect(|connection| self.follow(connection))
     }
 
-    /// Connects to the first of the hosts that responds, and has at least this mode.
+    /// Connects to the first host that responds and allows at least `mode`. The order is standby, read-only, writable.
     pub(super) async fn open(
         &self,
         search: HostSearch<'_>,
@@ -79,10 +87,13 @@ impl PrimarySearch {
         let host = &search.hosts[0].0;
         let timeout = search.timeout;
         let retry_after = self.config.session.options.connect_timeout;
+        // A unix socket is always the only host, and has no address to resolve.
         if host.starts_with('/') {
             let silence = |_| Err(StepError::none(Cause::no_reply("connection", host, timeout)));
             return time::timeout(timeout, attempt(None)).await.unwrap_or_else(silence);
         }
+        // While a host is silent, the next is tried in parallel after `stagger`, and the silent one again after
+        // `retry_after`.
         let search = HostSearch {
             stagger: hedge_delay(retry_after),
             retry_after,

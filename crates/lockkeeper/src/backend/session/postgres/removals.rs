@@ -2,7 +2,8 @@
 //!
 //! A release does not wait for a flush, so a crash of the server can restore its entry. That entry would block its name
 //! for as long as the session lasts. So the session (`session.rs`) remembers each removal here. It removes the entry
-//! again if it reappears, and forgets it once a flushed read has shown that it is gone.
+//! again if it reappears, and forgets it once a *flushed read* has shown that it is gone. Such a read replies only
+//! after everything that it has seen is on disk.
 
 use super::rows::RowKey;
 use crate::base::random::HashMap;
@@ -31,7 +32,8 @@ impl UnflushedRemovals {
 
     /// Forgets a removal, because a flushed read has not found its entry.
     ///
-    /// If the entry was removed once more in the meantime, it stays, because that read may not cover the newer removal.
+    /// The argument is an element of `to_vec`, taken before that read. If the session has removed the same entry again
+    /// since, the removal stays remembered, because the read may not cover the newer one.
     pub(super) fn confirm(&mut self, (key, number): &(RowKey, u64)) {
         if self.keys.get(&key.id).is_some_and(|(_, latest)| latest == number) {
             self.keys.remove(&key.id);

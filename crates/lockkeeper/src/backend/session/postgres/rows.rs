@@ -1,7 +1,8 @@
 //! Converts between the engine's entries and snapshots, and the rows that the stored procedures send as JSON.
 //!
 //! Names and texts are stored percent-encoded, and are called *escaped* in that form. On PostgreSQL, `Entry::key` has
-//! four parts on separate lines: the session, the entry's id, the owner id and the escaped name.
+//! four parts on separate lines: the session, the entry's id, the owner id and the escaped name. The id is a number
+//! that the session gives each of its entries.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use crate::backend::session::snapshot::{Entry, ObjectRecord, Role, Snapshot, Tok
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 
+/// The stored role of a caller that waits for a semaphore. The row's text is the number of permits that it wants.
 pub(super) const APPLICANT: &str = "applicant";
 
 /// Percent-encodes a text. The result is printable ASCII, which a database of any encoding can store.
@@ -67,11 +69,13 @@ pub(super) struct EntryRow {
     pub(super) owner: String,
     pub(super) role: String,
     pub(super) position: i64,
+    /// The first fencing token, if it was fixed when the entry was added.
     pub(super) token: Option<u64>,
+    /// How many consecutive tokens belong to the entry.
     pub(super) tokens: Option<u32>,
     pub(super) text: Option<String>,
-    /// The time until the entry's session expires, or until a mark does. `None` for an entry of the reader's own
-    /// session.
+    /// The time until the entry's session expires, or until a job's mark does. `None` for an entry of the session that
+    /// has sent the request.
     pub(super) ms_left: Option<u64>,
     /// The time since the entry was granted or, if that is not recorded, added. Only a read without a session reports
     /// it.
@@ -92,14 +96,16 @@ impl EntryRow {
             key: format!("{}\n{}\n{}\n{escaped_name}", self.session, self.id, self.owner),
             owner: Owner::from_text(&self.owner),
             is_foreign: false,
-            // A newer client may store a role that this one does not know. As `Process`, the entry blocks the name.
+            // A newer client may store a role that this one does not know. Such an entry must not be ignored, because
+            // it may be a holder. `Process` fits no kind of lock, so the entry keeps this client's callers out.
             role: role.unwrap_or(Role::Process),
             position: self.position,
             token: (self.token.zip(self.tokens)).map(|(first, size)| TokenBlock { first, size }),
             text: self.text.as_deref().map(unescape),
             session: self.ms_left.map(|_| format!("session {}", self.session)),
             time_left: self.ms_left.map(Duration::from_millis),
-            // The schema does not record when a waiting reader gets the lock, so its age would include the wait.
+            // The schema does not record when a waiting reader of a read-write lock gets the lock. The age of its entry
+            // would include the wait, so it is not reported.
             held_for: self
                 .age_ms
                 .filter(|_| role != Some(Role::Reader))
@@ -112,8 +118,10 @@ impl EntryRow {
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(super) struct SnapshotRow {
     pub(super) revision: Option<u64>,
+    /// The record's version and its escaped text.
     pub(super) record: Option<(u64, String)>,
     pub(super) entries: Vec<EntryRow>,
+    /// How many permits of a semaphore the server has only counted, and left out of `entries`.
     pub(super) older_permits: usize,
 }
 
@@ -123,6 +131,7 @@ impl SnapshotRow {
         let rows = self.entries.into_iter();
         let mut entries: Vec<_> = rows.map(|row| row.into_entry(&escaped)).collect();
         entries.sort_by(|one, other| (one.position, &one.key).cmp(&(other.position, &other.key)));
+        // For a long queue, the server sends several selections of entries, which may overlap.
         entries.dedup_by(|one, other| one.key == other.key);
         let record = |(version, text): (_, String)| ObjectRecord {
             text: unescape(&text),

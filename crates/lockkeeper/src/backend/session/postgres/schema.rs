@@ -4,7 +4,8 @@
 //!
 //! A procedure runs with the rights of its caller. So a role that can change the procedure can act with the rights of
 //! every caller, and could make itself a superuser through a superuser's call. Therefore a superuser's login runs no
-//! code that another role can have written. Any other login may lock, and the doctor reports its risk.
+//! code that another role can have written. Any other login may lock, and the doctor (the check of a deployment's
+//! settings) warns if that is a risk for it.
 
 use std::time::Duration;
 
@@ -23,7 +24,8 @@ const VERSION: usize = MIGRATIONS.len();
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SchemaUse {
     /// A read without a session. It fails with [`MUST_COPY`] if the schema is not current, if this login lacks the
-    /// right to lock, or if running the schema's code would be a risk for it.
+    /// right to lock, or if running the schema's code would be a risk for it. The caller then reads the tables with
+    /// `COPY`, which runs no code from the schema.
     Look,
     /// A call that concerns existing sessions or entries.
     Change,
@@ -34,12 +36,12 @@ pub(super) enum SchemaUse {
 /// What the catalog says about the schema and this login: the result of `survey.sql`.
 #[derive(Debug, Deserialize)]
 pub(super) struct SchemaFacts {
-    /// The versions of the clients that the schema serves, in ascending order.
+    /// The values of `VERSION` whose clients the schema serves, in ascending order. Empty if it is not installed.
     pub(super) versions: Vec<usize>,
     /// Set if this login is a superuser's and another role can change the schema's code. It has the error message.
     pub(super) distrust: Option<String>,
-    /// Describes another role that can change the schema's code, if that is a risk. It is one if any role can do so, or
-    /// if this login has special rights, such as `CREATEROLE`.
+    /// Describes another role that can change the schema's code, if that is a risk. It is a risk if every role can
+    /// change the code, or if this login has special rights that could be abused, such as `CREATEROLE`.
     risk: Option<String>,
     /// Whether this login may update the table of entries, which it needs in order to lock.
     pub(super) may_write: bool,
@@ -75,7 +77,8 @@ impl SchemaFacts {
             (SchemaUse::Look, _) => Err(MUST_COPY),
             (_, Some(why)) => Err(StepError::refused(Refusal::Permission, format!("{server}: {why}"))),
             (_, None) if self.is_current() => Ok(()),
-            // The schema was dropped, and all sessions with it.
+            // Opening a session installs the schema. If it is not there for a later call, it has been dropped, and all
+            // sessions with it.
             (_, None) => Err(session_gone()),
         }
     }

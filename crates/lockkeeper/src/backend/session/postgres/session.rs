@@ -1,7 +1,6 @@
 //! A session on PostgreSQL: implements the trait `Session` on a row of the table `session`.
 //!
-//! Heartbeats extend the row's expiry time. Three things that etcd and ZooKeeper do by themselves are the client's job
-//! here:
+//! Heartbeats extend the row's expiry time. The client has three further jobs:
 //!
 //! - **Expiring other sessions.** An entry is *overdue* if its session has run out of time. A commit that finds such an
 //!   entry expires that session, and removes the entry.
@@ -9,6 +8,9 @@
 //!   counter, and the server then refuses the commits of older generations.
 //! - **Making removals last.** A removal does not wait for the disk, so a server crash can *restore* the entry. The
 //!   session remembers its removals until they are known to be durable, and removes a restored entry again.
+//!
+//! A restore from a *backup* is a different case, because it can bring back entries that the session has long
+//! forgotten. The numbers of the heartbeats reveal it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -35,7 +37,8 @@ use crate::engine::{Cursor, Page, SessionProof, StepError};
 
 /// How often one commit may remove overdue or restored entries and read again.
 ///
-/// Once may not be enough, because the excerpt of a long queue shows only some of them.
+/// Once may not be enough, because the snapshot of a long queue lists only the few entries that matter to the caller.
+/// Removing those can reveal further ones.
 const MAX_CLEARINGS: usize = 8;
 
 #[derive(Debug)]
@@ -71,6 +74,8 @@ impl PostgresSession {
         let id = database.next_session.fetch_add(1, Ordering::Relaxed);
         let sent = Moment::of(&*clock);
         let request = json!({ "ms": whole_milliseconds(timeout) });
+        // The replies to `open` and to each heartbeat list some other sessions that have run out of time. That is how
+        // sessions get expired even if no caller meets their entries.
         let expired: Vec<_> = database.flushed.step(Some(id), "open", request).await?;
         expired.into_iter().for_each(|session| drop(database.expire(session)));
         Ok(Self {
@@ -105,7 +110,9 @@ impl PostgresSession {
     /// holder does not make a name look busy after its session's timeout.
     async fn commit_and_clear(&self, changes: &[NameChange]) -> Result<Committed, StepError> {
         let mut committed = self.send(changes).await?;
+        // Whether the snapshots were flushed. A commit that adds entries flushes after it has read them.
         let mut is_flushed = changes.iter().any(|change| !change.add.is_empty());
+        // The same changes as mere reads. With `must_be_durable`, the server flushes before it replies.
         let reads = |must_be_durable| Vec::from_iter(changes.iter().map(|change| change.only_reading(must_be_durable)));
         for _ in 0..MAX_CLEARINGS {
             // If the removal fails, the earlier snapshots are still correct, because an entry counts until it is
@@ -120,8 +127,9 @@ impl PostgresSession {
                 break;
             }
         }
-        // A writer's fencing token is the revision of the snapshot that grants the lock. If a crash undid that
-        // revision, a later writer could get a lower token. So read again, with a flush.
+        // At a read-write lock, a writer's fencing token is the revision (the name's counter of changes) in the
+        // snapshot that grants the lock. If a crash undid that revision, a later writer could get a lower token. So
+        // read again, with a flush.
         let mut found = changes.iter().zip(&committed.snapshots);
         if committed.is_applied && !is_flushed && found.any(|(change, snapshot)| grants_writer(change, snapshot)) {
             let flushed = self.send(&reads(true)).await;
@@ -147,6 +155,7 @@ impl PostgresSession {
         for change in changes.iter().filter(|_| reply.is_applied) {
             self.note_removal(&change.remove);
             if change.record.is_some() {
+                // Make local waiters for this name poll at once.
                 self.database.watches.after_own_change(&escape(change.name.as_str()));
             }
         }
@@ -169,6 +178,8 @@ impl PostgresSession {
             if session == self.id {
                 self.remove(entries).await?;
             } else if self.database.expire(session).wait().await.clone()? {
+                // The other session is durably marked as expired. Remove these entries in its name, without waiting
+                // for the background task that deletes all its rows.
                 self.database.remove_for(Some(session), entries).await?;
             }
         }
@@ -196,12 +207,14 @@ impl PostgresSession {
     async fn confirm_removals(&self) -> Result<(), StepError> {
         let removals = lock(&self.removed).to_vec();
         if !removals.is_empty() {
-            // A backup could still bring these entries back after they are forgotten. Such a backup is older than this
-            // heartbeat, so a later heartbeat will detect the restore.
+            // A restored backup could bring these entries back after they are forgotten, so such a restore must be
+            // detectable. Any backup that has the entries lacks the number of the heartbeat sent here. A later
+            // heartbeat would then find a lower number in the session's row.
             self.heartbeat().await?;
         }
         for page in removals.chunks(ROWS_PER_PAGE) {
             let request = json!({ "entries": Vec::from_iter(page.iter().map(|(key, _)| key)) });
+            // The reply has the indices of the entries that are gone, counted from 1.
             let missing: HashSet<usize> = self.database.flushed.step(Some(self.id), "missing", request).await?;
             let mut restored = Vec::new();
             for (removal, number) in page.iter().zip(1..) {
@@ -218,6 +231,7 @@ impl PostgresSession {
 
     async fn list_entries(&self) -> Result<Vec<(Name, Entry)>, StepError> {
         let mut entries = Vec::new();
+        // Each page starts after the owner id and the entry id of the previous page's last row.
         let mut after = (String::new(), 0);
         loop {
             let request = json!({ "owner": after.0, "id": after.1, "limit": ROWS_PER_PAGE });
@@ -236,6 +250,7 @@ impl PostgresSession {
     async fn raise_generation(&self) -> Result<(), StepError> {
         let latest_in_use = self.generation.load(Ordering::Relaxed);
         let mut settled = self.settled.lock().await;
+        // Another caller may have raised the generation while this one waited for the lock.
         if *settled <= latest_in_use {
             let generation = self.generation.fetch_add(1, Ordering::Relaxed) + 1;
             let request = json!({ "generation": generation });
@@ -295,8 +310,8 @@ impl Session for PostgresSession {
     }
 
     fn has_added(&self, entry: &Entry) -> bool {
-        // A restored entry does not count. It may be ahead of the present holder in the queue, so its owner would
-        // wrongly get the lock by taking it back.
+        // A restored entry does not count. It has its old position, which may be ahead of the present holder. If its
+        // owner id took it for its own entry again, that owner id would become a second holder.
         RowKey::numbers_of(entry).0 == self.id && !self.is_restored(entry)
     }
 
@@ -305,6 +320,7 @@ impl Session for PostgresSession {
     }
 
     fn tokens_at(&self, revision: u64) -> TokenBlock {
+        // The next revision may be only 1 higher, so a grant gets a single token.
         TokenBlock {
             first: revision,
             size: 1,
@@ -357,6 +373,7 @@ impl Session for PostgresSession {
 
     fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool> {
         Box::pin(async move {
+            // List the range that contains only this name. The listing has the name once for each of its rows.
             let name = escape(name.as_str());
             Ok(self
                 .database
@@ -373,7 +390,9 @@ impl Session for PostgresSession {
 
     fn close(&self) -> SessionFuture<'_, ()> {
         Box::pin(async {
-            match self.database.mark(self.id, true).await {
+            // Mark the session as expired although it has time left, and then delete its rows.
+            let is_closing = true;
+            match self.database.mark(self.id, is_closing).await {
                 Ok(_) => self.database.purge(self.id).await,
                 Err(error) if error == session_gone() => Ok(()),
                 Err(error) => Err(error),

@@ -1,4 +1,5 @@
-//! One connection to one ZooKeeper member. It ends at its first failure, and the session then opens a new one.
+//! One connection to one ZooKeeper member (server). The connection ends at its first failure, and the session then
+//! opens a new one.
 //!
 //! The driver (`zookeeper-client`) normally spawns a background task that owns the socket. Left alone, that task would
 //! reconnect unnoticed, stay with a member that replies only to pings, and send requests long after their callers gave
@@ -47,7 +48,8 @@ type DriverTask = BoxFuture<'static, ()>;
 /// A flag that is set when a connection closes.
 ///
 /// It is a `SetOnce`, because a wait for that is ready even if the task has used up tokio's cooperative scheduling
-/// budget. So `ZooKeeperConnection::event` always sees the flag before it polls a watcher.
+/// budget. So `ZooKeeperConnection::event` always sees the flag before it polls one of the driver's watchers, which
+/// would panic on a closed connection.
 pub(super) type ClosedFlag = Arc<SetOnce<()>>;
 
 /// A fake executor that catches the task which the driver spawns, instead of running it.
@@ -59,7 +61,11 @@ impl spawns_core::Spawn for TaskCatcher {
     }
 }
 
-/// Like [`start`], but over the TLS stream `server`. The returned task also runs the tunnel to it (see `tunnel.rs`).
+/// Like [`start`], but over the TLS stream `server`.
+///
+/// The driver cannot use a ready-made stream. So it connects to a *tunnel*, a loopback port that forwards to `server`,
+/// and identifies itself there with a secret in place of its session timeout (`tunnel.rs`). The returned task also runs
+/// that tunnel.
 pub(super) async fn start_encrypted(
     connector: Connector,
     session_timeout: Duration,
@@ -92,10 +98,12 @@ pub(super) async fn start(
     let connector = connector.with_session_timeout(session_timeout).with_fail_eagerly();
     let mut connecting = Box::pin(connector.connect(&endpoint));
     poll_fn(|context| {
+        // While `_scope` exists, a task that the driver spawns goes to `catcher`.
         let catcher = TaskCatcher(Cell::new(None));
         let _scope = spawns_core::enter(&catcher);
         connecting.as_mut().poll(context).map(|client| match client {
             Ok(client) => Ok((client, catcher.0.take().ok_or(DriverError::ClientClosed)?)),
+            // The driver has tried its only address, and has failed.
             Err(DriverError::NoHosts) => Err(DriverError::ConnectionLoss),
             Err(error) => Err(error),
         })
@@ -106,11 +114,12 @@ pub(super) async fn start(
 /// Sends a write that changes nothing, to bring the member up to date.
 ///
 /// Later reads on this connection include every write that was confirmed to any client before. The request is sent at
-/// once, even before the future is polled. ZooKeeper's `sync` would not do, because a leader that has been replaced
-/// replies to it without asking a quorum.
+/// once, even before the future is polled. ZooKeeper's `sync` request, which is meant for this, would not do, because a
+/// leader that has been replaced replies to it without asking a quorum.
 pub(super) fn empty_write(client: &Client) -> impl Future<Output = DriverResult<()>> {
     let mut writer = client.new_multi_writer();
-    let sent = writer.add_check_version("/", -1).map(|()| writer.commit());
+    let any_version = -1;
+    let sent = writer.add_check_version("/", any_version).map(|()| writer.commit());
     async {
         match sent?.await {
             // A refusal for lack of permission is just as good. The leader checks the session first, and commits a
@@ -129,12 +138,13 @@ pub(super) fn empty_write(client: &Client) -> impl Future<Output = DriverResult<
 #[derive(Debug)]
 pub(super) struct MemberTerms {
     pub(super) address: String,
-    /// The servers' `tickTime`, as the URL states it or the probe has estimated it.
+    /// The servers' `tickTime`, as the URL states it or as it was estimated while connecting.
     pub(super) tick: Duration,
     /// How long requests may be pending without any reply, before the connection is closed.
     pub(super) silence_timeout: Duration,
     pub(super) proof: Arc<SessionProof>,
-    /// Where the connection records that a slow member still replies. See `Ensemble::last_progress`.
+    /// Where the connection records that a slow member still replies. The services read it through
+    /// `Ensemble::last_progress`, so that they do not give up on that member.
     pub(super) progress: Arc<AtomicMoment>,
     pub(super) clock: Arc<dyn Clock>,
 }
@@ -153,7 +163,7 @@ pub(super) enum NodeWatch {
 /// The nodes that a connection watches, by path.
 ///
 /// Local callers share the watch of a node. It stays until the node changes, even if no caller is left. Every entry is
-/// removed sooner or later, so cancelling the watch would only add a request to each hand-off.
+/// removed sooner or later, which ends its watch. So cancelling the watch would only add a request to each hand-off.
 pub(super) type WatchedNodes = Mutex<HashMap<String, watch::Receiver<NodeWatch>>>;
 
 /// An open connection of one session. Dropping it closes the socket.
@@ -180,7 +190,8 @@ struct MemberTraffic {
 impl ZooKeeperConnection {
     /// Starts the driver's task, and establishes the first proof of the session on this connection.
     ///
-    /// `sent` is when the request to open or resume the session was sent. One write proves that the leader has seen it.
+    /// `sent` is when the request to open or resume the session was sent. That request goes straight to the leader, so
+    /// the reply to one later write proves that the leader has seen it.
     pub(super) async fn establish(
         client: Client,
         mut driver: DriverTask,
@@ -200,6 +211,7 @@ impl ZooKeeperConnection {
             tokio::select! {
                 biased;
                 () = closing.wait() => {}
+                // The driver has lost its connection, or the session has ended. Stop it before it reconnects.
                 _ = state.changed() => {}
                 () = &mut driver => {}
             }
@@ -295,8 +307,8 @@ impl ZooKeeperConnection {
 
     /// Probes the member during a slow call, and records each reply as progress.
     ///
-    /// A call may take several round trips, and reports only its end. Without the probes, a slow member would look
-    /// silent.
+    /// A *probe* is a `sync` request, sent only to get a reply. A call may take several round trips, and reports only
+    /// its end. Without the probes, a slow member would look silent.
     async fn follow_progress(&self, client: &Client) -> Infallible {
         loop {
             sleep(NO_REPLY_AFTER).await;
@@ -343,6 +355,7 @@ impl ZooKeeperConnection {
         }
     }
 
+    /// Sends an `empty_write`, and returns when it was sent and when its reply arrived.
     async fn write_nothing(&self) -> Result<SignOfLife, StepError> {
         let sent = self.now();
         self.run_at_once(async |client| empty_write(&client).await).await?;
@@ -352,8 +365,8 @@ impl ZooKeeperConnection {
         })
     }
 
-    /// Sends a heartbeat, whose reply proves the previous one. It first waits until a tick has passed since that one's
-    /// reply.
+    /// Sends a heartbeat, whose reply proves the previous one. It first waits until a tick has passed since the
+    /// previous heartbeat's reply, because only then has the member reported that heartbeat to the leader.
     pub(super) async fn heartbeat(&self) -> Result<(), StepError> {
         let due = lock(&self.traffic).unproven.provable_from(self.terms.tick);
         self.event(sleep(due.since(self.now()))).await?;
@@ -370,6 +383,7 @@ impl ZooKeeperConnection {
         let state = client.ok_or_else(|| self.lost())?.state_watcher();
         let _ = time::timeout(self.terms.silence_timeout, self.closed.wait()).await;
         self.close();
+        // The connection has closed without a confirmation, so the session may or may not have ended.
         if !matches!(state.peek_state(), SessionState::Closed | SessionState::Expired) {
             return Err(StepError::possible(self.lost().cause));
         }

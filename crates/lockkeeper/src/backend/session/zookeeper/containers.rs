@@ -1,4 +1,4 @@
-//! Deletes the parent nodes that a session has left empty.
+//! Deletes the ZooKeeper parent nodes that a session has left empty.
 //!
 //! The parent of a name's entries is a *container*, a kind of node that the servers delete some time after its last
 //! child. But they delete only about 150 containers a second, and a service that locks ever new names easily creates
@@ -28,7 +28,8 @@ pub(super) const CONTAINER_IDLE_TIME: Duration = Duration::from_secs(1);
 pub(super) const CONTAINERS_PER_REQUEST: usize = 200;
 
 impl NodeTree {
-    /// Removes and returns the possibly empty parents that have been unused for at least `idle`.
+    /// Takes the possibly empty parents that have been unused for at least `idle` off the list that `note_deletion`
+    /// fills, and returns them.
     pub(super) fn take_emptied(&self, idle: Duration) -> Vec<String> {
         let mut parents = lock(&self.emptied);
         let unused = parents.extract_if(|_, used| used.elapsed() >= idle);
@@ -51,8 +52,10 @@ impl NodeTree {
                 && data == CONTAINER_MARK.as_bytes()
                 && stat.num_children == 0
             {
+                // Later writes must create this parent again, and its own parent may become empty in turn.
                 self.set_known(path, false);
                 self.note_deletion(path);
+                // `None` accepts any version of the node. The server never deletes a node that has children.
                 writer.add_delete(path, None)?;
                 empty.push(path);
             }

@@ -1,4 +1,4 @@
-//! Converts the errors of the ZooKeeper driver into `StepError`s.
+//! Converts the errors of the ZooKeeper driver (the crate `zookeeper-client`) into `StepError`s.
 //!
 //! Each error says whether the request may have had an effect, and its message tells the operator what to do.
 
@@ -7,7 +7,8 @@ use zookeeper_client::Error as DriverError;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
-/// The message for a transaction that would make its session too large (see `size.rs`).
+/// The message for a transaction that would make the paths of its session's nodes too long in total. The servers could
+/// crash when such a session ends (see `size.rs`).
 ///
 /// Lockkeeper raises that error itself, as the driver's `BadArguments`, and `step_error` recognizes it by this text.
 pub(super) const SESSION_FULL: &str = "one keeper may have 1 MB of paths on ZooKeeper, which is about 8,000 holds, \
@@ -23,7 +24,7 @@ pub(super) fn if_present<T>(result: DriverResult<T>) -> DriverResult<Option<T>> 
     }
 }
 
-/// Classifies the failure of a request to the member at `address`. Any unknown error counts as a lost reply.
+/// Classifies the failure of a request to the server at `address`. Any unknown error counts as a lost reply.
 pub(super) fn step_error(error: &DriverError, address: &str) -> StepError {
     let (refusal, remedy) = match error {
         DriverError::NoAuth | DriverError::InvalidAcl => (

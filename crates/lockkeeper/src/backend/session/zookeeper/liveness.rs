@@ -7,7 +7,7 @@
 //! Those reports travel on the same ordered channel as the writes that the follower forwards. So each heartbeat is a
 //! write, sent at least one tick after the reply to the previous heartbeat. By then the follower has sent the report of
 //! that previous heartbeat, and the new write travels behind it. The reply to the new write thus proves the *previous*
-//! heartbeat, provided that both went to the same member.
+//! heartbeat, provided that both went to the same member (server).
 //!
 //! A request to open or resume a session goes to the leader at once, so the reply to any later write proves it.
 
@@ -15,13 +15,14 @@ use std::time::Duration;
 
 use crate::base::clock::Moment;
 
-/// The client asks for a session of at least this many ticks, so that no heartbeat has to wait for long.
+/// The client asks for a session of at least this many ticks, so that the tick which must pass between two heartbeats
+/// is a small part of its timeout.
 pub(super) const WANTED_TICKS: u32 = 6;
 
 /// The shortest session that the client accepts, in ticks.
 ///
-/// A proof can be two ticks old before the next one replaces it. A shorter session would leave no time to switch
-/// members.
+/// A heartbeat is proven one tick after it was sent, and the next proof takes another tick. So the latest proof can be
+/// two ticks old. A shorter session would then leave no time to switch to another server.
 pub(super) const REQUIRED_TICKS: u32 = 4;
 
 /// When a heartbeat was sent and answered. Each connection keeps this for its latest heartbeat, which is not proven
@@ -42,8 +43,9 @@ impl SignOfLife {
 
     /// Handles the reply to a later write.
     ///
-    /// If the write was sent late enough, it proves this heartbeat and takes its place. The result is then the time at
-    /// which this heartbeat was sent. An earlier write changes nothing.
+    /// If the write was sent late enough, it proves this heartbeat, and becomes the new unproven one. The result is
+    /// then the time at which the proven heartbeat was sent. A write that was sent too early changes nothing, and the
+    /// result is `None`.
     pub(super) fn follow_with(&mut self, write: Self, tick: Duration) -> Option<Moment> {
         (write.sent >= self.provable_from(tick)).then(|| std::mem::replace(self, write).sent)
     }

@@ -1,7 +1,11 @@
-//! Finds a ZooKeeper member that works, and opens or resumes a session there.
+//! Finds a ZooKeeper member (server) that works, and opens or resumes a session there.
 //!
 //! A session calls `connect` when it opens, and again whenever its connection has failed. The members are first tested
-//! with a short probe (`probe.rs`). Only the first one to pass gets the request for the real session.
+//! with a *probe*, which opens and closes a throwaway session with the shortest possible timeout (`probe.rs`). Only the
+//! first member to pass gets the request for the real session. The *driver*, the crate `zookeeper-client`, sends that
+//! request.
+//!
+//! The probe also estimates the *tick*, the servers' `tickTime`, which is the least time between two heartbeats.
 
 use std::io;
 use std::sync::atomic::AtomicU64;
@@ -25,6 +29,7 @@ use crate::connect::{HostAddress, HostSearch};
 use crate::engine::{Cause, SessionProof, StepError, no_reply};
 use crate::error::{Error, Refusal};
 
+/// The highest `tick` that a URL may state.
 const MAX_TICK: Duration = Duration::from_secs(60 * 60);
 
 /// The client leaves a silent member after a quarter of the session timeout at the latest.
@@ -41,9 +46,9 @@ pub(crate) struct ZooKeeperEnsemble {
     pub(super) round_trips: Arc<AtomicU64>,
     /// The address of the last connection, which is tried last.
     previous: Mutex<Option<HostAddress>>,
-    /// How long the last search for a member took.
+    /// How long the last search for a member took. The timeouts grow with it.
     pace: ReplyPace,
-    /// When a member last granted a session, or answered a probe behind a slow call.
+    /// When a member last granted a session, or showed during a slow call that it still replies.
     pub(super) progress: Arc<AtomicMoment>,
 }
 
@@ -80,6 +85,7 @@ impl ZooKeeperEnsemble {
     ) -> Result<(ZooKeeperConnection, SessionIdentity), StepError> {
         let options = &self.config.options;
         let old_timeout = resumed.map(|session| session.proof.timeout);
+        // An existing session may expire while the client connects, so each wait is capped. A new one needs no cap.
         let longest_silence = old_timeout.unwrap_or(Duration::MAX) / SILENCES_PER_TIMEOUT;
         // If the servers have replied before, they may only have become slow, so the search gets a longer timeout.
         let search_timeout = if lock(&self.previous).is_some() {
@@ -95,6 +101,7 @@ impl ZooKeeperEnsemble {
         let (member, tick) = found?;
         *lock(&self.previous) = Some(member.clone());
 
+        // A resumed session keeps its timeout. A new one must last for several ticks, even if its lease is shorter.
         let wanted = old_timeout.unwrap_or(session_timeout.max(tick * WANTED_TICKS));
         let mut connector = Client::connector();
         if let Some(digest) = digest {
@@ -183,8 +190,8 @@ impl ZooKeeperEnsemble {
         search.run(|member| self.probe(member, search_timeout).boxed()).await
     }
 
-    /// Probes one member. Returns it with the tick, which is half of its shortest session timeout unless the URL states
-    /// it.
+    /// Probes one member. Returns that member and the tick. Unless the URL states the tick, it is taken to be half of
+    /// the member's shortest session timeout, as in ZooKeeper's default settings.
     async fn probe(&self, member: HostAddress, search_timeout: Duration) -> Result<(HostAddress, Duration), StepError> {
         let ask = async {
             let mut was_closed = false;
@@ -192,6 +199,7 @@ impl ZooKeeperEnsemble {
                 let mut stream = member.open(self.config.options.tls.as_ref()).await?;
                 match probe::shortest_timeout(&mut stream).await {
                     Ok(Some(shortest)) => return Ok(shortest),
+                    // The member was so slow that the probe's session expired before it was confirmed. Probe again.
                     Ok(None) => {}
                     // An overloaded member may also just close the connection when the probe's short session expires.
                     // Retry that once.
@@ -207,6 +215,7 @@ impl ZooKeeperEnsemble {
         Ok((member, self.config.tick.unwrap_or(shortest / 2)))
     }
 
+    /// Converts a failure of the socket or of TLS while connecting.
     fn stream_error(&self, address: &str, error: &io::Error) -> StepError {
         let tls = self.config.options.tls.as_ref();
         let cause = tls.and_then(|tls| tls.cause(address, error));
@@ -214,7 +223,7 @@ impl ZooKeeperEnsemble {
     }
 }
 
-/// Fails if the granted session timeout is too short for the proof in `liveness.rs`.
+/// Fails if the granted session timeout has too few ticks to prove the session with heartbeats (`liveness.rs`).
 fn check_timeout(granted: Duration, tick: Duration) -> Result<(), StepError> {
     if granted >= tick * REQUIRED_TICKS {
         return Ok(());

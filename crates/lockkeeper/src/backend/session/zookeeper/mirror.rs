@@ -1,4 +1,4 @@
-//! A *mirror*: a local copy of a node's long list of children, which all of a session's callers share.
+//! A *mirror*: a local copy of a ZooKeeper node's long list of children, which all of a session's callers share.
 //!
 //! Without it, each waiter in a long queue would list all children, and the traffic would grow with the square of the
 //! queue's length. With it, the session lists them once, and keeps the copy current with a recursive watch. That watch
@@ -8,6 +8,9 @@
 //! which counts the same changes as the watch reports. And ZooKeeper delivers an event before any reply that shows its
 //! effect. So a caller reads only the `Stat`, and applies as many events as `cversion` has risen. The mirror then has
 //! exactly what a listing would have returned.
+//!
+//! Two more fields of a `Stat` are ids of transactions, which only rise. `czxid` is that of the node's creation, and
+//! `pzxid` that of the last change of its children.
 
 use std::mem::take;
 use std::sync::{Arc, Mutex, Weak};
@@ -43,8 +46,8 @@ pub(super) struct ChildMirror {
     closed: ClosedFlag,
 }
 
-/// A parent whose last listing had many children. Its mirror is made only at the next read, so a lone waiter needs
-/// none.
+/// A parent whose last listing had many children. Its mirror is made only at the next read, so a session that reads the
+/// list just once makes none.
 struct LongList {
     mirror: Arc<tokio::sync::Mutex<Option<ChildMirror>>>,
     /// Whether a read has found the list long since the last check for unused mirrors.
@@ -73,6 +76,7 @@ impl ChildMirrors {
         *lock(&self.closed) = closed;
     }
 
+    /// Whether `path` has recently had many children, so that a read should try its mirror.
     pub(super) fn is_long(&self, path: &str) -> bool {
         lock(&self.lists).contains_key(path)
     }
@@ -103,6 +107,7 @@ impl ChildMirrors {
         });
         let Some(mirror) = mirror else { return Ok(None) };
         let mut mirror = mirror.lock().await;
+        // Bring the mirror up to date. If there is none yet, or it has become unusable, load a new one.
         *mirror = mirror.take().and_then(|old| old.advance(path, stat, parse));
         if mirror.is_none() {
             let closed = lock(&self.closed).clone();
@@ -126,7 +131,8 @@ async fn expire(lists: Weak<LongLists>, path: String) {
 }
 
 impl ChildMirror {
-    /// Starts the watch, and lists the children. Returns `None` if the node is missing, or the attempt lost a race.
+    /// Starts the watch, and lists the children. Returns `None` if the node is missing, or if no exact copy could be
+    /// made, as when a child changes while the watch is being set.
     async fn load(
         client: &Client,
         path: &str,
@@ -164,6 +170,7 @@ impl ChildMirror {
         if self.closed.initialized() || stat.czxid != self.stat.czxid {
             return None;
         } else if stat.pzxid < self.stat.pzxid {
+            // Another caller has already advanced the mirror beyond `stat`.
             return Some(self);
         }
         let mut changes = stat.cversion.wrapping_sub(self.stat.cversion);
@@ -172,6 +179,7 @@ impl ChildMirror {
         // creations.
         let mut next_number = i64::from(self.stat.cversion.wrapping_add(self.stat.num_children).cast_unsigned() / 2);
         while changes > 0 {
+            // The events have arrived before the reply with `stat`. So one that is not ready now is missing.
             let event = self.watcher.changed().now_or_never()?;
             let child = event.path.strip_prefix(path).and_then(|rest| rest.strip_prefix('/'));
             match (event.event_type, child.filter(|child| !child.contains('/'))) {
@@ -187,6 +195,7 @@ impl ChildMirror {
                     self.children.insert(child.to_owned(), entry);
                 }
                 (EventType::NodeDeleted, Some(child)) => drop(self.children.remove(child)),
+                // Other events, such as those of deeper nodes, do not count in `cversion`.
                 _ => continue,
             }
             changes -= 1;

@@ -1,7 +1,8 @@
 //! Sessions, entries and watches on ZooKeeper 3.6 and later, for the session engine.
 //!
-//! Each name is a node, and each entry is an ephemeral sequential child of it. The nodes follow the recipes of Curator,
-//! the usual Java client, so that both libraries respect each other's locks.
+//! Each name is a node, and each entry is normally an ephemeral sequential child of it: the servers number such nodes
+//! in order, and delete them when their session ends. A semaphore's entries lie one level deeper. The nodes follow the
+//! recipes of Curator, the usual Java client, so that both libraries respect each other's locks.
 //!
 //! The *driver*, the crate `zookeeper-client`, speaks the protocol. The code here chooses the *member* (the server),
 //! applies timeouts, and decides which replies prove that a session is alive.
@@ -40,7 +41,8 @@ impl Ensemble for ZooKeeperEnsemble {
         Box::pin(async move { Ok(ZooKeeperSession::open(self, timeout).await? as _) })
     }
 
-    /// ZooKeeper cannot move a node to another session, so a caller must wait in the session of its lease.
+    /// ZooKeeper cannot move a node to another session, so a caller must wait in the session of its lease. `None` says
+    /// that there are no shorter sessions for waiters.
     fn max_waiting_timeout(&self) -> Option<Duration> {
         None
     }
@@ -55,9 +57,10 @@ impl Ensemble for ZooKeeperEnsemble {
 }
 
 impl ZooKeeperEnsemble {
-    /// Reads a node by its absolute path, in a session of its own. Returns `None` if connecting succeeds but the read
-    /// fails.
+    /// Reads a node by its absolute path, in a session of its own. The doctor uses this to read the configuration of
+    /// the servers. Returns `None` if connecting succeeds but the read fails.
     pub(crate) async fn read_node(&self, path: &str) -> Result<Option<Vec<u8>>, crate::engine::StepError> {
+        // `None`: there is no session to resume.
         let (connection, _) = self.connect(crate::base::lease::DEFAULT_LEASE, None).await?;
         let node = connection.run(async |client| client.get_data(path).await).await;
         drop(connection.end_session().await);

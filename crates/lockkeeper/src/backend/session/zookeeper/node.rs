@@ -1,15 +1,16 @@
-//! The names of the nodes that Lockkeeper creates below a name's own node: builds them, and parses those that are read.
+//! Builds and parses the names of ZooKeeper nodes. Each object has a node, and its entries are nodes below that one.
 //!
 //! An entry is named `_c_<owner id>~<serial>~<role>-<marker><number>`:
 //!
 //! - The *number* is the sequence number that the server appends. It is the entry's position in the queue.
-//! - The *marker*, such as `lock-`, is the one that Curator uses for that role. Curator orders nodes by what follows
-//!   the marker and ignores the rest, so it queues correctly with Lockkeeper's entries.
+//! - The *marker*, such as `lock-`, is the one that Curator, the usual Java client, uses for the entry's *role*: mutex,
+//!   reader, permit and so on. Curator orders nodes by what follows the marker and ignores the rest, so it queues
+//!   correctly with Lockkeeper's entries.
 //! - The *serial* is a session's id and a counter. It keeps paths unique, because the sequence numbers restart when an
 //!   empty parent is deleted.
 //!
-//! A semaphore's entries lie one level deeper, in two *folders*: one for the permits, and one for the waiting
-//! applicants.
+//! A semaphore's entries lie one level deeper, in two *folders*: one for the permits, and one for the *applicants*, the
+//! callers that wait for permits. In place of a role, the name of an applicant has the number of permits that it wants.
 
 use crate::backend::session::path::{escape, unescape};
 use crate::backend::session::snapshot::{Entry, Role};
@@ -27,8 +28,9 @@ pub(super) const RECORD: &str = "lockkeeper_record";
 
 /// The start of the name of the *stamp*, a sibling of the record that gets a new name with each write.
 ///
-/// A compare-and-set of the record checks that the stamp still exists. It cannot use the record's own version, which
-/// restarts when the node is created again. And a transaction cannot compare a zxid, ZooKeeper's global transaction id.
+/// A compare-and-set of the record checks that the stamp which it has read still exists, which shows that no other
+/// client has written since. It cannot use the record's own version, which restarts when the node is created again. And
+/// a transaction cannot compare a zxid, ZooKeeper's global transaction id.
 pub(super) const STAMP: &str = "lockkeeper_stamp-";
 
 /// The highest sequence number. Once a parent's counter has reached it, new nodes get this number again or a negative
@@ -61,6 +63,7 @@ pub(super) const fn folder_of(role: Role) -> Option<&'static str> {
 /// The name of a new node. The server appends the number, unless the entry has a position.
 ///
 /// `uses_selector` gives a candidate the marker of Curator's `LeaderSelector`, instead of that of its `LeaderLatch`.
+/// Those are Curator's two recipes for elections.
 pub(super) fn name_of(entry: &NewEntry, serial: &str, uses_selector: bool) -> String {
     let word = match entry.role {
         Role::Applicant(permits) => permits.to_string(),
@@ -79,6 +82,7 @@ pub(super) fn name_of(entry: &NewEntry, serial: &str, uses_selector: bool) -> St
 pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, uses_selector: bool) -> Option<Entry> {
     let stem = child.trim_end_matches(|character: char| character.is_ascii_digit());
     let digits = &child[stem.len()..];
+    // The server pads the number to ten characters, of which one may be a minus sign.
     let number: i64 = digits.parse().ok().filter(|_| digits.len() >= 9)?;
     // A minus sign between the marker and the digits means that the parent's counter has overflowed.
     let ((head, marked), position) = match strip_marker(stem) {
@@ -88,6 +92,8 @@ pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, uses_select
     let own = parse_own(head);
     let is_foreign = own.is_none();
     let (owner, role) = own.unwrap_or_else(|| {
+        // Another library's node has only its marker to show its role. Curator uses a mutex's marker also for an
+        // applicant, which wants one permit, and for the candidate of a `LeaderSelector`.
         let role = match marked {
             Role::Mutex if folder.is_some() => Role::Applicant(1),
             Role::Mutex if uses_selector => Role::Candidate,
@@ -95,6 +101,7 @@ pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, uses_select
         };
         (Owner::from_text(child), role)
     });
+    // A node in the wrong folder for its role is no entry. The fields that are `None` cannot be read from a name.
     (folder_of(role) == folder).then(|| Entry {
         held_for: None,
         key: [parent, child].join("/"),
@@ -109,6 +116,7 @@ pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, uses_select
     })
 }
 
+/// The serial in the path of one of Lockkeeper's entries.
 pub(super) fn serial_of(path: &str) -> Option<&str> {
     path.rsplit('~').nth(1)
 }
@@ -117,6 +125,7 @@ pub(super) fn parent_of(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
 
+/// Removes the marker from the end of `stem`. Returns the part before it, and the role that the marker stands for.
 fn strip_marker(stem: &str) -> Option<(&str, Role)> {
     FOREIGN_MARKERS
         .iter()
@@ -126,9 +135,11 @@ fn strip_marker(stem: &str) -> Option<(&str, Role)> {
 /// Parses the owner id and the role from the part before the marker. Returns `None` for a node of another library.
 fn parse_own(head: &str) -> Option<(Owner, Role)> {
     let mut parts = head.strip_prefix("_c_")?.strip_suffix('-')?.rsplitn(3, '~');
+    // The parts come from the right: the role, the serial (which is skipped), and the owner id.
     let (word, owner) = (parts.next()?, parts.nth(1)?);
     let role = Role::from_word(word).or_else(|| word.parse().ok().map(Role::Applicant))?;
-    // A long queue is parsed for each of its waiters, and generated ids need no decoding.
+    // Skip the decoding if nothing is escaped, as in all generated ids. This is a hot path, because a long queue is
+    // parsed for each of its waiters.
     let owner = if owner.contains('%') {
         Owner::from_text(&unescape(owner)?)
     } else {

@@ -1,16 +1,17 @@
-//! Tests a ZooKeeper member before the real session is sent to it. `members.rs` runs this *probe* on each candidate.
+//! Tests a ZooKeeper member (server) before it is asked to open or resume the real session. `members.rs` runs this
+//! *probe* on each member that it considers.
 //!
 //! The probe opens a session with the shortest possible timeout, and closes it again. That serves three purposes:
 //!
 //! - It estimates the *tick*, the servers' `tickTime`, which ZooKeeper does not report. By default the shortest session
 //!   timeout is two ticks.
 //! - It shows that the member is running and has a leader. A frozen member must never be asked to resume a session.
-//!   When it wakes up, it would take the session back from the member that has it by then. It could then apply a write
-//!   that the client has already ruled out.
+//!   When it wakes up, it would take the session back from the member that has it by then. It could then apply a
+//!   delayed write, after the client has concluded that this write can no longer take effect.
 //! - It finds out why a member is unusable, for the error message.
 //!
-//! The probe writes its two messages by hand. The driver would hide connection errors, and would derive its own
-//! timeouts from the tiny session timeout.
+//! The probe writes its two messages by hand. The driver (the crate `zookeeper-client`) would hide connection errors,
+//! and would derive its own timeouts from the tiny session timeout.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -22,7 +23,8 @@ use crate::base::timeouts::NO_REPLY_AFTER;
 
 const PASSWORD_BYTES: u32 = 16;
 
-/// The length of a connect request: version, last zxid, timeout, session id, password and read-only flag.
+/// The length of a connect request: version, last zxid (transaction id), timeout, session id, password and read-only
+/// flag.
 const REQUEST_BYTES: u32 = 4 + 8 + 4 + 8 + (4 + PASSWORD_BYTES) + 1;
 
 /// The reply has the same fields except the zxid.
@@ -31,6 +33,7 @@ const REPLY_BYTES: u32 = REQUEST_BYTES - 8;
 /// The length of an error reply: request number, last zxid and error code.
 const ERROR_BYTES: u32 = 4 + 8 + 4;
 
+/// ZooKeeper's error code for an expired session.
 const SESSION_EXPIRED: i32 = -112;
 
 /// The length, the request number and the operation code of `closeSession`.
@@ -42,7 +45,10 @@ const CLOSE_SESSION: [i32; 3] = [8, 1, -11];
 pub(super) async fn shortest_timeout(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> io::Result<Option<Duration>> {
+    // The member raises this timeout to its minimum.
     let timeout_ms = 1;
+    // In words of 32 bits: the length, the version, the zxid (two words), the timeout, the session id (two words, 0 for
+    // a new session), and the password's length. `resize` adds zeros for the password and the read-only flag.
     let mut request = [REQUEST_BYTES, 0, 0, 0, timeout_ms, 0, 0, PASSWORD_BYTES]
         .map(u32::to_be_bytes)
         .concat();
@@ -64,6 +70,8 @@ pub(super) async fn shortest_timeout(
         ));
     }
     stream.read_exact(&mut reply).await?;
+    // The timeout follows the four bytes of the version. Zero means that the member has granted no session, which is
+    // reported like a closed connection.
     let granted_ms = (&reply[4..]).read_u32().await?;
     if granted_ms == 0 {
         return Err(ErrorKind::UnexpectedEof.into());

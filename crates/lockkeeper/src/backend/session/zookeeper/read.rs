@@ -2,13 +2,17 @@
 //!
 //! For a lock, one listing of the name's children is enough, because each child's name has its owner id, role and
 //! position (`node.rs`). Other objects have *folders*: the parents of a semaphore's permits and applicants, and the
-//! record. Those are read together with the name's node, in one atomic request. A long list of children comes from a
-//! local copy (`mirror.rs`).
+//! record. (An *applicant* is a caller that waits for permits.) The folders are read together with the name's node, in
+//! one atomic request. A long list of children comes from a *mirror*, a local copy that a watch keeps current
+//! (`mirror.rs`).
 //!
-//! A member serves reads from its own state, which may lag. A read that must be fresh is preceded by an `empty_write`.
+//! A member (server) serves reads from its own state, which may lag. A read that must be fresh is preceded by an
+//! `empty_write`, a write that changes nothing. The member runs the read only after that write, and thus after all
+//! earlier ones.
 //!
 //! A *zxid* is the id of a ZooKeeper transaction. A node's `czxid`, `mzxid` and `pzxid` are those of its creation, of
-//! its last write, and of the last change of its children. They serve as tokens, record versions and revisions.
+//! its last write, and of the last change of its children. In that order, they serve as fencing tokens, as versions of
+//! records, and as a snapshot's *revision*, a number that rises with each change.
 
 use std::time::Duration;
 
@@ -55,6 +59,7 @@ pub(super) async fn read_nodes(
         }
     }
     let mut results = reader.commit().await?.into_iter();
+    // The results are in the order of the requests: a node's data, and then its children if they were asked for.
     let next = |path| {
         let (node, unlisted) = (results.next(), MultiReadResult::Children { children: Vec::new() });
         match (node, if lists(path) { results.next() } else { Some(unlisted) }) {
@@ -70,6 +75,7 @@ pub(super) async fn read_nodes(
 
 /// The revision of the snapshot that a listing of this name's node would return.
 pub(super) async fn revision_of(client: &Client, path: String) -> DriverResult<u64> {
+    // Only the nodes' metadata is needed, so no children are listed.
     let found = read_nodes(client, &with_folders(path), |_| false).await?;
     // `pzxid` also works for the record. It has no children, so its `pzxid` is its creation, and each write creates it
     // anew.
@@ -104,6 +110,9 @@ impl NodeTree {
     /// Reads a name's record and entries, in the state that this member has. `complete` must then order the entries.
     ///
     /// It tries the cheapest way first: the mirror, then a plain listing, and last the read of all folders.
+    ///
+    /// With `excerpt_for`, the snapshot may be an *excerpt*: only the few entries that decide whether this owner id
+    /// holds the lock, and which entry it waits for.
     pub(super) async fn list(
         &self,
         client: &Client,
@@ -133,12 +142,15 @@ impl NodeTree {
             self.count_round_trip();
         }
         let paths = with_folders(path);
+        // The first two paths are the semaphore's folders. Those with many children are not listed here, but taken from
+        // their mirrors below.
         let long = Vec::from_iter(paths[..2].iter().filter(|folder| self.mirrors.is_long(folder)));
         let mut nodes = read_nodes(client, &paths, |path| !long.contains(&path)).await?;
         for (folder, found) in paths.iter().zip(&nodes) {
             let Some(found) = found.as_ref().filter(|_| long.contains(&folder)) else {
                 continue;
             };
+            // `None` asks for all entries, and not for an excerpt.
             match self.mirrored(client, (folder, &found.stat), None).await? {
                 Some((entries, now)) if now.pzxid == found.stat.pzxid => snapshot.entries.extend(entries),
                 // The mirror is unusable, or newer than the other nodes. The permits must be from the same instant as
@@ -180,8 +192,8 @@ impl NodeTree {
                 return None;
             }
             let all = mirror.children.values().flatten();
-            // An excerpt needs the order of the entries. If the parent's counter has overflowed, their names do not
-            // show it.
+            // An excerpt needs the order of the entries. If the parent's counter of sequence numbers has overflowed,
+            // their names do not show that order, so all entries are returned.
             let entries = match excerpt_for.filter(|_| all.clone().all(|entry| entry.position < LAST_NUMBER)) {
                 Some(owner) => excerpt(&all, owner).into_iter().cloned().collect(),
                 None => all.cloned().collect(),
@@ -200,9 +212,9 @@ impl NodeTree {
 
     /// Completes a snapshot from `list`, and sorts its entries.
     ///
-    /// It first reads the nodes whose names do not say enough: marks, for their expiry, and entries with an overflowed
-    /// number, for their order. It also reads those for which `is_wanted` returns true, for their token, session and
-    /// text.
+    /// It first reads the nodes whose names do not say enough: the marks of jobs, for their expiry, and entries with an
+    /// overflowed number, for their order. It also reads those for which `is_wanted` returns true, for their token,
+    /// session and text.
     pub(super) async fn complete(
         &self,
         client: &Client,
@@ -220,15 +232,17 @@ impl NodeTree {
         }
         let clock = OnceCell::new();
         for (found, entry) in join_all(reads).await {
-            // An entry that has gone since the listing stays in the snapshot. An upgrade or downgrade may have replaced
-            // it at the same position, and without either entry the lock would look free.
+            // An entry that has gone since the listing stays in the snapshot. A read hold that became a write hold, or
+            // the reverse, may have replaced it with a new entry that the listing lacks. Without either entry the lock
+            // would look free.
             let Some((data, stat)) = if_present(found)? else {
                 entry.time_left = (entry.role == Role::Mark).then_some(Duration::ZERO);
                 continue;
             };
             let text = String::from_utf8_lossy(&data);
             if entry.role == Role::Mark {
-                // A mark's data is its TTL in milliseconds, which counts from the node's creation.
+                // A mark's data is its TTL in milliseconds, which counts from the node's creation. Timestamps are whole
+                // milliseconds, so one is added to keep the mark from expiring early.
                 let end = since_epoch(stat.ctime.saturating_add(text.parse().unwrap_or(0)).saturating_add(1));
                 entry.time_left = Some(match clock.get_or_try_init(|| self.leader_time(client)).await? {
                     Some(now) => end.saturating_sub(*now),
@@ -238,6 +252,7 @@ impl NodeTree {
                 });
             }
             if entry.position == LAST_NUMBER {
+                // Put the entry behind all that have a valid number, in the order of creation.
                 entry.position = LAST_NUMBER.saturating_add(stat.czxid);
             }
             entry.token = Some(TokenBlock::of_transaction(stat.czxid.cast_unsigned()));
@@ -272,9 +287,11 @@ impl NodeTree {
     pub(super) async fn inspect(&self, client: &Client, name: &Name) -> DriverResult<Snapshot> {
         self.count_round_trip();
         let caught_up = empty_write(client);
-        let mut snapshot = self.list(client, name, None).await?;
+        let excerpt_for = None;
+        let mut snapshot = self.list(client, name, excerpt_for).await?;
         caught_up.await?;
         self.complete(client, &mut snapshot, &|_| true).await?;
+        // An entry without a token was deleted before `complete` could read it.
         snapshot.entries.retain(|entry| entry.token.is_some());
         Ok(snapshot)
     }
@@ -286,6 +303,7 @@ impl NodeTree {
             let name = unescape(parent.strip_prefix(&self.root)?.split('/').nth(1)?)?;
             Some((Name::new(&name).ok()?, self.entry(parent, child)?))
         };
+        // `size` tracks the total length of the session's paths, and owns the request that lists them.
         Ok(self.size.list(client).await?.iter().filter_map(parse).collect())
     }
 

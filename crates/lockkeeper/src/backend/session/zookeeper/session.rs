@@ -1,7 +1,7 @@
 //! A session on ZooKeeper: implements the traits `Session` and `NameAccess`.
 //!
 //! A session has one connection at a time. When that fails, the next call resumes the session on a new connection,
-//! usually to another member. The requests themselves are built by the session's `NodeTree`, in `read.rs` and
+//! usually to another member (server). The requests themselves are built by the session's `NodeTree`, in `read.rs` and
 //! `write.rs`.
 
 use std::fmt;
@@ -34,14 +34,17 @@ pub(super) struct ZooKeeperSession {
     tree: NodeTree,
     /// The latest connection, which may have closed.
     latest: Mutex<Arc<ZooKeeperConnection>>,
-    /// Why and when reconnecting last failed. It is locked during an attempt.
+    /// Why and when reconnecting last failed. The mutex is locked during each attempt to reconnect, so only one runs at
+    /// a time.
     last_failure: tokio::sync::Mutex<Option<(StepError, Instant)>>,
-    /// Locked while empty containers are being deleted, so that the session does not close in the middle of that.
+    /// Locked while empty *containers*, the parent nodes of entries, are being deleted, so that the session does not
+    /// close in the middle of that.
     deleting_containers: tokio::sync::Mutex<()>,
 }
 
 impl ZooKeeperSession {
     pub(super) async fn open(ensemble: Arc<ZooKeeperEnsemble>, timeout: Duration) -> Result<Arc<Self>, StepError> {
+        // `None`: there is no session to resume.
         let (connection, identity) = ensemble.connect(timeout, None).await?;
         let closed = Arc::clone(&connection.closed);
         let tree = connection
@@ -55,6 +58,7 @@ impl ZooKeeperSession {
             last_failure: tokio::sync::Mutex::default(),
             deleting_containers: tokio::sync::Mutex::default(),
         });
+        // Delete empty containers in the background, for as long as the session exists.
         let weak = Arc::downgrade(&session);
         task::spawn(&Handle::current(), async move {
             loop {
@@ -73,7 +77,8 @@ impl ZooKeeperSession {
         // Use the latest connection even if it has closed. Reconnecting would keep a session alive that the engine has
         // given up.
         let latest = Arc::clone(&lock(&self.latest));
-        // Two passes, because a semaphore's own node becomes empty only after its folders are deleted.
+        // Two passes, because a semaphore's own node becomes empty only after its *folders* are deleted: the child
+        // nodes that contain its permits and its waiters.
         for _ in 0..2 {
             for paths in self.tree.take_emptied(idle).chunks(CONTAINERS_PER_REQUEST) {
                 // Skip the limit on calls in flight. If the deletions queued behind the callers, they could not keep up
@@ -90,6 +95,7 @@ impl ZooKeeperSession {
         let mut last_failure = self.last_failure.lock().await;
         if lock(&self.latest).is_closed() {
             match &*last_failure {
+                // An attempt has failed while this caller waited for the mutex.
                 Some((error, ended)) if *ended > asked => return Err(error.clone()),
                 _ if self.proof().is_gone() => return Err(StepError::not_sent("the session has expired")),
                 _ => {}
@@ -101,6 +107,7 @@ impl ZooKeeperSession {
                 .await)
                 .map_err(|error| StepError::none(error.cause))
                 .inspect_err(|error| *last_failure = Some((error.clone(), Instant::now())))?;
+            // The mirrors, local copies of long lists of children, depend on watches of one connection.
             self.tree.mirrors.move_to(Arc::clone(&connection.closed));
             *lock(&self.latest) = Arc::new(connection);
         }
@@ -131,10 +138,12 @@ impl NameAccess for ZooKeeperSession {
     }
 
     fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
+        // Without entries, the watch covers the whole name.
         self.watch(seen, Vec::new())
     }
 
     fn list<'a>(&'a self, prefix: &'a str, _: Cursor) -> SessionFuture<'a, Page> {
+        // ZooKeeper returns all names at once, so there is no cursor for a next page.
         self.run(async move |client| Ok((self.tree.names(&client, prefix).await?, None)))
             .map_err(|error| StepError::none(error.cause))
             .boxed()
@@ -169,6 +178,8 @@ impl Session for ZooKeeperSession {
 
     fn commit<'a>(&'a self, changes: &'a [NameChange]) -> SessionFuture<'a, Committed> {
         Box::pin(async move {
+            // The tree keeps `effect` up to date with whether it may have written. That is more exact than the error's
+            // own effect, because a commit also sends reads, and a failed read changes nothing.
             let mut effect = Effect::None;
             let so_far = &mut effect;
             let result = self
@@ -178,14 +189,16 @@ impl Session for ZooKeeperSession {
         })
     }
 
-    /// One write is enough. An unanswered request is either ordered before this write, or it came through an older
-    /// connection, and the leader refuses it because the session has moved.
+    /// Makes sure that no unanswered request of this session can still take effect.
+    ///
+    /// One write is enough for that. An unanswered request is either ordered before this write, or it came through an
+    /// older connection, and the leader refuses it because the session has moved to a new connection.
     fn settle(&self) -> SessionFuture<'_, ()> {
         self.tree.count_round_trip();
         self.run(async |client| empty_write(&client).await).boxed()
     }
 
-    /// The mark is a persistent node, whose data is its TTL in milliseconds.
+    /// Stores a job's mark as a persistent node, whose data is its TTL in milliseconds.
     fn add_mark<'a>(&'a self, name: &'a Name, start: i64, ttl: Duration) -> SessionFuture<'a, ()> {
         let mark = NewEntry {
             text: Some(whole_milliseconds(ttl).to_string().into()),
@@ -194,6 +207,7 @@ impl Session for ZooKeeperSession {
         self.commit_one(NameChange::adding(name, mark)).map_ok(drop).boxed()
     }
 
+    /// Whether the name has a long queue, judging by the number of its children.
     fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool> {
         self.tree.count_round_trip();
         self.run(async move |client| {
@@ -203,6 +217,7 @@ impl Session for ZooKeeperSession {
         .boxed()
     }
 
+    /// How many names a listing would return, which is the number of children of the root.
     fn count_unpaged(&self) -> SessionFuture<'_, usize> {
         self.tree.count_round_trip();
         self.run(async move |client| {
@@ -223,8 +238,8 @@ impl Session for ZooKeeperSession {
     }
 
     fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
-        // A watch never reconnects. Its owner may stop polling the future in the middle of the attempt, and all other
-        // calls would then wait for that attempt forever.
+        // A watch never reconnects. Its caller may stop polling the future in the middle of an attempt to reconnect.
+        // That attempt would keep `last_failure` locked, and all other calls would wait for it forever.
         let latest = Arc::clone(&lock(&self.latest));
         let (name, revision) = (seen.name.clone(), seen.revision);
         Box::pin(async move {

@@ -1,8 +1,9 @@
-//! Limits the total length of a session's node paths, because a session that is too large can crash the servers.
+//! Limits the total length of a ZooKeeper session's node paths, because a session that is too large can crash the
+//! servers.
 //!
-//! The leader ends a session with one transaction that lists the paths of all its ephemeral nodes. If that transaction
-//! exceeds 2 MiB, the members cannot read it back, and stop for good (ZOOKEEPER-4306). So the client counts those
-//! bytes, and rejects a write that would exceed its limit.
+//! The leader ends a session with one transaction that lists the paths of all its ephemeral nodes, those that end with
+//! it. If that transaction exceeds 2 MiB, the servers cannot read it back, and stop for good (ZOOKEEPER-4306). So the
+//! client counts those bytes, and rejects a write that would exceed its limit.
 //!
 //! The count must never be too low. A node therefore counts from before its request is sent, until a reply proves that
 //! it is gone. The count may thus be too high, for example after a lost reply. When it reaches the limit, the client
@@ -21,11 +22,12 @@ use crate::base::lock;
 /// for a message, even without the extra room that they add to it.
 const MAX_SESSION_BYTES: usize = 1_000_000;
 
-/// A full session gets a new recount only after this time, or after it has added this many bytes since the last one.
+/// Keeps a full session from making a recount for every rejected write. The next recount needs this much time, or this
+/// many added bytes, since the last one.
 const RECOUNT_AFTER: (Duration, usize) = (Duration::from_secs(1), MAX_SESSION_BYTES / 8);
 
-/// The bytes that a path takes in the closing transaction: a length field, the path, and any sequence number to be
-/// appended.
+/// The bytes that a path takes in the closing transaction: a length field, the path, and the ten digits that the server
+/// will append if the node `is_sequential`.
 pub(super) const fn path_bytes(path: &str, is_sequential: bool) -> usize {
     4 + path.len() + if is_sequential { 10 } else { 0 }
 }
@@ -71,8 +73,8 @@ impl SessionSize {
         self.try_add(bytes).ok_or(DriverError::BadArguments(&SESSION_FULL))
     }
 
-    /// Returns the paths of the session's nodes. This is also a recount, because a restored backup may have brought
-    /// nodes back.
+    /// Returns the paths of the session's nodes. This is also a recount, because servers that were restored from a
+    /// backup may have nodes that the count lacks.
     pub(super) async fn list(&self, client: &Client) -> DriverResult<Vec<String>> {
         let _one_at_a_time = self.last_recount.lock().await;
         self.recount(client).await
@@ -112,6 +114,8 @@ impl SessionSize {
         }
         let paths = client.list_ephemerals("/").await?;
         let mut count = lock(&self.count);
+        // The reply lacks the nodes of requests that were sent after the recount started, so add those. The listed
+        // paths already have their sequence numbers, hence `false`.
         count.bytes = count.added + paths.iter().map(|path| path_bytes(path, false)).sum::<usize>();
         Ok(paths)
     }

@@ -1,8 +1,8 @@
-//! `NodeTree`: what one session knows about the nodes below the URL's path.
+//! `NodeTree`: what one ZooKeeper session knows about the nodes below the URL's path, the *root*.
 //!
-//! It maps names to paths, has the ACL for new nodes, and remembers which parent nodes probably exist. That guess saves
-//! a round trip, because a write must create a missing parent in the same transaction. `read.rs`, `write.rs` and
-//! `containers.rs` add the methods that send requests.
+//! It maps names to paths, has the ACL for new nodes, and remembers which parent nodes probably exist. A write must
+//! create a missing parent in the same transaction, so without that guess it would first have to ask whether the parent
+//! exists. `read.rs`, `write.rs` and `containers.rs` add the methods that send requests.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -22,14 +22,18 @@ use crate::base::lock;
 use crate::base::name::Name;
 use crate::base::random::{HashMap, HashSet};
 
+/// The most paths in `known_paths`. When the set is full, it is cleared.
 const MAX_KNOWN_PATHS: usize = 16_384;
 
 pub(super) struct NodeTree {
     /// The URL's path, without a trailing slash. It may be empty.
     pub(super) root: String,
-    /// Whether elections are shared with Curator's `LeaderSelector` instead of its `LeaderLatch`.
+    /// Whether elections are shared with the `LeaderSelector` of Curator, the Java client, instead of its
+    /// `LeaderLatch`.
     pub(super) uses_selector: bool,
+    /// The total length of the paths of the session's nodes, which must stay below a limit.
     pub(super) size: SessionSize,
+    /// Local copies of long lists of children.
     pub(super) mirrors: ChildMirrors,
     /// The parents that may be empty, and when the session last deleted a child of each.
     pub(super) emptied: Mutex<HashMap<String, Instant>>,
@@ -54,8 +58,8 @@ impl NodeTree {
         let has_login = config.options.login.user.is_some() || config.options.credentials.is_some();
         let own = if has_login { AuthId::authed() } else { AuthId::anyone() };
         let mut acl = found.map(|(acl, _)| acl).unwrap_or_default();
-        // The server hides password hashes from a user without the ADMIN permission. A copy of such an ACL entry
-        // matches no user, so add an entry for this one.
+        // The server hides password hashes from a user without the ADMIN permission. It shows `x` in their place. A
+        // copy of such an ACL entry matches no user, so add an entry for the logged-in user.
         let is_hidden = |entry: &Acl| entry.scheme() == "digest" && entry.id().ends_with(":x");
         if acl.is_empty() || (has_login && acl.iter().any(is_hidden)) {
             acl.push(Acl::new(Permission::ALL, own));
@@ -78,7 +82,8 @@ impl NodeTree {
         format!("{}/{}", self.root, escape(name.as_str()))
     }
 
-    /// The part of a path that follows the node of a name, such as `leases`. `None` for the name's own node.
+    /// The *folder* in a path: the part that follows the node of a name, such as `leases` in `<root>/<name>/leases`,
+    /// which contains a semaphore's permits. `None` for the name's own node.
     pub(super) fn folder_in<'a>(&self, path: &'a str) -> Option<&'a str> {
         path.strip_prefix(&self.root)?.split('/').nth(2)
     }
@@ -97,6 +102,7 @@ impl NodeTree {
         format!("{}{number}", self.serial_prefix)
     }
 
+    /// Whether this session has created the entry, judging by the serial in its name.
     pub(super) fn has_added(&self, entry: &Entry) -> bool {
         serial_of(&entry.key).is_some_and(|serial| serial.starts_with(&self.serial_prefix))
     }

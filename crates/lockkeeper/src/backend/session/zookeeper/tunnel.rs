@@ -1,4 +1,5 @@
-//! Gives the ZooKeeper driver TLS, through a tunnel on a loopback port of this process.
+//! Adds TLS to the ZooKeeper driver (the crate `zookeeper-client`), through a tunnel on a loopback port of this
+//! process.
 //!
 //! The driver's own TLS does not suit Lockkeeper: it cannot verify a host name at a chosen address, and it installs a
 //! cryptography provider for the whole process. The driver also accepts no ready-made stream, only a host and a port.
@@ -18,7 +19,7 @@ use tokio::net::TcpListener;
 
 use crate::connect::ServerStream;
 
-/// Where a connect request has its timeout: after its length, the protocol version and the last zxid.
+/// Where a connect request has its timeout: after its length, the protocol version and the last transaction id.
 const TIMEOUT_OFFSET: usize = 4 + 4 + 8;
 
 /// The entrance of a tunnel for one connection.
@@ -34,8 +35,8 @@ impl Tunnel {
         let random = u32::from_ne_bytes(crate::base::random::bytes());
         Ok(Self {
             listener: TcpListener::bind(&loopback[..]).await?,
-            // The secret must work as a timeout: a positive 32-bit number that is too large for the driver to ever
-            // reach.
+            // The secret must work as a timeout: a positive 32-bit number, so large that the driver does not time out
+            // while it connects. Bit 30 makes it at least 12 days, and the 30 bits below it are random.
             secret: (random >> 2) | (1 << 30),
         })
     }

@@ -1,7 +1,7 @@
 //! Implements watches on ZooKeeper. All watches fail when their connection closes.
 //!
 //! A watch of particular entries sets a one-time ZooKeeper watch on each of their nodes. A watch of a whole name sets a
-//! recursive watch on the name's node.
+//! recursive watch on the name's node, which also reports changes of all nodes below it.
 
 use std::sync::Arc;
 
@@ -23,10 +23,11 @@ use crate::base::task;
 use crate::engine::StepError;
 
 impl ZooKeeperConnection {
-    /// Waits for any change below a name, after the revision `seen`.
+    /// Waits for any change below a name, after the snapshot with the revision `seen`. A name's *revision* rises with
+    /// each change.
     pub(super) async fn watch_name(&self, tree: &NodeTree, name: &Name, seen: u64) -> Result<WatchEvent, StepError> {
-        // The caller may stop polling this future. So it must not take one of the limited slots for calls in flight,
-        // which other calls would then wait for.
+        // The caller may stop polling this future. If the future had one of the limited slots for calls in flight, it
+        // would then keep that slot from other calls. `run_at_once` takes none.
         let watching = self.run_at_once(async |client| {
             tree.count_round_trip();
             let path = tree.path_of(name);
@@ -43,6 +44,9 @@ impl ZooKeeperConnection {
     }
 
     /// Waits for a change of one of the entries. `entries` must not be empty.
+    ///
+    /// A waiter passes the entry ahead of it, and then its own. `FirstRemoved` reports that the first was deleted while
+    /// the others still existed. After `Changed`, the caller must read the name again.
     pub(super) async fn watch_entries(
         self: &Arc<Self>,
         tree: &NodeTree,
@@ -53,6 +57,7 @@ impl ZooKeeperConnection {
             tree.count_round_trip();
         }
         let mut nodes: Vec<_> = entries.iter().map(|entry| self.watch_node(&entry.key)).collect();
+        // Wait until every watch is set, and then until one of them ends.
         for node in &mut nodes {
             drop(node.wait_for(|state| *state != NodeWatch::Requested).await);
         }
@@ -68,11 +73,13 @@ impl ZooKeeperConnection {
                 return Err(error.clone());
             }
         }
-        // If another entry had been removed earlier, its state would show that by now. Events arrive in the order of
-        // their transactions, and the keeper's thread runs the watches' tasks in that order.
+        // If one of the other entries had been removed before the first, its state would show that by now. Events
+        // arrive in the order of their transactions, and the keeper's thread runs the watches' tasks in that order.
         let others_exist = states[1..].iter().all(|state| *state == NodeWatch::Present);
         Ok(match states[0] {
             NodeWatch::Ended(Ok(EventType::NodeDeleted)) if others_exist => WatchEvent::FirstRemoved {
+                // The revision only serves to compute tokens, and on ZooKeeper each entry has its own. The watch does
+                // not show whether other entries are still ahead.
                 revision: 0,
                 none_ahead: false,
             },
@@ -96,9 +103,11 @@ impl ZooKeeperConnection {
         watched.entry(path.to_owned()).or_insert_with_key(start).clone()
     }
 
+    /// Sets a watch on the node, reports that through `state`, and waits for its event. A missing node counts as
+    /// deleted.
     async fn next_event(&self, path: &str, state: &watch::Sender<NodeWatch>) -> Result<EventType, StepError> {
-        // Set the watch by reading the data. With `exists`, the server would keep a watch even on a node that is
-        // already gone.
+        // Set the watch by reading the data. With the request `exists`, the server would keep a watch even on a node
+        // that is already gone.
         let found = self.run(async |client| if_present(client.get_and_watch_data(path).await));
         let Some((.., watcher)) = found.await? else {
             return Ok(EventType::NodeDeleted);

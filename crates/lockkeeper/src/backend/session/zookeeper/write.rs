@@ -27,8 +27,8 @@ use crate::error::Effect;
 /// How often a transaction is sent at most, while other clients keep creating or deleting its parents.
 const MAX_ATTEMPTS: usize = 16;
 
-/// The size limit of a request: the default of `jute.maxbuffer`, rounded down. A longer request makes the server
-/// disconnect.
+/// The size limit of a request: the default of the servers' setting `jute.maxbuffer`, rounded down. A longer request
+/// makes the server disconnect.
 const MAX_REQUEST_BYTES: usize = 1_000_000;
 
 /// The estimated size of one operation's header and ACL.
@@ -81,6 +81,8 @@ impl NodeTree {
             }
             let mut writer = self.transaction(client, &writes)?;
             let bytes = ephemeral_bytes(&writes);
+            // The total length of a session's paths is limited (`size.rs`), so count the new ones before sending.
+            // `epoch` lets `subtract` skip its correction if the total has been counted afresh meanwhile.
             let epoch = self.size.add(client, bytes).await?;
             let written = writer.commit();
             *effect = Effect::Possible;
@@ -104,11 +106,13 @@ impl NodeTree {
             let (path, write) = writes.get(index).ok_or(DriverError::MarshallingError)?;
             let snapshots = listed?;
             match (write, error) {
+                // The URL's path itself does not exist yet.
                 (&NEW_PARENT, DriverError::NoNode) if parent_of(path) == self.root => {
                     self.count_round_trip();
                     client.mkdir(&self.root, &self.options(CreateMode::Persistent)).await?;
                 }
                 (&NEW_PARENT, DriverError::NodeExists) | (NodeWrite::Create(..), DriverError::NoNode) => {}
+                // This user may not create the parent, but the listing has shown that it exists.
                 (&NEW_PARENT, DriverError::NoAuth) if self.is_known(path) => {}
                 (_, DriverError::NoNode | DriverError::NodeExists | DriverError::BadVersion) => {
                     return self.committed(client, snapshots, &[]).await;
@@ -116,6 +120,7 @@ impl NodeTree {
                 (_, error) => return Err(error),
             }
         }
+        // Other clients have created or deleted a parent before each attempt.
         Err(DriverError::NoNode)
     }
 
@@ -123,6 +128,7 @@ impl NodeTree {
     async fn read(&self, client: &Client, changes: &[NameChange]) -> DriverResult<Committed> {
         self.count_round_trip();
         let may_lag = changes.iter().all(|change| change.may_lag);
+        // A server may lag behind the others. A write that changes nothing makes it catch up before it runs the reads.
         let caught_up = (!may_lag).then(|| empty_write(client));
         let snapshots = self.list_all(client, changes).await?;
         OptionFuture::from(caught_up).await.transpose()?;
@@ -149,10 +155,12 @@ impl NodeTree {
                 tokens.insert(path.as_str(), token_of(stat));
             }
         }
+        // True for a new node whose token was not in the reply, as on older servers. `complete` reads such nodes. One
+        // that still has no token afterwards is already gone, and is left out.
         let lacks_token = |path: &str| tokens.get(path) == Some(&None);
         for snapshot in &mut snapshots {
-            // After a write, leave out the marks. The writer of a mark ignores the snapshot, and finding out when a
-            // mark expires would cost two more round trips.
+            // After a write, leave out the marks of jobs. The writer of a mark ignores the snapshot, and finding out
+            // when a mark expires would cost two more round trips.
             snapshot
                 .entries
                 .retain(|entry| entry.role != Role::Mark || results.is_empty());
@@ -172,8 +180,11 @@ impl NodeTree {
 
     /// Adds the operations that compare and write the record. Returns false if its version is already known to differ.
     ///
-    /// The comparison deletes or checks the record's stamp (see `STAMP`), which fails if another client has written
-    /// since.
+    /// The record has a *stamp*, a sibling node that gets a new name with each write (see `STAMP`). The transaction
+    /// deletes or checks the stamp that was read here, and so fails if another client has written since.
+    ///
+    /// `change.if_record` is `None` for no comparison, and `Some(None)` if the record must be missing. `change.record`
+    /// is `None` for no write, and `Some(None)` for a deletion.
     async fn plan_record<'a>(
         &self,
         client: &Client,
@@ -188,6 +199,7 @@ impl NodeTree {
         let text = change.record.as_ref().and_then(Option::as_deref);
         if let Some(expected) = expected {
             self.count_round_trip();
+            // Read the record's version, and list its siblings to find the stamp.
             let found = read_nodes(client, &[parent.clone(), path.clone()], |_| true).await?;
             let siblings = match &found[..] {
                 [Some(node), Some(record)] if record.stat.mzxid.cast_unsigned() == expected => &node.children,
@@ -232,10 +244,12 @@ impl NodeTree {
         for entry in &change.add {
             let mut parent = self.path_of(&change.name);
             self.plan_parent(&parent, writes);
+            // A semaphore's permits and waiters have parents of their own, below the name's node.
             if let Some(folder) = node::folder_of(entry.role) {
                 parent = format!("{parent}/{folder}");
                 self.plan_parent(&parent, writes);
             }
+            // A job's mark outlives the session. An entry without a given position gets its number from the server.
             let mode = match entry.position {
                 _ if entry.role == Role::Mark => CreateMode::Persistent,
                 Some(_) => CreateMode::Ephemeral,
@@ -255,6 +269,7 @@ impl NodeTree {
         }
     }
 
+    /// Builds the request for the operations, without sending it. Fails if it would be too long.
     fn transaction<'a>(&self, client: &'a Client, writes: &[(String, NodeWrite<'_>)]) -> DriverResult<MultiWriter<'a>> {
         let mut writer = client.new_multi_writer();
         let mut bytes = 0;
@@ -267,6 +282,7 @@ impl NodeTree {
                 }
                 NodeWrite::Check => writer.add_check_version(path, ANY_VERSION),
                 NodeWrite::Delete => {
+                    // The parent may become empty, and is then deleted later.
                     self.note_deletion(path);
                     writer.add_delete(path, None)
                 }
@@ -280,6 +296,7 @@ impl NodeTree {
         Ok(writer)
     }
 
+    /// Deletes the entries, each with a request of its own. Returns how many of them existed.
     pub(super) async fn remove(&self, client: &Client, entries: &[Entry]) -> DriverResult<usize> {
         self.count_round_trip();
         entries.iter().for_each(|entry| self.note_deletion(&entry.key));
@@ -295,7 +312,8 @@ impl NodeTree {
         Ok(existed)
     }
 
-    /// How many bytes an entry contributes to the [size](super::size) of this session.
+    /// How many bytes an entry contributes to the [size](super::size) of this session. A mark outlives the session, so
+    /// it does not count.
     fn counted_bytes(&self, entry: &Entry) -> usize {
         let is_counted = self.has_added(entry) && entry.role != Role::Mark;
         if is_counted { path_bytes(&entry.key, false) } else { 0 }
@@ -312,7 +330,8 @@ fn ephemeral_bytes(writes: &NodeWrites<'_>) -> usize {
     writes.iter().map(bytes).sum()
 }
 
-/// The tokens of a new node. `None` on older servers, whose reply to a transaction lacks the node's `Stat`.
+/// The fencing tokens of a new node, which follow from the id of the transaction that created it. `None` on older
+/// servers, whose reply to a transaction lacks the node's `Stat`.
 fn token_of(stat: &Stat) -> Option<TokenBlock> {
     (!stat.is_invalid()).then_some(TokenBlock::of_transaction(stat.czxid.cast_unsigned()))
 }

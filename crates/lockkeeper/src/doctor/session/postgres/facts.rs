@@ -1,6 +1,7 @@
 //! The facts about one PostgreSQL server, from which the doctor's checks derive their findings.
 //!
-//! The query in `facts.sql` reads them from the system catalog, and returns them as one JSON object.
+//! The query in `facts.sql` reads them from the system catalog, and returns them as one JSON object. The *lock tables*
+//! are the tables in Lockkeeper's schema that store sessions, entries, records and counters.
 
 use serde::Deserialize;
 
@@ -25,8 +26,8 @@ pub(super) struct PostgresFacts {
     pub(super) is_confirmed: bool,
     /// The number of physical standbys that are connected, or of their replication slots if that is higher.
     pub(super) standbys: usize,
-    /// The oldest snapshot, which keeps vacuum from removing dead rows: a description of its owner, and its age in
-    /// transactions.
+    /// PostgreSQL's oldest transaction snapshot, which keeps vacuum from removing dead rows: a description of its
+    /// owner, and its age in transactions.
     pub(super) oldest_snapshot: Option<(String, u64)>,
     /// For each limit on connections: its name, how many connections it allows, and how many other clients use.
     pub(super) connection_limits: Vec<(String, i64, i64)>,
@@ -47,17 +48,18 @@ pub(super) struct PostgresFacts {
     pub(super) row_security: Vec<String>,
     /// Whether a subscriber of logical replication is disconnected.
     ///
-    /// That can mean that it lacks one of Lockkeeper's tables, because such a subscriber fails again each time it
-    /// connects.
+    /// A subscriber that lacks one of the published lock tables fails each time it connects. So a disconnected one can
+    /// be a sign of that problem.
     pub(super) has_absent_subscriber: bool,
     /// The publications that include a lock table, or would once it exists.
     pub(super) publications: Vec<String>,
     /// The privileges that this role needs for locking, but lacks.
     pub(super) missing_rights: Vec<String>,
-    /// Whether this role may call the function `fence`. `None` if that function is not installed.
+    /// Whether this role may call the function `fence`, which checks a fencing token inside a transaction. `None` if
+    /// that function is not installed.
     pub(super) may_fence: Option<bool>,
     /// A table that this role may write, and that is not Lockkeeper's. It suggests that the application uses the same
-    /// role.
+    /// role, and would therefore share a pooler's connections with the keeper.
     pub(super) application_table: Option<String>,
 }
 

@@ -3,8 +3,12 @@
 //! [`facts`] queries each host in the URL, and reads only the system catalog. This file checks the replication and TLS.
 //! `schema.rs` checks Lockkeeper's schema, and `server.rs` the server's settings.
 //!
-//! The doctor must not create or migrate the schema, which opening a session would do. So it opens a session and allows
-//! the trials only if the schema is already usable.
+//! The doctor must not create or migrate the schema, which opening a session would do. Its *trials*, which lock a real
+//! mutex after these checks, need a session too. So it opens a session and allows the trials only if the schema is
+//! already usable.
+//!
+//! A check reports a problem as a *finding*: `out.add(severity, id, what was found)`, followed by its consequence
+//! (`why`) and its `remedy`.
 
 mod facts;
 mod schema;
@@ -21,6 +25,7 @@ use crate::doctor::report::Severity::{Note, Serious, Warning};
 use crate::doctor::report::{Diagnosis, Findings, Guarantee, counted};
 use crate::engine::StepError;
 
+// Each `id` below names a row of the table of guarantees in `guide/failover.md`.
 const ONE_SERVER: Guarantee = Guarantee {
     id: "P11",
     deployment: "one PostgreSQL server",
@@ -43,7 +48,10 @@ const SYNCHRONOUS: Guarantee = Guarantee {
         is a standby, or clocks that differ between the servers",
 };
 
-/// Returns the diagnosis of the primary, followed by those of the other hosts in the URL.
+/// Returns the diagnosis of the primary, followed by those of the other hosts in the URL, and whether the trials may
+/// run.
+///
+/// `session` opens a session when it is awaited, and returns the timeout that was granted and its findings.
 pub(super) async fn diagnose(
     servers: &PostgresServers,
     session: SessionFuture<'_, SessionFacts>,
@@ -53,15 +61,18 @@ pub(super) async fn diagnose(
     let mut hosts = Vec::from_iter(config.session.addresses().into_iter().zip(surveys));
     let is_primary = |(_, facts): &(_, Result<PostgresFacts, _>)| facts.as_ref().is_ok_and(|facts| !facts.is_standby);
     let primaries = hosts.iter().filter(|host| is_primary(host)).count();
+    // The checks below are about the first primary. If no host is one, they use the first host.
     let (server, facts) = hosts.remove(hosts.iter().position(is_primary).unwrap_or(0));
     let (facts, mut out) = (facts?, Findings::default());
     let mut version = format!("PostgreSQL {}, primary", facts.version);
     if let Some((current, oldest_client)) = facts.schema_versions {
         version += &format!(", schema version {current} (oldest client: {oldest_client})");
     }
+    // An obstacle is an error that prevents a session, such as a missing privilege or a schema that is not installed.
     let obstacle = servers.obstacle().await;
     let allows_trials = obstacle.is_none();
     match obstacle {
+        // No primary was found, so there is nothing to diagnose.
         Some(error) if facts.is_standby => return Err(error),
         Some(error) => schema::report_skipped_trials(&facts, error, &mut out),
         // If the session cannot be opened, the other findings or the trials will say why.
@@ -72,7 +83,8 @@ pub(super) async fn diagnose(
             }
         }
     }
-    // The primary may not know of a standby that is down. So each host in the URL that is not a primary counts as one.
+    // The primary may not know of a standby that is down. So each host in the URL that is not a primary counts as a
+    // standby. The `+ 1` is the host that was removed from `hosts` above.
     let standbys = facts.standbys.max(hosts.len() + 1 - primaries.max(1));
     let guarantee = check_failover(&facts, standbys, primaries, &mut out);
     schema::check(config, &facts, &mut out);
@@ -116,6 +128,7 @@ fn check_failover(facts: &PostgresFacts, standbys: usize, primaries: usize, out:
                 );
             return ASYNCHRONOUS;
         }
+        // Commits wait for a synchronous standby, but none is connected.
         (true, _) if !facts.is_confirmed => out
             .add(
                 Serious,
@@ -127,6 +140,7 @@ fn check_failover(facts: &PostgresFacts, standbys: usize, primaries: usize, out:
                 "Start the standby, or correct its name in synchronous_standby_names. If it was promoted, keep this \
                  server down until it is a standby.",
             ),
+        // The only standby is synchronous, so a failover loses no lock.
         (true, ..=1) => {}
         (true, _) => out
             .add(Note, "several-standbys", &found)

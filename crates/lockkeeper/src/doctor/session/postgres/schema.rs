@@ -2,6 +2,9 @@
 //!
 //! They report missing or risky privileges, logical replication that includes the lock tables, and other schemas with
 //! locks in the same database.
+//!
+//! A check reports a problem as a *finding*: `out.add(severity, id, what was found)`, followed by its consequence
+//! (`why`) and its `remedy`.
 
 use super::facts::PostgresFacts;
 use crate::backend::session::postgres::PostgresConfig;
@@ -17,13 +20,17 @@ pub(super) fn check(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Fi
     if !facts.other_schemas.is_empty() {
         let (ours, others) = (&facts.schema, facts.other_schemas.join(", "));
         let found = format!("the URL leads to the schema {ours}, and this database has locks in {others}");
+        // `schema_versions` is `None` if the URL's schema is not installed. Locks in another schema then suggest a
+        // wrong URL, so the finding is a warning.
         out.add(facts.schema_versions.map_or(Warning, |_| Note), "other-schemas", &found)
             .why("Clients exclude each other only if they use the same schema.")
             .remedy("Check that all clients that share a lock have the same lockkeeper-schema in their URL.");
     }
 }
 
-/// Adds the finding that says why the trials were skipped. `obstacle` is the reason why no session could be opened.
+/// Adds the finding that says why the doctor skips its *trials*, in which it would lock a real mutex.
+///
+/// `obstacle` is the reason why no session could be opened.
 pub(super) fn report_skipped_trials(facts: &PostgresFacts, obstacle: StepError, out: &mut Findings) {
     if facts.schema_versions.is_none() {
         let found = format!(
@@ -51,7 +58,8 @@ pub(super) fn report_skipped_trials(facts: &PostgresFacts, obstacle: StepError, 
     .remedy("See the cause above. Run the diagnosis with the role and the version that the keepers use.");
 }
 
-/// Checks that this role can lock and fence, and that no other role or policy can interfere with its calls.
+/// Checks that this role can lock and check fencing tokens (the function `fence`), and that no other role or policy can
+/// interfere with its calls.
 fn check_rights(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Findings) {
     if !facts.missing_rights.is_empty() {
         let found = format!(
@@ -87,7 +95,10 @@ fn check_rights(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Findin
 /// Reports the publications that include the lock tables. A subscriber that lacks those tables would stop replicating.
 fn check_publications(facts: &PostgresFacts, out: &mut Findings) {
     for name in &facts.publications {
+        // If the schema is installed, its tables are published already. Otherwise the publication prevents the
+        // installation.
         if facts.schema_versions.is_some() {
+            // A subscriber that lacks the tables fails each time it connects, so a disconnected one is suspicious.
             let (severity, absence) = if facts.has_absent_subscriber {
                 (Warning, ", and a subscriber is not connected")
             } else {

@@ -2,18 +2,22 @@
 //!
 //! Keepers usually share the server with the application. So this also checks where the two can get in each other's
 //! way: the connections, the log, vacuum and a pooler.
+//!
+//! A check reports a problem as a *finding*: `out.add(severity, id, what was found)`, followed by its consequence
+//! (`why`) and its `remedy`.
 
 use super::facts::PostgresFacts;
 use crate::doctor::report::Findings;
 use crate::doctor::report::Severity::{Note, Serious, Warning};
 
-/// The age, in transactions, from which a snapshot is reported.
+/// The age, in transactions, from which a snapshot of another PostgreSQL transaction is reported.
 ///
 /// Vacuum cannot remove the rows of released locks while an older snapshot exists. At this age, a contended name is
 /// several times slower.
 const OLD_SNAPSHOT: u64 = 10_000;
 
-/// The number of connections that one keeper uses under load. Fewer free connections than this are reported.
+/// The number of connections that one keeper uses under load. It is reported if fewer than this, or fewer than a tenth
+/// of all allowed connections, are free.
 const MIN_FREE_CONNECTIONS: i64 = 4;
 
 pub(super) fn check(facts: &PostgresFacts, out: &mut Findings) {
@@ -61,6 +65,8 @@ pub(super) fn report_pooler(facts: &PostgresFacts, out: &mut Findings) {
     out.add(Note, "pooler", found)
         .why("Locks work. Waiters poll, so a lock passes between processes more slowly.")
         .remedy("Give the keeper a role, and so a pool, of its own. For speed, give it the server's own address.");
+    // A pooler keeps one pool for each role. If this role may write a table that is not Lockkeeper's, the application
+    // probably logs in with it too.
     if let Some(table) = &facts.application_table {
         let found = format!("the role may also write {table}, so it seems to share the application's pool");
         out.add(Warning, "shared-pool", &found)

@@ -30,13 +30,14 @@ use crate::service::wait_queue::waiter::LocalWaiter;
 use crate::service::waiting::recheck_after;
 
 impl QueueState {
-    /// Puts a caller whose direct attempt was not granted at the head of the queue.
+    /// Puts a caller whose direct attempt was not granted at the *head*, the front of the queue.
     ///
     /// # Errors
     /// [`Error::AttemptsExhausted`] if the caller allows only one attempt.
     pub(crate) fn enqueue_first(&mut self, request: &Request, since: Moment) -> Result<Arc<LocalWaiter>, Error> {
-        self.check_attempts(request, 1)?;
-        let waiter = LocalWaiter::new(request.clone(), since, 1);
+        let attempts_made = 1;
+        self.check_attempts(request, attempts_made)?;
+        let waiter = LocalWaiter::new(request.clone(), since, attempts_made);
         self.waiters.push_front(Arc::clone(&waiter));
         self.start_or_wake_dispatcher();
         Ok(waiter)
@@ -65,9 +66,10 @@ impl QueueState {
 
     /// Records that the object was busy for `waiter`, and sets the pause before the next attempt.
     ///
-    /// `seen` is the channel's signal count from before the request, and any later signal ends the pause. It is `None`
-    /// if the dispatcher had not subscribed by then. A release may then have gone unnoticed, so no pause is set, unless
-    /// the head polls on a schedule.
+    /// `seen` is the number of signals that had arrived before the request, and any later signal ends the pause. It is
+    /// `None` if the dispatcher had not subscribed by then. A release may then have gone unnoticed, so no pause is set,
+    /// and the dispatcher subscribes and retries at once. The exception is a head that polls on a schedule, which needs
+    /// no signals.
     pub(crate) fn found_busy(
         &mut self,
         waiter: &Arc<LocalWaiter>,
@@ -79,11 +81,13 @@ impl QueueState {
         let since = self.busy_since().unwrap_or(now);
         self.attempt_answered(now);
         self.end_grants_in_a_row();
+        // Another process has the lock, so this one need not pause for the sake of others.
         self.yielding.found_busy();
         let expires = busy.time_left.map(|left| now.plus(Duration::from_millis(left)));
         self.dispatcher.last_busy_reply = Some(LastBusyReply {
             since,
             expires,
+            // For a short time, local tries get this reply without a request of their own.
             fresh_until: expires.unwrap_or(Moment::MAX).min(now.plus(settings.recheck_plain)),
             is_unset: busy.is_unset,
         });
@@ -133,10 +137,13 @@ impl QueueState {
             let error = failures.error.into_error("acquiring", &self.target);
             return self.fail_waiters(&error, &|other| other.request.spec == waiter.request.spec);
         }
+        // Only a counting semaphore is not leased.
         if failures.error.effect == Effect::Possible && !self.target.spec.is_leased() {
             self.in_doubt.push((Arc::clone(waiter), failures.clone()));
             self.fail_in_doubt(now);
         }
+        // Join this failure to the earlier ones. Waiters without a wait timeout fail if that outage has lasted too
+        // long.
         let failures = failures.after(self.failures.take());
         let error = failures.error_at(now).into_error("waiting", &self.target);
         self.fail_unlimited(&error, failures.since(), settings, now);
@@ -160,11 +167,12 @@ impl QueueState {
         }
     }
 
-    /// The retry deadline for an attempt that the dispatcher starts at `now`.
+    /// When an attempt that the dispatcher starts at `now` stops retrying.
     ///
-    /// An attempt normally tolerates a silence of `unreachable_after`. But a waiter without a wait timeout must fail
-    /// that long after the outage *began*. If earlier attempts have already failed, its attempt therefore gets only the
-    /// rest of that time. For example, 7 seconds into an outage, it gets 3 of the default 10 seconds.
+    /// An attempt normally gives up once the server has been silent for the setting `unreachable_after`. But a waiter
+    /// without a wait timeout must fail that long after the outage *began*. If earlier attempts have already failed,
+    /// its attempt therefore gets only the rest of that time. For example, 7 seconds into an outage, it gets 3 of the
+    /// default 10 seconds.
     pub(crate) fn retry_deadline(&self, request: &Request, settings: &Settings, now: Moment) -> RetryDeadline {
         let mut silence = settings.unreachable_after;
         if let Some(failures) = self
@@ -189,8 +197,9 @@ impl QueueState {
     /// that silence is long enough to count as an outage.
     pub(crate) fn failed_requests(&self, settings: &Settings, now: Moment) -> Option<FailureStreak> {
         let since = match self.shared_hold().map(|hold| (hold.state(now), hold)) {
-            // A waiter behind a local holder sends no requests. Only overdue renewals of that hold can show an outage.
-            // They prove nothing before the holder has picked up its guard, because the hold is not renewed until then.
+            // A waiter behind a local holder sends no requests. Only overdue renewals of that hold can show an outage,
+            // and they make it `Doubtful`. They prove nothing before the holder's future has been polled and has taken
+            // its guard, because the hold is not renewed until then.
             Some((HoldState::Doubtful, hold)) if hold.is_picked_up.load(Ordering::Acquire) => hold.grant.since,
             Some((HoldState::Held | HoldState::Doubtful, _)) => return None,
             _ if self.failures.is_some() => return self.failures.clone(),
@@ -201,6 +210,8 @@ impl QueueState {
                 releasing.or(self.dispatcher.asks_since)?
             }
         };
+        // Both zeros are placeholders. `deadline_error` works out the length of the silence and the time of the last
+        // reply.
         let silent = StepError::no_answer(&settings.servers, Duration::ZERO);
         Some(FailureStreak::of(silent, since, Moment::ZERO))
     }
@@ -234,7 +245,9 @@ impl QueueState {
         keep
     }
 
-    /// The stamp of the last reply to the attempt that has the entry. `None` if no reply has confirmed it.
+    /// The *stamp* of the last reply to the attempt that has the entry. On Redis, a stamp is the server's time.
+    ///
+    /// `None` if there is no such attempt, or its last request failed.
     pub(crate) fn entry_confirmed_at(&self) -> Option<u64> {
         self.dispatcher.entry.as_ref()?.replied_at()
     }
@@ -242,7 +255,7 @@ impl QueueState {
     /// Makes the dispatcher sleep without a timer, until the first signal after `seen`.
     ///
     /// This is for a waiter of a fair mutex while an earlier waiter polls for the process (`poll_order.rs`). It does
-    /// nothing unless the subscription is live, because no signal might then wake the dispatcher.
+    /// nothing unless the server has confirmed the subscription, because otherwise no signal might wake the dispatcher.
     pub(crate) fn suspend_polling(&mut self, seen: Seen) {
         if self.wanted_channel().is_some_and(|channel| channel.is_live()) {
             let until = Moment::MAX;
@@ -269,7 +282,8 @@ impl QueueState {
         self.dispatcher.entry.take()
     }
 
-    /// Applies a notice about a remote hand-off. Returns the grant if this process can use it without a request.
+    /// Applies a *notice*, the server's message about a remote hand-off. Returns the grant if this process can use it
+    /// without a request.
     pub(crate) fn apply_notice(&mut self, message: Notice, now: Moment) -> Option<Grant> {
         let dispatcher = &mut self.dispatcher;
         match message {
@@ -280,12 +294,13 @@ impl QueueState {
                 let grant = entry.handed_off(grant, now);
                 match grant {
                     Some(_) => dispatcher.entry = None,
-                    // The notice is not enough to rely on. End the pause, so that a request with the same owner id
-                    // confirms the grant.
+                    // The notice gives no safe deadline, or leaves too little of the lease. End the pause, so that a
+                    // request with the same owner id confirms the grant.
                     None => dispatcher.pause = None,
                 }
                 grant
             }
+            // The lock went to another process, which may never react. Retry when its time to react is over.
             Notice::RetryAfter(after) => {
                 let pause = dispatcher.pause.as_mut()?;
                 // Zero means that the lock is free. Any other time is a TTL, and Redis keeps a key through its last

@@ -8,8 +8,13 @@
 //! - `attempts.rs` handles attempts that were not granted.
 //! - `next.rs` decides what the dispatcher does next.
 //!
-//! Two terms recur. The *head* is the first waiter. The *shared hold* is this process's one hold on a mutex, which its
-//! callers use one after another.
+//! Some terms recur:
+//!
+//! - The *head* is the first waiter.
+//! - The *shared hold* is this process's one hold on a mutex, which its callers use one after another.
+//! - A waiter *picks up* the guard that it was given when its future is next polled.
+//! - A *fixed lease* is not renewed, and the option `max_hold` limits a hold's total time.
+//! - A hold is *doubtful* while a renewal is overdue or after a failover, until the server confirms it.
 
 mod attempts;
 mod next;
@@ -64,7 +69,8 @@ pub(super) struct QueueState {
     failures: Option<FailureStreak>,
     /// For a counting semaphore: the failed attempts that may have been granted, with their waiters.
     ///
-    /// Its permits never expire, so these need special care. See `fail_in_doubt`.
+    /// Its permits never expire, and the server can undo such a grant only for a while. After that time,
+    /// `fail_in_doubt` fails the waiter.
     in_doubt: Vec<(Arc<LocalWaiter>, FailureStreak)>,
     /// The pauses after failed attempts.
     backoff: Backoff,
@@ -72,6 +78,7 @@ pub(super) struct QueueState {
     ///
     /// Attempts then reserve a block of tokens, so that the hold can be handed off locally.
     is_contended: bool,
+    /// Makes this process pause after a long series of grants, so that other processes get the lock.
     yielding: Yielding,
     pub(super) commands: QueueCommands,
 }
@@ -130,6 +137,7 @@ impl QueueState {
         self.forget_lost(now);
         let is_try = request.wait_timeout == WaitTimeout::Try;
         let is_idle = self.waiters.is_empty() && !self.dispatcher.is_running;
+        // Earlier failures concerned callers that have left.
         if is_idle {
             self.failures = None;
             self.in_doubt.clear();
@@ -158,18 +166,21 @@ impl QueueState {
             // succeed only by overtaking the waiters.
             return Admission::Busy(busy.expires.map(|expires| expires.since(now)));
         } else if is_idle && self.first_direct.is_none() && self.yields_until(now).is_none() {
+            // No other local caller is ahead. `true` marks the attempt as the first, whose outcome later callers await.
             self.first_direct = Some(now);
             return self.begin_direct(true);
         } else if is_try {
             return self.begin_direct(false);
         } else {
+            // The caller waits for another local caller if that one is still releasing or acquiring.
             self.is_contended |= self.releasing > 0 || self.first_direct.is_some();
         }
         // A running dispatcher has nothing to do for a caller behind another waiter or a local holder.
         if !self.dispatcher.is_running || (self.waiters.is_empty() && self.shared_hold().is_none()) {
             self.start_or_wake_dispatcher();
         }
-        let waiter = LocalWaiter::new(request.clone(), now, 0);
+        let attempts_made = 0;
+        let waiter = LocalWaiter::new(request.clone(), now, attempts_made);
         self.waiters.push_back(Arc::clone(&waiter));
         Admission::Queued(waiter)
     }
@@ -191,7 +202,8 @@ impl QueueState {
     /// Removes a waiter that timed out or was cancelled.
     pub(super) fn leave(&mut self, waiter: &Arc<LocalWaiter>) {
         if self.remove(waiter) == Some(0) {
-            // The head of the queue changed, so the current pause may no longer apply.
+            // The head of the queue changed, so the dispatcher's pause may no longer apply. It stays only if the new
+            // head wants the same hold, and both wait for signals.
             if !self.waiters.front().is_some_and(|next| next.waits_like(waiter)) {
                 self.dispatcher.pause = None;
             }
@@ -220,7 +232,7 @@ impl QueueState {
         self.wake_dispatcher();
     }
 
-    /// Fails each waiter that has no wait timeout, once it has waited through `unreachable_after` of an outage.
+    /// Fails each waiter that has no wait timeout, once an outage has lasted for the setting `unreachable_after`.
     ///
     /// A waiter that arrived during the outage counts from its own arrival.
     fn fail_unlimited(&mut self, error: &Error, outage_since: Moment, settings: &Settings, now: Moment) {
@@ -278,8 +290,8 @@ impl QueueState {
             replaced = self.holds.pop();
             self.tokens_used = 0;
             // The hand-off budget normally starts when the grant arrives, so that a slow network does not use it up.
-            // With a fixed lease it starts at the request, because the key's extra TTL covers only one budget from that
-            // moment.
+            // With a fixed lease it starts at the request. No renewal extends that key, so the acquire has added one
+            // budget to its TTL, for the last local holder to get a full lease. That TTL counts from the request.
             self.budget_since = if hold.is_renewed() { now } else { hold.grant.since };
             self.not_picked_up.clear();
         }
@@ -372,7 +384,8 @@ impl QueueState {
 
     // Releases.
 
-    /// Counts a release as in flight until [`released`](Self::released). The waiters of a mutex wait for it.
+    /// Counts a release as in flight until [`released`](Self::released). The waiters of a mutex wait for it, because an
+    /// acquire that overtook it would find the lock busy.
     pub(super) fn begin_release(&mut self, now: Moment) {
         if self.releasing == 0 {
             self.releasing_since = now;
@@ -384,18 +397,20 @@ impl QueueState {
     /// Records the reply to a release, or `None` if the client stopped trying.
     pub(super) fn released(&mut self, reply: Option<Released>, settings: &Settings, now: Moment) {
         self.releasing = self.releasing.saturating_sub(1);
-        // `NotThere` is also the reply when a release only removes a queue entry. It must not replace the result of
-        // releasing a real hold.
+        // `NotThere` is also the reply when a release only removes a waiter's entry from the server's queue. It must
+        // not replace the result of releasing a real hold.
         self.last_release = match reply {
             Some(Released::NotThere) => self.last_release.or(Some(ReleaseOutcome::NothingHeld)),
             Some(_) => Some(ReleaseOutcome::Freed),
             None => Some(ReleaseOutcome::Unconfirmed),
         };
         if let Some(Released::Freed { receivers }) = reply {
+            // `Concurrent` means a semaphore, which many local callers can hold at once.
             if self.target.spec.local_callers == LocalCallers::Concurrent && self.dispatcher.is_running {
                 self.dispatcher.freed = self.dispatcher.freed.saturating_add(1);
                 // This process has freed permits itself, so the dispatcher need not wait for the signal, which may come
-                // much later. From the second such release on, a pause that waits for a signal ends at once.
+                // much later. From the second such release since its last attempt, a pause that waits for a signal ends
+                // at once.
                 if self.dispatcher.freed > 1 {
                     self.dispatcher.pause.take_if(|pause| pause.seen.is_some());
                 }

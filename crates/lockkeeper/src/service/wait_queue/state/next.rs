@@ -8,6 +8,10 @@
 //! 3. If this process itself holds, acquires, releases or yields the mutex, pause.
 //! 4. If the pause after the last attempt has not ended, continue it.
 //! 5. Otherwise make an attempt for the head. After a busy reply, subscribe first.
+//!
+//! The *head* is the first waiter. A waiter *picks up* the guard that it was given when its future is next polled. The
+//! *shared hold* is this process's one hold on a mutex. To *yield* here means that this process pauses for the sake of
+//! others; see [`Yielding`].
 
 use std::sync::Arc;
 
@@ -72,7 +76,8 @@ pub(super) struct LastBusyReply {
     pub(super) is_unset: bool,
 }
 
-/// A pause that ends at `until`, or at the first signal after `seen`.
+/// A pause that ends at `until`, or at the first signal after `seen`, a snapshot of the signal count. Without `seen`,
+/// signals do not end it.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::service::wait_queue) struct DispatcherPause {
     pub(crate) until: Moment,
@@ -88,7 +93,8 @@ impl DispatcherPause {
 /// An instruction for the dispatcher.
 #[derive(Debug)]
 pub(in crate::service::wait_queue) enum DispatcherStep {
-    /// Stop, and revoke the attempt that has a queue entry. Its release already counts as in flight.
+    /// Stop, and revoke the attempt that has an entry in the server's queue, if there is one. The state already counts
+    /// that revocation as a release in flight.
     Stop(Option<Arc<Attempt>>),
     /// Take back the guard that this waiter did not pick up.
     TakeBack(Arc<LocalWaiter>),
@@ -96,7 +102,8 @@ pub(in crate::service::wait_queue) enum DispatcherStep {
     Pause(DispatcherPause, Option<Arc<Hold>>),
     /// Subscribe to the topic.
     Subscribe(Topic),
-    /// Try to acquire for this waiter, reserving `block` tokens, and at the same time for `followers` behind it.
+    /// Try to acquire for this waiter, reserving `block` fencing tokens, and at the same time for `followers` behind
+    /// it.
     Attempt {
         waiter: Arc<LocalWaiter>,
         block: u32,
@@ -121,8 +128,10 @@ impl QueueState {
     /// `answered` is when the server last replied to any request of the keeper.
     pub(crate) fn next(&mut self, settings: &Settings, answered: Moment, now: Moment) -> DispatcherStep {
         self.forget_lost(now);
+        // Fail the waiters of a counting semaphore whose unanswered attempt has become too old to undo.
         self.fail_in_doubt(now);
         self.not_picked_up.retain(|(waiter, _)| !waiter.has_left());
+        // Rule 1. `pickup` is when the oldest such guard is taken back, or `Moment::MAX` if there is none.
         let oldest = self.not_picked_up.front();
         let pickup = oldest.map_or(Moment::MAX, |(_, since)| since.plus(settings.pickup_timeout));
         if now >= pickup
@@ -130,6 +139,7 @@ impl QueueState {
         {
             return DispatcherStep::TakeBack(waiter);
         }
+        // Rule 2.
         if self.waiters.is_empty() {
             return match pickup {
                 Moment::MAX => self.stop(now),
@@ -139,11 +149,13 @@ impl QueueState {
                 ),
             };
         }
+        // Rule 3.
         if self.target.spec.has_one_hold()
             && let Some(pause) = self.local_pause(settings, answered, now)
         {
             return DispatcherStep::Pause(pause, self.shared_hold().cloned());
         }
+        // Rule 4. The pause continues if its time is not up, and no signal that would end it has arrived.
         if let Some(DispatcherPause { until, seen }) = self.dispatcher.pause
             && now < until
             && Option::zip(self.dispatcher.channel(), seen).is_none_or(|(channel, seen)| channel.is_unchanged(seen))
@@ -151,6 +163,7 @@ impl QueueState {
             let until = until.min(pickup);
             return DispatcherStep::Pause(DispatcherPause { until, seen }, None);
         }
+        // Rule 5.
         self.dispatcher.pause = None;
         self.attempt(settings, now)
     }
@@ -190,6 +203,8 @@ impl QueueState {
             }
         }
         let until = self.yields_until(now)?;
+        // Signals can end the yield early. `false` counts all of them, including those that a waiter in the server's
+        // queue ignores.
         let seen = self.dispatcher.live_channel().map(|channel| channel.seen(false));
         Some(DispatcherPause { until, seen })
     }
@@ -201,6 +216,8 @@ impl QueueState {
         if needs_signals && self.wanted_channel().is_none() {
             return DispatcherStep::Subscribe(self.wanted_topic());
         }
+        // Reserve tokens for local hand-offs if other local callers want the lock. A hold whose total time is limited
+        // by `max_hold` is never handed off.
         let will_hand_off = self.target.hands_off_locally()
             && waiter.request.spec.max_hold.is_none()
             && (self.is_contended || self.waiters.len() > 1);
@@ -230,6 +247,7 @@ impl QueueState {
 
     /// Resets the dispatcher's state, and returns the step that stops it.
     fn stop(&mut self, now: Moment) -> DispatcherStep {
+        // Local contention is remembered only while a caller still holds or releases the lock, and so may come back.
         self.is_contended &= self.releasing > 0 || !self.holds.is_empty();
         let entry = std::mem::take(&mut self.dispatcher).entry;
         if entry.is_some() {
@@ -247,6 +265,7 @@ impl QueueState {
 
     /// The topic whose signals wake the head of the queue.
     fn wanted_topic(&self) -> Topic {
+        // If the server wakes each waiter separately, the topic includes the owner id of the waiter's entry.
         let entry = self.dispatcher.entry.as_ref();
         let entry = entry.filter(|_| self.target.wakes_each_waiter());
         Topic::Change {
@@ -296,8 +315,8 @@ impl Yielding {
     /// Handles the reply to a release that signalled `receivers` subscribers. `is_subscribed` says if this process is
     /// one.
     ///
-    /// Starts a pause if the run has used up the hand-off budget, and another process was signalled. A budget below the
-    /// default does not make the pauses more frequent.
+    /// Starts a pause if the run has used up the hand-off budget, and another process was signalled. If the configured
+    /// budget is below the default, the default counts here, so that the pauses do not become more frequent.
     pub(super) fn freed(&mut self, receivers: u64, is_subscribed: bool, settings: &Settings, now: Moment) {
         let Some((started, grants)) = self.run else { return };
         let (budget, least) = (settings.handoff, HandoffBudget::default());

@@ -1,7 +1,10 @@
-//! Works out the hosts and ports of a PostgreSQL URL, by the rules of libpq.
+//! Works out the hosts and ports of a PostgreSQL URL, by the rules of libpq, PostgreSQL's standard client library.
 //!
 //! They can come from three places. The parameters `host`, `hostaddr` and `port` take precedence, then comes the URL's
 //! `host:port` list, and last the environment variables, such as `PGHOST`.
+//!
+//! `hostaddr` gives an IP address for each host, which saves resolving its name. A host that starts with a slash is the
+//! folder of a unix socket.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -26,12 +29,15 @@ pub(super) fn hosts(url: &ServerUrl<'_>, tls: Option<&mut TlsSettings>) -> Resul
     };
     let names_host = hosts_in_url.is_some() || parameters.get("host").is_some();
     let (mut hosts, addresses) = (list("host", hosts_in_url), list("hostaddr", None));
+    // The URL names a host, while the variable `PGHOSTADDR` gives other addresses. The Rust driver sqlx disagrees with
+    // libpq about which of them wins. A guess could put the locks on another server than the application's data.
     if names_host && !addresses.is_empty() && parameters.get("hostaddr").is_none() && hosts != addresses {
         return Err(invalid(
             "libpq would connect to PGHOSTADDR, and sqlx to the URL's host; add hostaddr= with the address that the \
              application uses, or unset the variable",
         ));
     }
+    // An empty host stands for the default. It is replaced below, by its `hostaddr` or else by the local server.
     if hosts.is_empty() {
         hosts.resize(addresses.len().max(1), String::new());
     }
@@ -66,6 +72,7 @@ fn hosts_and_ports(url: &ServerUrl<'_>) -> Result<(Option<String>, Option<String
     }
     let hosts = Vec::from_iter(url.hosts(DEFAULT_PORT)?.into_iter().map(|(host, _)| host)).join(",");
     let ports = authority.split(',').map(|address| match address.rsplit_once(':') {
+        // In an IPv6 address without a port, such as `[::1]`, the last colon starts no port.
         Some((_, port)) if !port.ends_with(']') => port,
         _ => "",
     });
@@ -84,6 +91,7 @@ fn replace_by_addresses(
     if addresses.len() != hosts.len() || !addresses.iter().all(is_valid) {
         return Err(invalid("hostaddr must have one IP address for each host"));
     }
+    // The TLS settings have room for only one name. That is a problem only if the hosts differ and names are checked.
     if let Some(tls) = tls.filter(|tls| tls.server_name.is_none()) {
         if hosts.iter().all(|host| *host == hosts[0]) {
             tls.server_name = Some(hosts[0].clone()).filter(|host| !host.is_empty() && !host.starts_with('/'));

@@ -1,7 +1,9 @@
 //! Parses a PostgreSQL URL into connection settings.
 //!
 //! An application should be able to give Lockkeeper the URL that it already uses for its own connections. So the URL
-//! and the `PG*` environment variables mean what they mean to libpq, PostgreSQL's standard client library.
+//! and the `PG*` environment variables mean what they mean to libpq, PostgreSQL's standard client library, as far as
+//! Lockkeeper supports them (`parameters.rs`). Lockkeeper's own parameters have hyphens, such as `tls-ca`, and win over
+//! their libpq counterparts.
 
 mod hosts;
 pub(super) mod parameters;
@@ -32,15 +34,18 @@ pub(crate) struct PostgresConfig {
 
 impl PostgresConfig {
     pub(crate) fn from_url(url: &str) -> Result<Self, Error> {
+        // Translate other drivers' spellings of parameters into those of libpq.
         let url = normalized(url)?;
         let url = parse(&url)?;
         let (parameters, login) = (&url.parameters, url.login()?);
         let login = Login {
+            // `setting` looks in the query parameters, then at its last argument, then in the environment.
             user: setting(parameters, "user", login.user).or_else(|| env::var("USER").ok()),
             password: setting(parameters, "password", login.password),
         };
         url.check_path()?;
         let get = |name| setting(parameters, name, None);
+        // The TLS settings are `None` for the moment, and are filled in below.
         let mut options = ConnectOptions::new(login, parameters, None)?;
         let mut driver = tokio_postgres::Config::new();
         let ssl_mode;
@@ -52,6 +57,8 @@ impl PostgresConfig {
             Some("require") => ChannelBinding::Require,
             Some(_) => return Err(invalid("channel_binding must be disable, prefer or require")),
         });
+        // libpq's `connect_timeout` can only lengthen the default, and is ignored if the URL has Lockkeeper's own
+        // `connect-timeout`.
         if let (Some(seconds), None) = (get("connect_timeout"), parameters.get("connect-timeout")) {
             let seconds = seconds.parse::<u16>();
             let timeout = seconds.map_err(|_| invalid("connect_timeout must be a number of seconds"))?;
@@ -93,8 +100,11 @@ impl PostgresConfig {
 fn encryption(parameters: &UrlParameters) -> Result<(SslMode, Option<TlsSettings>), Error> {
     let get = |ours, libpq| (parameters.get(ours).map(str::to_owned)).or_else(|| setting(parameters, libpq, None));
     let (ca, server_name) = (get("tls-ca", "sslrootcert"), parameters.get("tls-server-name"));
+    // `sslrootcert=system` means the system's certificate authorities. Like Lockkeeper's own TLS parameters, it asks
+    // for a full check of the certificate.
     let must_verify = ca.as_deref() == Some("system") || parameters.get("tls-ca").or(server_name).is_some();
-    let unless_asked = ca.as_ref().map_or(CertificateCheck::None, |_| CertificateCheck::Issuer);
+    // The check for the modes that ask for none: as in libpq, a given authority is still used to check the issuer.
+    let default_check = ca.as_ref().map_or(CertificateCheck::None, |_| CertificateCheck::Issuer);
     let (mode, check) = match setting(parameters, "sslmode", None).as_deref() {
         Some("disable") if must_verify => return Err(invalid("sslmode is disable, but TLS settings are given")),
         Some("disable") => return Ok((SslMode::Disable, None)),
@@ -102,9 +112,10 @@ fn encryption(parameters: &UrlParameters) -> Result<(SslMode, Option<TlsSettings
         None | Some("allow" | "prefer" | "require" | "verify-ca") if must_verify => {
             (SslMode::Require, CertificateCheck::IssuerAndName)
         }
+        // TLS is optional in these modes, so a build without the cryptography for it connects in plain text.
         None | Some("allow" | "prefer") if !TlsSettings::has_provider() => return Ok((SslMode::Disable, None)),
-        None | Some("allow" | "prefer") => (SslMode::Prefer, unless_asked),
-        Some("require") => (SslMode::Require, unless_asked),
+        None | Some("allow" | "prefer") => (SslMode::Prefer, default_check),
+        Some("require") => (SslMode::Require, default_check),
         Some("verify-ca") if ca.is_some() => (SslMode::Require, CertificateCheck::Issuer),
         Some("verify-ca") => return Err(invalid("sslmode=verify-ca needs sslrootcert=FILE")),
         Some(_) => {
@@ -114,6 +125,7 @@ fn encryption(parameters: &UrlParameters) -> Result<(SslMode, Option<TlsSettings
     };
     let (certificate, key) = (get("tls-cert", "sslcert"), get("tls-key", "sslkey"));
     let ca = ca.as_deref().filter(|ca| *ca != "system");
+    // The last argument is the URL scheme for plain text, which error messages name.
     let mut tls = TlsSettings::new([ca, certificate.as_deref(), key.as_deref(), server_name], "postgres")?;
     tls.certificate_check = check;
     Ok((mode, Some(tls)))

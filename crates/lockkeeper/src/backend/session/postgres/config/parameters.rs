@@ -2,7 +2,7 @@
 //!
 //! The URL is often shared with the application's own driver, so it may have parameters that are not meant for
 //! Lockkeeper. Each known parameter takes effect, is ignored because it is harmless, or is rejected because ignoring it
-//! would be unsafe.
+//! would be unsafe. The standard for their names is libpq, PostgreSQL's own client library.
 
 use std::env;
 
@@ -118,14 +118,16 @@ pub(super) fn normalized(url: &str) -> Result<String, Error> {
         let (name, value) = pair.split_once('=').unwrap_or_default();
         let name = decode(name)?;
         if let Some(option) = name.strip_prefix("options[").and_then(|rest| rest.strip_suffix(']')) {
-            // `options[name]=value` is the syntax of sqlx, for which a plus is a space. The server splits options at
-            // spaces, so those in the value are escaped.
+            // `options[name]=value` is how the Rust driver sqlx passes a server setting, which libpq writes as
+            // `options=-c name=value`. For sqlx, a plus is a space. The server splits options at spaces, so those in
+            // the value are escaped.
             let option = format!("{option}={}", decode(&value.replace('+', " "))?);
             let option = format!("-c {}", option.replace('\\', r"\\").replace(' ', r"\ "));
             options.push(utf8_percent_encode(&option, NON_ALPHANUMERIC).to_string());
             continue;
         }
         match (&*name, value) {
+            // `-c+` makes sense only if the plus stands for a space, so this value was encoded that way.
             ("options", _) if value.contains("-c+") => options.push(value.replace('+', "%20")),
             ("options", _) => options.push(value.to_owned()),
             ("ssl", "true") | ("sslmode", "no-verify") => pairs.push("sslmode=require".to_owned()),
@@ -140,7 +142,7 @@ pub(super) fn normalized(url: &str) -> Result<String, Error> {
     if !options.is_empty() {
         pairs.insert(0, format!("options={}", options.join("%20")));
     }
-    // For libpq a plus is not a space.
+    // For libpq a plus is not a space. Escape the remaining ones, so that the URL parser keeps them.
     Ok(format!("{start}?{}", pairs.join("&").replace('+', "%2B")))
 }
 
@@ -148,6 +150,7 @@ pub(super) fn normalized(url: &str) -> Result<String, Error> {
 pub(super) fn parse(url: &str) -> Result<ServerUrl<'_>, Error> {
     let libpq = LIBPQ_PARAMETERS.map(|(name, _)| name);
     let rejected = REJECTED_PARAMETERS.map(|(name, ..)| name);
+    // The parser accepts the names in both lists, and rejects any other. Its error suggests only those in the first.
     let url = ServerUrl::parse_shared(
         url,
         &[&OWN_PARAMETERS[..], &libpq].concat(),

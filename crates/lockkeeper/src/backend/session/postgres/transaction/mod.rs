@@ -23,21 +23,23 @@ use crate::backend::session::store::{MAX_ENTRIES_PER_COMMIT, NameChange};
 use crate::base::random::HashMap;
 use crate::engine::StepError;
 
-/// The most calls in one batch. A batch takes 1,024 fencing tokens for a name, so each caller gets at least 16.
+/// The most calls in one batch. The calls that add entries under one name divide a block of up to 1,024 fencing tokens
+/// among them, and this limit leaves at least 16 for each.
 const MAX_CALLS: usize = 64;
 
 /// The argument of the SQL function `transact`: one call, or the merged calls of a batch.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct TransactRequest {
     session: Option<i64>,
-    /// The session's generation, for a commit that writes. The server refuses the request if the session has ended, or
-    /// if `settle` has raised its generation since.
+    /// The session's *generation*: a counter that `Session::settle` raises, to stop the commits that are still on their
+    /// way. If this is set, the server refuses the request if the session has ended or has a higher generation. Reads
+    /// and plain removals leave it unset.
     pub(super) generation: Option<u64>,
     /// Whether the changes must be flushed before other clients can see them.
     is_durable: bool,
     /// Whether what the request has read must be flushed before the reply.
     must_flush: bool,
-    /// The names that are written or have a condition.
+    /// The names that are written or have a condition. The server locks them for the duration of its transaction.
     locks: Vec<String>,
     /// The largest number of calls that add entries under one name. The server divides its block of tokens by this
     /// number.
@@ -60,7 +62,7 @@ struct CallRow<T> {
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
 enum ConditionRow {
-    /// The name has no entries.
+    /// The name has no entries. `if_empty` is always true, and identifies this condition in the JSON.
     Empty { name: String, if_empty: bool },
     /// The name's record has this version, where 0 stands for no record.
     Record { name: String, version: u64 },
@@ -100,7 +102,8 @@ struct RecordRow {
 #[derive(Clone, Debug, Serialize)]
 struct ReadRow {
     name: String,
-    /// The owner ids for which an excerpt is enough. `None` asks for all entries.
+    /// The owner ids for which the name is read. Of a long queue, the server then sends only the entries that matter to
+    /// them. `None` asks for all entries.
     owners: Option<Vec<String>>,
 }
 
@@ -108,6 +111,7 @@ struct ReadRow {
 #[derive(Debug)]
 pub(super) struct TransactReply {
     pub(super) is_applied: bool,
+    /// How many of the call's removals found their entry.
     pub(super) removed: usize,
     pub(super) snapshots: Vec<SnapshotRow>,
 }
@@ -137,6 +141,7 @@ const fn first_call<T>(row: T) -> CallRow<T> {
 impl TransactRequest {
     /// Removes entries without a condition.
     pub(super) fn removing(session: Option<i64>, keys: &[RowKey]) -> Self {
+        // An empty request. It adds no entries, so the closure that numbers them is never called.
         let mut request = Self::of(session, &[], || 0);
         keys.iter().for_each(|key| request.remove(key.clone()));
         request
@@ -179,6 +184,7 @@ impl TransactRequest {
                 role => (role.word(), entry.text.as_deref().map(escape)),
             };
             self.additions.push(first_call(AdditionRow {
+                // `TransactBatch::push` sets the real value.
                 turn: 0,
                 id: next_id(),
                 owner: entry.owner.as_str().to_owned(),
@@ -189,6 +195,7 @@ impl TransactRequest {
             }));
         }
         if let Some(text) = &change.record {
+            // Other clients act on a new record as soon as they see it, so no crash may undo it.
             self.is_durable = true;
             self.records.push(first_call(RecordRow {
                 name: name(),
@@ -197,6 +204,7 @@ impl TransactRequest {
             }));
         }
         let owners = change.excerpt_for.as_ref();
+        // An entry is stored with its owner id, or at a semaphore with one of the permit ids in that owner id.
         let owners = owners.map(|owner| owner.permits().chain([owner.as_str()]).map(str::to_owned).collect());
         self.reads.push(ReadRow { name: name(), owners });
     }
@@ -216,6 +224,7 @@ impl TransactRequest {
         self.locks.is_empty()
     }
 
+    /// Whether the request may wait for a flush. Any request with a generation counts, because it may add entries.
     pub(super) const fn may_flush(&self) -> bool {
         self.is_durable || self.must_flush || self.generation.is_some()
     }
@@ -237,7 +246,8 @@ impl TransactBatch {
     /// Whether a call can join the batch.
     ///
     /// The server checks the conditions of all calls before it applies any. So a call with a condition cannot join if
-    /// an earlier call writes one of its names. `if_empty` is exempt, because it is only an optimisation.
+    /// an earlier call writes one of its names, because the check would miss that write. `if_empty` is exempt, because
+    /// it is only an optimisation: a caller whose entry is added anyway finds the lock busy, and removes the entry.
     pub(super) fn has_room_for(&self, next: &TransactRequest) -> bool {
         let own = &self.request;
         let is_binding = |condition: &CallRow<_>| !matches!(condition.row, ConditionRow::Empty { .. });
@@ -279,6 +289,7 @@ impl TransactBatch {
         append(&mut own.removals, next.removals, call);
         append(&mut own.additions, next.additions, call);
         append(&mut own.records, next.records, call);
+        // Merge each read with an earlier read of the same name. If either wants all entries, the merged read does too.
         let index = |read: ReadRow| {
             let Some(index) = own.reads.iter().position(|known| known.name == read.name) else {
                 own.reads.push(read);
@@ -303,6 +314,8 @@ impl TransactBatch {
         let text = serde_json::to_string(request).expect("the request has only strings and numbers");
         let mut call = ProcedureCall::step(request.session, "transact", text);
         if request.session.is_none() && request.is_read() {
+            // Some logins must not run the schema's procedures for such a read. This makes the schema's check decline
+            // it for them, and their caller then copies the tables.
             call.purpose = SchemaUse::Look;
         }
         call
@@ -310,6 +323,8 @@ impl TransactBatch {
 
     /// Splits the procedure's reply into one reply for each call.
     pub(super) fn decode(self, reply: &str) -> Result<Vec<TransactReply>, StepError> {
+        // The reply has two lists: the calls whose conditions failed, counted from 0, and the removals that found their
+        // entry, counted from 1. `remove_v1` has no conditions, and replies with only the second list.
         let ((unapplied_calls, removed), snapshots): ((Vec<usize>, Vec<usize>), _) = match self.typed {
             Some(TypedProcedure::Add) => {
                 let (numbers, snapshots): (Vec<_>, _) = parse(reply)?;
@@ -323,6 +338,7 @@ impl TransactBatch {
         }
         let reply = |(call, reads): (_, &Vec<usize>)| TransactReply {
             is_applied: !unapplied_calls.contains(&call),
+            // This is counted below.
             removed: 0,
             snapshots: reads.iter().map(|&read| snapshots[read].clone()).collect(),
         };

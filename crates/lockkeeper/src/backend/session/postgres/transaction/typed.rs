@@ -1,6 +1,7 @@
 //! The fast path for a batch that only acquires locks, or only releases the session's own entries.
 //!
-//! Such a batch calls the procedure `add_v1` or `remove_v1`. These are *typed*: they take SQL arrays instead of JSON.
+//! A *batch* is one request with the transactions of several callers, each of which is a *call*. A batch of one of
+//! those two kinds uses the procedure `add_v1` or `remove_v1`. These are *typed*: they take SQL arrays instead of JSON.
 //! They have the same effect as the general function `transact`, at a fraction of its cost for the server.
 
 use tokio_postgres::types::Type;
@@ -11,7 +12,8 @@ use crate::backend::session::postgres::procedure::ProcedureCall;
 use crate::backend::session::postgres::rows::{EntryRow, SnapshotRow};
 use crate::engine::StepError;
 
-/// The roles whose tokens are fixed when their entries are added.
+/// The roles whose fencing tokens are fixed when their entries are added. A writer gets its token only at the grant,
+/// and a reader gets none.
 const EXCLUSIVE_ROLES: [&str; 2] = ["mutex", "candidate"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,11 +25,14 @@ pub(super) enum TypedProcedure {
 impl TypedProcedure {
     /// The typed procedure that can perform the request of one call. `None` if it needs `transact`.
     pub(super) fn of(request: &TransactRequest) -> Option<Self> {
+        // The typed procedures cannot flush on request, and know only one condition: that the name has no entries.
         let is_hint = |condition: &CallRow<_>| matches!(condition.row, ConditionRow::Empty { .. });
         let is_lock = |role| EXCLUSIVE_ROLES.contains(&role) || matches!(role, "reader" | "writer");
         match (&request.additions[..], &request.reads[..]) {
             _ if request.is_durable || request.must_flush || !request.conditions.iter().all(is_hint) => None,
             ([], []) if !request.removals.is_empty() => Some(Self::Remove),
+            // One new entry at the end of the queue. `add_v1` reads only what matters to that entry's owner id, so the
+            // call must have asked for just that.
             ([CallRow { row, .. }], [read]) if is_lock(row.role) && row.position.is_none() => {
                 (read.owners.as_ref()?.last() == Some(&row.owner)).then_some(Self::Add)
             }
@@ -41,6 +46,7 @@ impl TypedProcedure {
         }
         let added = &request.additions;
         let removed = &request.removals;
+        // Each call of an `Add` batch adds exactly one entry, so an entry's index is also that of its call.
         let if_empty = (0..added.len()).map(|call| request.conditions.iter().any(|condition| condition.call == call));
         match self {
             Self::Add => ProcedureCall::new("add_v1", request.session)
@@ -77,6 +83,8 @@ pub(super) fn added(
         let snapshot = match first {
             0 => snapshots.next()?,
             _ => SnapshotRow {
+                // Tokens, positions and the name's revision come from one counter. The first token is the entry's
+                // position, and the last one is the revision.
                 revision: Some(first.checked_add(count)? - 1),
                 entries: vec![stored(session, row, first, count)],
                 ..SnapshotRow::default()

@@ -1,11 +1,12 @@
 //! Implements watches on PostgreSQL, by polling.
 //!
-//! One task for each keeper polls the watched names, many of them in one request. `table.rs` decides when each name is
-//! due. There are three kinds of watch:
+//! A *watch* is a wait for a change under one name. One task for each keeper polls the watched names, many of them in
+//! one request. `table.rs` decides when each name is due. There are three kinds of watch:
 //!
 //! - A *waiter* watches the entry ahead and its own. The watch ends when it has the lock, or when either entry is gone.
 //! - A *holder* watches its own entries, to notice a forced release.
-//! - An *observer* watches no entries. Its watch ends when the name's revision changes.
+//! - An *observer* watches no entries. Its watch ends when the name's *revision* changes, a counter that rises with
+//!   each write. Callers that wait for a latch, a barrier or a free permit can be observers in this sense too.
 //!
 //! A notification (`listen.rs`) never ends a watch, because any role can send one, so it could be forged. It only makes
 //! its name due for a poll at once.
@@ -43,14 +44,17 @@ const ROWS_PER_POLL: usize = 1_200;
 /// Each new watch therefore checks the recent ones.
 const KEPT_MESSAGES: usize = 256;
 
-/// The shortest timeout of a watch. It is the pause between tries if a session ahead is overdue but could not be
-/// expired.
+/// The shortest timeout of a watch. If a session ahead has run out of time but could not be expired, the timeout would
+/// otherwise be zero, and the waiter would retry without a pause.
 const MIN_WATCH: Duration = Duration::from_millis(50);
 
 /// In a long queue for a semaphore, each waiter ahead adds this to the shortest timeout of a watch.
 const WATCH_PER_APPLICANT: Duration = Duration::from_millis(100);
 
-/// The event for a waiter whose entry has become the holder.
+/// The event for a waiter whose entry has become the holder of a mutex or an election.
+///
+/// The revision would serve only to compute fencing tokens. It is 0, because such an entry has had its tokens since it
+/// was added.
 const GRANTED: WatchEvent = WatchEvent::FirstRemoved {
     revision: 0,
     none_ahead: true,
@@ -72,7 +76,10 @@ pub(super) struct PolledWatches {
     pub(super) waiters: watch::Sender<usize>,
 }
 
-/// Removes a watch whose future is dropped.
+/// Removes a watch when its future ends or is dropped.
+///
+/// The `PolledKey` is the name and a number: 0 for all waiters and observers, and a unique one for each holder. The
+/// `WatchKey` is the position of the watch's own entry, which is 0 for an observer, and the watch's unique number.
 struct WatchRegistration<'a>(&'a PolledWatches, PolledKey, WatchKey);
 
 impl Drop for WatchRegistration<'_> {
@@ -82,10 +89,12 @@ impl Drop for WatchRegistration<'_> {
         let table = &mut *lock(&watches.table);
         table.observers -= u32::from(watch.0 == 0);
         let Some(name) = table.names.get_mut(key) else { return };
+        // The watch is still there only if it got no event. Save its timing for the waiter's next watch (see `watch`).
         if let Some(watch) = name.watches.remove(watch).filter(|watch| watch.is_waiting) {
             let ahead = watch.entries.first().map(RowKey::numbers);
             let holder = name.holder;
             let moved = name.moved;
+            // Bound the memory. Forgetting these timings only causes some extra polls.
             if table.interrupted.len() >= ROWS_PER_POLL {
                 table.interrupted.clear();
             }
@@ -110,14 +119,16 @@ impl PolledWatches {
         }
     }
 
-    /// Registers a watch on an escaped name, and waits until a poll ends it. `revision` is the one that the caller has
-    /// seen.
+    /// Registers a watch on a name in its stored, percent-encoded form, and waits until a poll ends it. `revision` is
+    /// the one that the caller has seen.
     pub(super) async fn watch(
         self: Arc<Self>,
         name: String,
         revision: u64,
         entries: Vec<Entry>,
     ) -> Result<WatchEvent, StepError> {
+        // True for an observer, which has no entries, and for a waiter, which has two. A holder has two entries only if
+        // they are permits.
         let is_waiting = match &entries[..] {
             [] => true,
             [_, own] => own.role != Role::Permit,
@@ -133,8 +144,9 @@ impl PolledWatches {
             let key = (name, if is_waiting { 0 } else { number });
             let ahead = entries.first().map(RowKey::numbers_of);
             // A waiter's watch times out whenever the session ahead may have expired, and the waiter starts a new one.
-            // If the same entry is still ahead, the queue has not moved. So keep the old timing, or each restart would
-            // speed up the polls.
+            // If the same entry is still ahead, the queue has not moved. Polls are frequent just after a queue has
+            // moved, and then slow down. So keep the old time of the last move, or each restart would speed up the
+            // polls.
             let earlier = table
                 .interrupted
                 .remove(&key.0)
@@ -154,6 +166,7 @@ impl PolledWatches {
             };
             polled.watches.insert((position, number), watch);
             polled.moved = moved;
+            // A notification of a later revision may have arrived before this watch started. Then poll at once.
             let is_overtaken = is_waiting
                 && table
                     .messages
@@ -171,6 +184,8 @@ impl PolledWatches {
         reply_of(ended).await
     }
 
+    /// Raises or lowers the count of waiters and observers by one. A holder's key has a number above 0, and is not
+    /// counted.
     fn change_waiters(&self, key: &PolledKey, change: fn(usize, usize) -> usize) {
         if key.1 == 0 {
             self.waiters.send_modify(|count| *count = change(*count, 1));
@@ -183,7 +198,8 @@ impl PolledWatches {
         }
     }
 
-    /// Handles a notification, which has a revision, a space, and the name that has changed.
+    /// Handles a notification, which has a revision, a space, and the name that has changed. It makes the name's
+    /// waiters and observers, which share the number 0, due for a poll.
     pub(super) fn deliver(&self, message: &str) {
         let (revision, name) = message.split_once(' ').unwrap_or_default();
         let mut table = lock(&self.table);
@@ -228,11 +244,13 @@ impl PolledWatches {
                 continue;
             }
             let names = Vec::from_iter(keys.iter().map(|key| &key.0));
+            // For names with observers, the poll also asks the server to notify this keeper's channel of the next
+            // release.
             let observed = lock(&self.table).observed(&keys);
             let request = json!({ "names": names, "entries": entries, "observed": observed, "channel": self.channel });
             self.apply(&keys, &entries, &calls.step(None, "poll", request).await);
-            // Pause after a full poll. However many watches there are, they then take at most a quarter of the
-            // connection's time.
+            // After a full poll, pause for three times as long as it took. However many watches there are, they then
+            // take at most a quarter of the connection's time.
             if keys.len() + entries.len() >= ROWS_PER_POLL {
                 sleep(3 * started.elapsed()).await;
             }

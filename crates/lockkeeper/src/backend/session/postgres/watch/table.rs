@@ -2,8 +2,11 @@
 //!
 //! The interval between polls adapts. A name is polled often just after its queue has *moved*, that is, after its
 //! holder has changed, and less often the longer it stands still. Without notifications the intervals are much shorter,
-//! because a poll is then the only way to notice a release. The parent module describes the three kinds of watch:
-//! waiters, holders and observers.
+//! because a poll is then the only way to notice a release.
+//!
+//! A *watch* is a wait for a change under one name, and there are three kinds. A *waiter* watches the entry ahead and
+//! its own. A *holder* watches its own entries, to notice a forced release. An *observer* watches no entries, but the
+//! name's *revision*, a counter that rises with each write.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -19,8 +22,8 @@ use crate::engine::StepError;
 /// The longest regular interval. It applies to holders, and to waiters in a queue that stands still.
 pub(super) const QUIET_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The shortest interval while notifications arrive. Without them, it is the longest interval for the *next* waiter,
-/// which is the one directly behind the holder.
+/// This interval has two uses. While notifications arrive, it is the shortest interval for any waiter. Without them, it
+/// is the longest interval for the *next* waiter, which is the one directly behind the holder.
 const WAITER_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Without notifications, the shortest interval for the next waiter.
@@ -38,7 +41,7 @@ const POLLED_PER_NAME: usize = 64;
 /// The session and the id of an entry.
 pub(super) type EntryNumbers = (i64, i64);
 
-/// What is scheduled for polling: an escaped name and a number.
+/// What is scheduled for polling: a name in its stored, percent-encoded form, and a number.
 ///
 /// All waiters and observers of a name share the number 0. Each holder's watch is scheduled by itself, under its own
 /// number.
@@ -46,22 +49,27 @@ pub(super) type PolledKey = (String, u64);
 
 /// Orders the watches of a name: the queue position of the watch's own entry (0 for an observer), and its unique
 /// number.
+///
+/// Entries have positions of at least 1. So the range `..(1, 0)` selects the observers, and `(1, 0)..` all other
+/// watches.
 pub(super) type WatchKey = (i64, u64);
 
 #[derive(Debug, Default)]
 pub(super) struct WatchTable {
     /// The number of the latest watch.
     pub(super) last_number: u64,
+    /// Whether notifications arrive.
     pub(super) is_listening: bool,
     /// The number of watches without entries.
     pub(super) observers: u32,
     pub(super) names: HashMap<PolledKey, PolledName>,
     /// When each key is due. Index 0 has the waiters and observers, and index 1 the holders.
     pub(super) schedules: [BTreeSet<(Instant, PolledKey)>; 2],
-    /// For each name, the timing of the last waiter's watch that was dropped without an event. Its next watch resumes
-    /// that.
+    /// For each name, what the last waiter's watch knew when it was dropped without an event, as after a timeout. The
+    /// waiter's next watch takes this over, so that a mere restart does not count as a move of the queue.
     pub(super) interrupted: HashMap<String, InterruptedWatch>,
-    /// The revision and the name of the latest notifications.
+    /// The revision and the name of the latest notifications. A new watch checks them, in case its own notification has
+    /// arrived before it started.
     pub(super) messages: VecDeque<(u64, String)>,
 }
 
@@ -80,6 +88,7 @@ pub(super) struct PolledName {
 /// What a dropped watch knew about its queue.
 #[derive(Debug)]
 pub(super) struct InterruptedWatch {
+    /// The entry that was directly ahead of the waiter.
     pub(super) ahead: Option<EntryNumbers>,
     pub(super) holder: Option<EntryNumbers>,
     pub(super) moved: Instant,
@@ -131,12 +140,15 @@ impl WatchTable {
     /// The pause until the next poll of a name: an eighth of the time since its queue has moved, within the bounds
     /// above.
     pub(super) fn interval(&self, key: &PolledKey) -> Duration {
+        // A key with a number above 0 is a holder's.
         let Some(name) = self.names.get(key).filter(|_| key.1 == 0) else {
             return QUIET_INTERVAL;
         };
         let is_only_observed = name.watches.range((1, 0)..).next().is_none();
         let least = INTERVAL_PER_OBSERVER * if is_only_observed { self.observers } else { 0 };
         let ahead = name.watches.values().next().and_then(|watch| watch.entries.first());
+        // Whether the first watch is that of the next waiter. `None` if that is unknown, because no poll has reported a
+        // holder, or because the first watch is an observer's.
         let is_next = name.holder.zip(ahead).map(|(holder, ahead)| holder == ahead.numbers());
         let (shortest, longest) = match is_next {
             _ if self.is_listening => (WAITER_INTERVAL, QUIET_INTERVAL),
