@@ -69,6 +69,8 @@ pub struct Server {
     pub password: Option<Secret>,
     /// The password file, unless it can be read only once, like a pipe.
     password_file: Option<PathBuf>,
+    /// The program name under which other clients see this holder.
+    program: Option<String>,
 }
 
 /// The URL or the password file is unusable. The message never contains the URL or the password.
@@ -110,14 +112,24 @@ impl Server {
             url,
             password,
             password_file: password_file.filter(|path| path.is_file()).map(Path::to_owned),
+            program: None,
         })
     }
 
     /// Makes other clients see this holder as `program`, unless the URL has a `client-name`.
     #[must_use]
     pub fn for_program(mut self, program: &str) -> Self {
-        self.url = self.url.or_client_name(program);
+        self.program = Some(program.to_owned());
         self
+    }
+
+    /// The URL for a keeper that acquires locks. Messages show [`url`](Self::url) instead, which the user has given.
+    #[must_use]
+    pub fn holder_url(&self) -> StoreUrl {
+        match &self.program {
+            Some(program) => self.url.or_client_name(program),
+            None => self.url.clone(),
+        }
     }
 
     /// Returns a function that reads the password file again for each connection, so that the password can be rotated.

@@ -103,7 +103,8 @@ impl Campaign<'_> {
         print_verbose(self.arguments.work.verbosity, &ended.termination);
         if ended.lost {
             print_error(format_args!(
-                "the leadership was lost, so the command was stopped: {}",
+                "the leadership of {} was lost, so the command was stopped: {}",
+                held.environment.quoted_names(),
                 held.hold.loss()
             ));
         }

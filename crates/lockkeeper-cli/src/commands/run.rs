@@ -65,15 +65,8 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
             Exit::Unrecorded
         }
         Some(Err(error)) if error.is_lost() && exit != Exit::Lost => {
-            let cause = match error {
-                lockkeeper::Error::Lost {
-                    reason: lockkeeper::LossReason::GoneOnServer,
-                    ..
-                } => "the lock is no longer held on the server".to_owned(),
-                error => error.to_string(),
-            };
             print_error(format_args!(
-                "the lock was lost before its release, so the command may have overlapped with another holder: {cause}"
+                "the command may have overlapped with another holder: {error}"
             ));
             Exit::Lost
         }
@@ -101,7 +94,8 @@ fn under_the_lock(supervisor: &mut Supervisor, arguments: &RunArguments, held: &
     print_verbose(arguments.work.verbosity, &ended.termination);
     if ended.lost {
         print_error(format_args!(
-            "the lock was lost while the command ran: {}",
+            "the lock on {} was lost while the command ran: {}",
+            held.environment.quoted_names(),
             held.hold.loss()
         ));
     }

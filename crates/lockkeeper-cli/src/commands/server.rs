@@ -67,12 +67,12 @@ pub(super) async fn connect_for(server: &Server, wait: Option<Duration>) -> Resu
         Some(wait) => settings(server).unreachable_after(wait),
         None => settings(server),
     };
-    settings.connect(server.url.reveal()).await
+    settings.connect(server.holder_url().reveal()).await
 }
 
 /// Creates a keeper without connecting. Its first call connects, and retries if the server is down.
 pub(super) fn connect_lazily(server: &Server) -> Result<Keeper, Error> {
-    settings(server).connect_lazy(server.url.reveal())
+    settings(server).connect_lazy(server.holder_url().reveal())
 }
 
 /// A builder with the server's password.

@@ -24,6 +24,13 @@ pub struct HeldName {
 }
 
 impl HoldEnvironment {
+    /// The names in quotes, for a message.
+    #[must_use]
+    pub fn quoted_names(&self) -> String {
+        let quoted = self.names.iter().map(|held| format!("{:?}", held.name));
+        Vec::from_iter(quoted).join(", ")
+    }
+
     /// The variables, as of now.
     #[must_use]
     pub fn variables(&self) -> Vec<(OsString, OsString)> {

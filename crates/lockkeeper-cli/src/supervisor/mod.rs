@@ -137,7 +137,8 @@ impl Supervisor {
         promise::promise(self.waker())
     }
 
-    /// Starts the helper processes for the next [`run`](Self::run) of `words`, so that they cost no time under the lock.
+    /// Starts the helper processes for the next [`run`](Self::run) of `words`, so that they cost no time under the
+    /// lock.
     ///
     /// If that fails, the run tries again and reports the error.
     pub fn stand_by(&mut self, words: &[OsString]) {

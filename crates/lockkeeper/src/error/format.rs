@@ -94,6 +94,9 @@ pub(super) fn kind_advice(found: ObjectKind, wanted: ObjectKind) -> &'static str
         (ObjectKind::Other("string"), ObjectKind::Mutex) => {
             "if it is a lock of rslock or SET NX, share it in the plain layout (Layout::Plain, or run --layout plain)"
         }
+        (ObjectKind::Other("hash"), ObjectKind::Mutex) => {
+            "if it is a mutex in Redisson's layout, which is the default, all its clients must use that layout"
+        }
         (ObjectKind::Other("string"), _) => {
             "if it is a lock of rslock or SET NX, only a mutex or job in the plain layout can share it"
         }

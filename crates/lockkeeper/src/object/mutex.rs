@@ -38,7 +38,8 @@ use crate::service::waiting::SPINNING;
 /// use std::time::Duration;
 ///
 /// let keeper = Keeper::embedded();
-/// let mutex = keeper.mutex("lock:order:1001").lease(Lease::fixed(Duration::from_secs(10))).max_wait(Duration::from_secs(5));
+/// let lease = Lease::fixed(Duration::from_secs(10));
+/// let mutex = keeper.mutex("lock:order:1001").lease(lease).max_wait(Duration::from_secs(5));
 /// let guard = mutex.lock().await?;
 /// assert!(mutex.try_lock().await.is_err());
 /// guard.unlock().await?;

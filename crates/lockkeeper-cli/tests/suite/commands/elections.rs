@@ -116,6 +116,7 @@ fn once_ends_with_79_if_the_leader_is_deposed() {
     assert_eq!(code(&run(&server, &["unlock", "--force", "jobs"])), 0);
     let (status, text) = deposed.ended();
     assert_eq!(status.code(), Some(79), "{text}");
+    assert!(text.contains("the leadership of \"jobs\" was lost"), "{text}");
 }
 
 #[test(wire)]

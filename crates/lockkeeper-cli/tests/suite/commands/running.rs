@@ -107,6 +107,7 @@ fn a_force_unlock_is_reported_to_the_operator_and_to_the_holder() {
     holder.finish_command();
     let (status, text) = holder.ended();
     assert_eq!(status.code(), Some(79), "{text}");
+    assert!(text.contains("on \"job\" was lost"), "{text}");
     let again = run(&server, &["unlock", "--force", "--json", "job"]);
     let report: Value = serde_json::from_slice(&again.stdout).unwrap();
     assert_eq!(report["freed"], false);
@@ -121,6 +122,7 @@ fn a_force_unlock_stops_the_holder(names: &[&str]) {
     // The test never lets the command finish. The next renewal detects the loss and stops it.
     let (status, text) = holder.ended();
     assert_eq!(status.code(), Some(79), "{text}");
+    assert!(text.contains("\"job\" was lost while the command ran"), "{text}");
     assert_eq!(
         show(&server, "other")["state"],
         "free",

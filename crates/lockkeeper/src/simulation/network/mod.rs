@@ -149,7 +149,9 @@ impl Network {
         self.state().latency = latency;
     }
 
-    /// Makes each server run its requests one after the other, and take this long for each. By default it takes no time.
+    /// Makes each server run its requests one after the other, and take this long for each.
+    ///
+    /// By default a request takes no time.
     pub fn set_service_time(&self, time: Duration) {
         self.state().service_time = time;
     }

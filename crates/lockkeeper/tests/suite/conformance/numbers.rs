@@ -50,11 +50,7 @@ impl Number {
         match self {
             Semaphore => keeper.semaphore(name).available_permits().await,
             Counting => keeper.counting_semaphore(name).available_permits().await,
-            Latch => keeper
-                .latch(name)
-                .count()
-                .await
-                .map(|count| i64::try_from(count).unwrap()),
+            Latch => keeper.latch(name).count().await.map(i64::from),
         }
     }
 
