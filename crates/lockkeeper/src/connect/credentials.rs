@@ -16,7 +16,8 @@ use crate::base::random::HashMap;
 use crate::base::{lock, task};
 use crate::engine::StepError;
 
-/// How many calls may be queued while the user's function blocks its thread.
+/// How many calls may be queued while the user's function blocks its thread. Further calls wait for room, until their
+/// timeout.
 const MAX_QUEUED_CALLS: usize = 64;
 
 /// A password, and optionally a user, for one new connection.
@@ -59,6 +60,7 @@ impl fmt::Debug for Credentials {
 
 type CredentialsResult = Result<Credentials, Box<dyn std::error::Error + Send + Sync>>;
 
+/// Sends work to the credentials thread. Each future calls the user's function once, and passes on its result.
 type CredentialsQueue = mpsc::Sender<BoxFuture<'static, ()>>;
 
 /// The user's credentials function.
@@ -73,7 +75,7 @@ pub(crate) struct CredentialsSource {
 struct CredentialsState {
     /// Sends calls to the thread. The thread starts with the first call, and ends when this sender is dropped.
     queue: Option<CredentialsQueue>,
-    /// The user of the latest credentials for each server.
+    /// The user name that the function last returned for each server. See `CredentialsSource::users`.
     users: HashMap<String, String>,
 }
 
@@ -88,8 +90,10 @@ impl CredentialsSource {
         })
     }
 
-    /// Calls the function, and cancels it after `timeout` or when this future is dropped. Every failure is reported as
-    /// a transient error, so connecting may be retried.
+    /// Calls the user's function for a new connection to `server`. The call is cancelled after `timeout`, or when this
+    /// future is dropped.
+    ///
+    /// Every failure is reported as a transient error, so connecting may be retried.
     pub(crate) async fn fetch(&self, server: &str, timeout: Duration) -> Result<Credentials, StepError> {
         let result = time::timeout(timeout, self.call(server.to_owned())).await;
         let result = result.unwrap_or_else(|_| Err(format!("timed out after {timeout:?}")));
@@ -100,15 +104,18 @@ impl CredentialsSource {
         Ok(credentials)
     }
 
-    /// The user names in the latest credentials. A server may quote them in an error reply, and the client removes them
-    /// before it reports that error.
+    /// The user names that the function has most recently returned.
+    ///
+    /// They are treated as secrets. A server may quote a user name in an error reply, so the client removes these names
+    /// from such a reply before it reports the error.
     pub(crate) fn users(&self) -> Vec<String> {
         lock(&self.state).users.values().cloned().collect()
     }
 
     /// Runs the function on its thread, and waits for the result.
     ///
-    /// An error is the end of a sentence, such as "panicked", before which `fetch` puts "the credentials function".
+    /// An error is only the end of a sentence, such as "panicked". `fetch` completes it to "the credentials function
+    /// panicked".
     async fn call(&self, server: String) -> Result<Credentials, String> {
         let queue = self.queue().map_err(|error| format!("could not be started: {error}"))?;
         let function = Arc::clone(&self.function);
@@ -116,13 +123,17 @@ impl CredentialsSource {
         let call = async move {
             tokio::select! {
                 biased;
+                // The caller has timed out or was dropped, which cancels the call.
                 () = sender.closed() => {}
-                // The async block delays the call until this branch is polled, so a cancelled call never starts.
+                // A bare `function(server)` would be evaluated before `select!` polls any branch. The async block
+                // delays it, so a call that was cancelled while it was queued never starts.
                 result = async { function(server).await } => drop(sender.send(result.map_err(|error| describe(&*error)))),
             }
         };
+        // If the thread is gone, the call is dropped together with `sender`, and the next line reports a failure.
         drop(queue.send(Box::pin(call)).await);
-        // A panic ends only its task, which drops the sender.
+        // If the function panics, only its task ends, and the thread keeps serving. The task drops `sender` without a
+        // result.
         result.await.map_err(|_| "panicked".to_owned())?
     }
 
@@ -155,7 +166,9 @@ fn start_thread() -> io::Result<CredentialsQueue> {
     Ok(queue)
 }
 
-/// Formats a failure with its sources, because the outer error of an HTTP client seldom says why.
+/// Formats an error of the user's function with all its sources, as in "failed: outer: inner".
+///
+/// The function may fetch a token over HTTP, for example, and the outermost error of an HTTP client seldom says why.
 fn describe(error: &(dyn std::error::Error + 'static)) -> String {
     let chain = std::iter::successors(Some(error), |error| error.source());
     chain.fold("failed".to_owned(), |text, error| format!("{text}: {error}"))

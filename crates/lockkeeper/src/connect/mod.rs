@@ -4,9 +4,12 @@
 //! hosts and finds an address that responds. [`HostAddress::open`] connects to one address, with TLS if that is
 //! configured.
 //!
-//! The stores' client libraries only speak their protocols on the streams that this module opens. If they connected by
-//! themselves, they would wait for an address that accepts connections but is frozen. They would also install a default
-//! cryptography provider of rustls, which affects all other users of TLS in the process.
+//! The stores' client libraries do not connect by themselves. They only speak their protocols on the streams that this
+//! module opens. That has two reasons:
+//!
+//! - A frozen server still accepts connections. A library would keep waiting for it, instead of trying another address.
+//! - For TLS, a library would install a default cryptography provider in rustls. That default is global, so it would
+//!   affect all other users of TLS in the process.
 
 pub(crate) mod credentials;
 mod options;
@@ -44,9 +47,9 @@ pub(crate) type ServerStream = Box<dyn Duplex>;
 /// One of the addresses that a host resolves to.
 #[derive(Clone, Debug)]
 pub(crate) struct HostAddress {
-    /// The host's index in the list that was searched.
+    /// The index of the host in the list of hosts that `HostSearch` was given.
     pub(crate) index: usize,
-    /// The name or address as the user wrote it. The server's certificate must contain it.
+    /// The name or IP address as the user wrote it. With TLS, the server's certificate is checked against this.
     pub(crate) host: String,
     pub(crate) socket: SocketAddr,
 }
@@ -96,10 +99,13 @@ async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     Ok(tokio::net::lookup_host((host, port)).await?.collect())
 }
 
-/// Enables keepalive and `TCP_NODELAY`. The system's defaults miss a dead peer for minutes and delay small requests.
+/// Enables TCP keepalive and `TCP_NODELAY`.
+///
+/// With the system's defaults, a dead peer would go unnoticed for minutes, and small requests would be delayed.
 fn configure(stream: &TcpStream) -> io::Result<()> {
-    // Where the system allows it, a dead peer is noticed after four seconds: one idle second, and three unanswered
-    // probes. The user timeout below applies the same time to data that the peer does not acknowledge.
+    // On an idle connection, a dead peer is noticed after four seconds: one idle second, and three unanswered probes.
+    // Keepalive does not apply while sent data is unacknowledged. For that case, `TCP_USER_TIMEOUT` sets the same four
+    // seconds. The number of probes and that timeout are set only on the systems listed below.
     let keepalive = TcpKeepalive::new()
         .with_time(Duration::from_secs(1))
         .with_interval(Duration::from_secs(1));

@@ -20,16 +20,21 @@ const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The settings that the URLs of all stores share.
 #[derive(Clone)]
 pub(crate) struct ConnectOptions {
-    /// The user and password of the URL or the builder.
+    /// The user and password from the URL, unless the keeper's builder has replaced them.
     pub(crate) login: Login,
-    /// The user's *credentials function*, if there is one. It is called for each new connection, and overrides `login`.
+    /// The *credentials function*: an optional callback of the application that supplies a current password.
+    ///
+    /// It is called for each new connection. Its result overrides the password of `login`, and may override the user.
     pub(crate) credentials: Option<Arc<CredentialsSource>>,
     /// Whether connecting without a password or a client certificate is an error.
     require_auth: bool,
     /// Set exactly when the connections are encrypted.
     pub(crate) tls: Option<TlsSettings>,
+    /// How long the first request of a call waits for its reply. On a slow server, retries get longer.
     pub(crate) response_timeout: Duration,
-    /// The timeout of one attempt to connect. Before that attempt, a credentials function gets the same time again.
+    /// The timeout of one attempt to connect.
+    ///
+    /// A credentials function runs before the attempt, with a separate timeout of the same length.
     pub(crate) connect_timeout: Duration,
     /// The program name that other clients see when they inspect a lock of this keeper.
     pub(crate) client_name: String,
@@ -41,7 +46,7 @@ impl ConnectOptions {
         self.connect_timeout.saturating_add(self.response_timeout)
     }
 
-    /// Reads the common parameters, apart from those for TLS.
+    /// Reads the URL parameters that all stores share. The caller has already read those for TLS into `tls`.
     pub(crate) fn new(login: Login, parameters: &UrlParameters, tls: Option<TlsSettings>) -> Result<Self, Error> {
         let response_timeout = parameters.time("response-timeout")?.unwrap_or(RESPONSE_TIMEOUT);
         if response_timeout > RESPONSE_TIMEOUT {
@@ -58,9 +63,10 @@ impl ConnectOptions {
         })
     }
 
-    /// Checks the credentials and the TLS files, after the builder has made its changes.
+    /// Checks the credentials and the TLS files. Call it only after the keeper's builder has applied its settings,
+    /// because the builder may supply credentials that the URL lacks.
     ///
-    /// It also logs a warning if a remote server is used without credentials.
+    /// It also logs a warning if a server that is not local is used without credentials.
     pub(crate) fn check(&self, server: &str, is_local: bool) -> Result<(), Error> {
         if self.require_auth && !self.has_credentials() {
             return Err(invalid(format!(

@@ -1,10 +1,11 @@
 //! Tries several candidates, such as hosts or connections, and takes the first that succeeds.
 //!
-//! A client cannot tell a dead connection from a slow server. If it gave up a silent attempt to make another, it might
-//! never reach a slow server. If it only waited, a dead connection would use up the whole timeout. So it starts the
-//! next attempt, keeps the first one running, and takes the first success.
+//! An attempt is *silent* while it has neither succeeded nor failed. The client cannot tell whether its connection is
+//! dead or the server is slow. If it gave up each silent attempt to make another, it might never reach a slow server.
+//! If it only waited, a dead connection would use up the whole timeout. So it starts the next attempt, keeps the first
+//! one running, and takes the first success.
 //!
-//! All stores search their hosts in this way. Redis and etcd also use it to replace a silent connection.
+//! All stores choose among their hosts in this way. Redis and etcd also use it to replace a silent connection.
 
 use std::time::Duration;
 
@@ -20,13 +21,16 @@ use crate::engine::{Cause, StepError};
 ///
 /// The candidates start in order. Each starts when the one before it has failed, or has been silent for `stagger`.
 ///
-/// As long as some candidate is silent, those that failed with a transient error are retried. For example, the silent
-/// one may be a dead leader, and the others may fail only until they have elected a new one.
+/// The race goes on until each candidate has failed at least once. Until then, those that failed with a transient error
+/// are retried. For example, a silent candidate may be a dead leader, and the others may fail only until they have
+/// elected a new one.
 #[derive(Clone, Copy)]
 pub(crate) struct Race {
     /// How long a silent candidate delays the next one.
     pub(crate) stagger: Duration,
-    /// After this time, a silent candidate gets an additional attempt. The earlier one may have been lost in an outage.
+    /// How long after an attempt a candidate that is still silent gets an additional one.
+    ///
+    /// The earlier attempt keeps running, but its packets may have been lost in an outage that has ended since.
     pub(crate) retry_after: Duration,
     /// The timeout of the whole race.
     pub(crate) timeout: Duration,
@@ -45,8 +49,9 @@ impl Race {
     /// Runs the race. `attempt` starts an attempt for a candidate's number. The first success cancels all other
     /// attempts.
     ///
-    /// # Errors At the timeout, or once all candidates have failed. The error is `None` if no attempt has failed, so
-    /// that all were silent.
+    /// # Errors
+    /// Fails at the timeout, or once all candidates have failed. The error is `None` if all attempts were still silent
+    /// at the timeout.
     pub(crate) async fn run<'a, T>(
         self,
         candidates: usize,
@@ -55,8 +60,9 @@ impl Race {
         let began = Instant::now();
         let mut running = FuturesUnordered::new();
         let mut errors = vec![None; candidates];
-        // When each candidate is tried next, counted from `began`. The list has the candidates that have started, and
-        // then the next one to start. Once all have started, that last element is unused. `Duration::MAX` means never.
+        // `due[i]` is when candidate `i` is tried next, counted from `began`, or `Duration::MAX` for never. The list
+        // grows as the candidates start: its last element belongs to the first candidate that has not started yet. Once
+        // all have started, that element belongs to none, and is ignored.
         let mut due = vec![Duration::ZERO];
         // Go on while some candidate has never failed. `next` is the candidate that is due first.
         while errors.contains(&None)
@@ -91,8 +97,9 @@ impl Race {
 
 /// Chooses the cause to report for a failed race.
 ///
-/// An error that is not transient comes first, because an operator must act on it. If the candidates were just
-/// unreachable, their messages are joined.
+/// It prefers an error that is not transient, such as a wrong password, because an operator must act on that. Next
+/// comes a transient error from a server that replied. If the candidates were just unreachable, their messages are
+/// joined.
 fn summary(mut errors: Vec<StepError>) -> Option<Cause> {
     errors.sort_by_key(|error| (error.is_transient(), error.is_unanswered()));
     errors.dedup();

@@ -12,21 +12,24 @@ use futures_util::{FutureExt, TryFutureExt};
 use super::{HostAddress, Race, authority, resolve};
 use crate::engine::{Cause, StepError};
 
-/// A [`Race`] between the hosts, and within each host a race between its addresses.
+/// A search in two levels: a [`Race`] between the hosts, and for each host a race between its addresses.
+///
+/// In a race, the next candidate starts when the one before it has failed, or has been *silent* for `stagger`: it has
+/// neither succeeded nor failed. Earlier attempts keep running, and the first success wins.
 ///
 /// Each attempt on a host resolves its name again.
-///
-/// In a race, the next candidate starts when the one before it has failed, or has been silent for `stagger`. Earlier
-/// attempts keep running, and the first success wins. A silent host gets another attempt after `retry_after`, and
-/// `timeout` ends the whole search.
 pub(crate) struct HostSearch<'a> {
+    /// The name and port of each host.
     pub(crate) hosts: &'a [(String, u16)],
     /// The address of the previous connection. It is tried last, because it has probably just failed.
     pub(crate) previous: Option<&'a HostAddress>,
     /// The index of the host to begin with, if there is no `previous` address.
     pub(crate) first: usize,
+    /// How long a silent host or address delays the next one.
     pub(crate) stagger: Duration,
+    /// After this time, a host that is still silent gets an additional attempt, beside the first.
     pub(crate) retry_after: Duration,
+    /// The timeout of the whole search.
     pub(crate) timeout: Duration,
 }
 
@@ -45,8 +48,8 @@ impl<'a> HostSearch<'a> {
 
     /// Returns the result of the first attempt that succeeds.
     ///
-    /// `attempt` must wait for a reply from the server. Connecting alone proves nothing, because the kernel accepts
-    /// connections even for a frozen server.
+    /// `attempt` connects to one address, and must also wait for a reply from the server. Connecting alone proves
+    /// nothing, because the kernel accepts connections even for a frozen server.
     pub(crate) async fn run<'f, T: Send>(
         self,
         attempt: impl Fn(HostAddress) -> BoxFuture<'f, Result<T, StepError>> + Sync,
@@ -56,8 +59,9 @@ impl<'a> HostSearch<'a> {
             retry_after: self.retry_after,
             timeout: self.timeout,
         };
-        // The first error that is not transient, such as a wrong password. It is kept here because a host's race does
-        // not end while one of its addresses is silent. The search would then report only a timeout.
+        // The first error that is not transient. Suppose that one address of a host rejects the password, and another
+        // stays silent. That host's race then never ends, and so never reports the wrong password. Without this cell,
+        // the search would report only a timeout.
         let refusal = OnceLock::new();
         // Begin after the previous host and wrap around, so that this host comes last.
         let first = self.previous.map_or(self.first, |previous| previous.index + 1);

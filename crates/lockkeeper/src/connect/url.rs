@@ -49,7 +49,8 @@ impl<'a> ServerUrl<'a> {
 
     /// Like [`parse`](Self::parse), for a URL that is shared with other client libraries.
     ///
-    /// It also accepts their parameters, `other_clients`. An error does not list those among the known parameters.
+    /// It also accepts `other_clients`, the names of those libraries' parameters. The error for an unknown parameter
+    /// leaves them out of its list of known ones.
     pub(crate) fn parse_shared(
         url: &'a str,
         own_parameters: &[&'static str],
@@ -58,7 +59,8 @@ impl<'a> ServerUrl<'a> {
         let scheme = scheme_of(url)?;
         let (_, rest) = url.trim().split_once("://").unwrap_or_default();
         let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
-        // With `#insecure`, the `redis` crate skips the check of the certificate.
+        // The `redis` crate skips the check of the TLS certificate if its URL ends in `#insecure`. Lockkeeper never
+        // does, so a user who brings such a URL gets specific advice.
         if fragment == "insecure" {
             return Err(invalid(
                 "certificates are always verified; trust your own certificate authority with tls-ca=FILE",
@@ -69,7 +71,9 @@ impl<'a> ServerUrl<'a> {
         }
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, path) = split_authority(rest);
-        // If no valid hosts precede the `?`, it may be inside a password. An error must then not quote what follows it.
+        // The `?` may be part of a password, as in `redis://user:pa?ss@host`. The apparent query is then the rest of
+        // that password, and an error must not quote it. So it counts as a real query only if valid hosts precede it,
+        // which `user:pa` is not.
         let mut hosts = authority.split(',').filter_map(|host| host.rsplit('@').next());
         let any_port = 1;
         let is_query = hosts.all(|host| host.is_empty() || host_and_port(host, any_port).is_some());
@@ -95,7 +99,8 @@ impl<'a> ServerUrl<'a> {
         })
     }
 
-    /// Fails if a part of the password may have ended up in the path.
+    /// Fails if the path contains an `@`. That suggests a password with an unescaped `/`, as in
+    /// `redis://user:pa/ss@host`, whose second half would be taken for the path.
     pub(crate) fn check_path(&self) -> Result<(), Error> {
         if self.path.contains('@') {
             return Err(invalid("the path contains an @; in a password, write / as %2F"));
@@ -115,10 +120,10 @@ impl<'a> ServerUrl<'a> {
         hosts.ok_or_else(|| invalid("a server address has the form host, host:port or [::1]:port"))
     }
 
-    /// Returns one URL for each host, if the hosts have logins of their own, as in `a:1@one,b:2@two`.
+    /// Returns one URL for each host, if the hosts have logins of their own, as in `ann:pw1@host1,bob:pw2@host2`.
     ///
-    /// Otherwise returns this URL alone. For example, `a:1,2@one,two` has only one login, whose password contains a
-    /// comma.
+    /// Otherwise returns this URL alone. For example, `ann:pw,x@host1,host2` has only one `@`, and so one login, whose
+    /// password is `pw,x`.
     pub(crate) fn split_by_login(self) -> Vec<Self> {
         let of_host = |authority| Self {
             authority,
@@ -133,8 +138,10 @@ fn split_authority(rest: &str) -> (&str, &str) {
     rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()))
 }
 
-/// Splits an authority at its commas if the hosts have logins of their own. That is the case if it has several `@`, and
-/// a comma between any two of them.
+/// Splits an authority at its commas if the hosts have logins of their own, and otherwise returns it whole.
+///
+/// They do if the authority has at least two `@`, and no part between commas has more than one. Two `@` in one part are
+/// taken for a single login with an `@` in its password.
 fn parts_by_login(authority: &str) -> Vec<&str> {
     let (parts, logins) = (authority.split(','), |part: &str| part.matches('@').count());
     if logins(authority) < 2 || parts.clone().any(|part| logins(part) > 1) {
@@ -221,9 +228,13 @@ impl Login {
 pub(crate) struct UrlParameters(Vec<(&'static str, String)>);
 
 impl UrlParameters {
-    /// Parses a query string. Rejects a name that occurs twice, or that is neither common nor in `own` or `unlisted`.
+    /// Parses a query string. Rejects a name that occurs twice or is unknown.
     ///
-    /// The error quotes an unknown name only if `may_quote` is set, and the name cannot be a piece of a password.
+    /// The known names are the common ones, the store's `own`, and `unlisted`. The last are other libraries'
+    /// parameters, which the error for an unknown name does not list.
+    ///
+    /// That error quotes the unknown name only if it cannot be a piece of a password. The caller passes false for
+    /// `may_quote` if the whole query may be one.
     pub(crate) fn parse(
         query: &str,
         own: &[&'static str],
@@ -247,8 +258,10 @@ impl UrlParameters {
             }
             let Some(&name) = known.iter().find(|known| **known == name) else {
                 let is_name = !value.is_empty() && name.chars().all(|c| c.is_ascii_alphabetic() || "-_".contains(c));
-                // The unknown name may be a piece of a password: of the URL's own if an `@` is in the query, or of
-                // `sentinel-login` if that has an unescaped `&`.
+                // The unknown name may be a piece of a password in two cases:
+                //
+                // - The query has an `@`, so the `?` may have been inside the password before that `@`.
+                // - It follows `sentinel-login=user:password`, whose password may have an unescaped `&`.
                 let follows_login = query.contains('@') || parameters.get("sentinel-login").is_some();
                 let quoted = (may_quote && is_name && !follows_login).then(|| format!(" \"{name}\""));
                 let advice = match nearest(&name, &known) {
@@ -296,7 +309,10 @@ impl UrlParameters {
     }
 }
 
-/// Returns the scheme in lower case, if it is valid. In a mistyped URL the part before `://` could be a password.
+/// Returns the scheme in lower case.
+///
+/// Error messages quote the scheme, but in a mistyped URL the part before `://` could contain a password. So this
+/// accepts only a short text with the characters of a scheme, and its own error quotes nothing.
 pub(crate) fn scheme_of(url: &str) -> Result<String, Error> {
     let (scheme, _) = url.trim().split_once("://").unwrap_or_default();
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.');

@@ -35,16 +35,20 @@ pub(crate) enum Cause {
     ///
     /// The server is not necessarily down. It may only be slow.
     NoReply(String, Duration),
-    /// The request arrived after its use-by, the server time after which it must not run. So it had no effect.
+    /// The request was too late, and so had no effect. There are three cases:
     ///
-    /// The engine computes a use-by from its estimate of the server's clock, which may have been wrong. This reply
-    /// corrects that estimate, so the step can be retried immediately.
-    ///
-    /// An engine also reports this cause if it is too late to send the request, as after a suspend of the machine.
+    /// - It arrived after its use-by, the server time after which it must not run. The engine computes a use-by from
+    ///   its estimate of the server's clock, which may have been wrong. This reply corrects that estimate, so the step
+    ///   can be retried immediately.
+    /// - The engine did not send a retry, because the server may have forgotten the earlier request, and would run the
+    ///   step twice. That can happen after a suspend of the client's machine.
+    /// - On PostgreSQL, it arrived after its session had stopped all unanswered writes (`Session::settle`).
     Late,
-    /// The owner id is being released, so the engine did not send this acquire. A new owner id may succeed.
+    /// The quorum engine did not send this acquire, because the revocation of its owner id has begun. An acquire with a
+    /// new owner id may succeed.
     Revoked,
-    /// The reply was lost, and so was the session that could have shown its result. No retry can learn more.
+    /// The reply to a write was lost, and then the session ended. The write's receipt would have shown its result, but
+    /// was deleted with the session. So no retry can learn whether the write took effect.
     #[cfg_attr(
         not(any(feature = "etcd", feature = "zookeeper", feature = "postgres")),
         expect(dead_code)
@@ -65,8 +69,8 @@ pub(crate) enum Cause {
     Quarantined { left: Duration },
     /// The store cannot use the name or the lease.
     ///
-    /// For example, the session's timeout may be too short for the *margin*: the time that a holder keeps in reserve
-    /// between its deadline and the expiry.
+    /// For example, a holder's deadline comes a safety margin before its session would expire. The session's timeout
+    /// may be too short to leave any time before that margin.
     Invalid(Box<Error>),
     /// The hold that the step should upgrade or downgrade does not exist.
     NotHeld,
@@ -86,8 +90,10 @@ impl Cause {
 pub(crate) struct NoQuorum {
     pub(crate) needed: usize,
     pub(crate) nodes: Vec<(String, NodeOutcome)>,
-    /// How long the slowest node has been silent. It is set only if the silent nodes could still have completed a
-    /// majority, so that the failure counts as a timeout.
+    /// How long the slowest node has been silent, if the failure counts as a timeout.
+    ///
+    /// It does so if replies from the silent nodes could still have completed a majority. Otherwise this is `None`,
+    /// because waiting longer would not have helped.
     pub(crate) silence: Option<Duration>,
 }
 
@@ -133,7 +139,9 @@ impl StepError {
         matches!(self.cause, Cause::Unreachable(_) | Cause::NoReply(..))
     }
 
-    /// Whether the request can have no further effect, because it was answered or never sent.
+    /// Whether the request is over, so that it cannot still reach the server and run later.
+    ///
+    /// That is so if it was answered, or certainly had no effect. It says nothing about whether a retry may succeed.
     pub(crate) fn is_final(&self) -> bool {
         !self.is_unanswered() || self.effect == Effect::None
     }
@@ -149,12 +157,11 @@ impl StepError {
 
     /// Merges the error of a retry into this error, so that the caller is told the most useful cause.
     ///
-    /// Normally the later cause replaces the earlier one. The exception is a very short timeout. The last retries
-    /// before a deadline have little time, so they may time out even on a healthy server. Such a timeout must not hide
-    /// a real cause, such as a failover.
+    /// Normally the later cause replaces the earlier one. But the last retries before a deadline have little time, so
+    /// they may time out even on a healthy server. Such a brief timeout, below `NO_REPLY_AFTER`, must not hide a real
+    /// cause, such as a failover. So it replaces only another brief timeout.
     ///
-    /// If both errors are such short timeouts, the later one is kept. If either request may have taken effect, the
-    /// merged error says so.
+    /// If either request may have taken effect, the merged error says so.
     pub(crate) fn follow_with(&mut self, later: Self) {
         if later.effect == Effect::Possible {
             self.effect = Effect::Possible;
@@ -182,7 +189,8 @@ impl StepError {
         self.into_error_of(doing, &target.name, target.spec.kind)
     }
 
-    /// Like [`into_error`](Self::into_error), for a step that has a name but no target.
+    /// Like [`into_error`](Self::into_error), for a caller that has no `Target`. `wanted` is the kind of object that it
+    /// has expected under the name.
     pub(crate) fn into_error_of(self, doing: &'static str, name: &Name, wanted: ObjectKind) -> Error {
         match self.cause {
             Cause::WrongKind(found) => Error::WrongKind {

@@ -24,14 +24,15 @@ pub struct Inspection {
     pub name: String,
     /// The kind of object. `None` if nothing is stored for the name.
     ///
-    /// A fair mutex without waiters, Redisson's fenced lock (`RFencedLock`) and a running job are all reported as a
-    /// mutex. The kind is [`ObjectKind::Job`] if the name has only a [`mark`](Self::mark).
+    /// The server does not always store enough to tell the kinds apart:
     ///
-    /// Semaphores and latches are both stored as integers. Their kind is known if Lockkeeper set them within the last
-    /// day, because it records the kind for that long, or if leased permits are held. Otherwise the kind is
-    /// [`ObjectKind::Number`].
+    /// - A fair mutex without waiters, Redisson's fenced lock (`RFencedLock`) and a running job are all reported as a
+    ///   mutex. The kind is [`ObjectKind::Job`] only if the name has nothing but a [`mark`](Self::mark).
+    /// - Redis stores both a semaphore and a latch as an integer. When Lockkeeper sets one, it records the kind for a
+    ///   day. A semaphore is also recognized while leased permits are held. Any other integer is an
+    ///   [`ObjectKind::Number`].
     pub kind: Option<ObjectKind>,
-    /// The layout of a lock. `None` on the stores with sessions.
+    /// How Redis stores the lock. `None` on the stores with sessions: etcd, ZooKeeper and PostgreSQL.
     pub layout: Option<Layout>,
     /// The holders. A semaphore with leased permits has one entry per permit, with the permit id as the owner.
     pub holders: Vec<Holder>,
@@ -39,33 +40,43 @@ pub struct Inspection {
     pub mark: Option<SystemTime>,
     /// The waiters that the server has on record.
     ///
+    /// Redis records only these waiters:
+    ///
     /// - Fair mutex: every waiter, in queue order.
     /// - Mutex in Redisson's layout: one entry per waiting Lockkeeper process, in queue order.
     /// - Read-write lock: one entry per process with a waiting writer, unordered.
     /// - Barrier: the participants, unordered.
     ///
-    /// Redis has no record of other waiters. The other stores list every waiting reader and caller of a fair mutex,
-    /// and otherwise the first waiter of each process.
+    /// The stores with sessions list every caller that waits for a read lock or a fair mutex. For other objects they
+    /// list the first waiter of each process.
     ///
-    /// A waiter has only its `owner`, its `process`, and as `time_left` the time until its entry expires unless it is
-    /// refreshed. A fair mutex refreshes only the front of its queue, so a live waiter further back may show zero. The
-    /// `process` is looked up only for the first 256 distinct processes.
+    /// A waiter is described by three fields:
+    ///
+    /// - `owner`.
+    /// - `process`, which is looked up only for the first 256 distinct processes.
+    /// - `time_left`, the time until the waiter's entry expires unless it is refreshed. Zero does not mean that the
+    ///   waiter is gone, because a fair mutex refreshes only the entries at the front of its queue.
     pub waiting: Vec<Holder>,
     /// The [candidate string](crate::Election::candidate) of an election's leader.
     pub candidate: Option<String>,
     pub(crate) counts: Counts,
     /// The last fencing token reserved for the exclusive holder. For an election with a leader, the current term.
     ///
-    /// A free name has a token only if Redisson's fenced lock has used it. PostgreSQL and ZooKeeper report a token only
-    /// for a mutex or an election, and etcd only for an election.
+    /// On Redis, a process may reserve several tokens at once, so this can be higher than the token of its guard. Which
+    /// objects report a token depends on the store:
+    ///
+    /// - On Redis, a lock that is free has one only if Redisson's fenced lock has used the name.
+    /// - On PostgreSQL and ZooKeeper, only a mutex or an election has one.
+    /// - On etcd, only an election has one.
     pub token: Option<Token>,
-    /// What each node of a quorum has stored for the name.
+    /// What each node of a quorum has stored for the name. It is empty on other deployments.
     ///
-    /// It is empty on other deployments. The other fields show the majority's view.
+    /// On a quorum, the other fields of the inspection show what a majority of the nodes has stored.
     pub nodes: Vec<NodeInspection>,
-    /// Whether the value is probably application data. It has the type of a lock, but not the contents of one.
+    /// Whether the key is probably the application's data, although it has the Redis type of a lock. An example is a
+    /// hash whose fields do not look like owner ids.
     ///
-    /// A scan skips such a name.
+    /// A scan of all names skips such a key.
     pub(crate) may_be_data: bool,
 }
 
@@ -108,13 +119,16 @@ pub struct Holder {
     pub holds: u64,
     /// The remaining lease. `None` if the key has no expiry.
     ///
-    /// Zero for a reader that has expired but is still listed, which does not block Lockkeeper's writers. If a lock has
-    /// more than 1000 read holds, each shows the expiry of the whole lock.
+    /// There are three special cases:
     ///
-    /// For a holder with a [`session`](Self::session), this is the remaining time of that session. `None` then means
-    /// that the server does not report it, as on ZooKeeper.
+    /// - A reader of a read-write lock may still be listed after its lease has expired. It shows zero, and does not
+    ///   block Lockkeeper's writers.
+    /// - If a lock has more than 1000 read holds, each shows the remaining time of the whole lock instead of its own.
+    /// - A holder with a [`session`](Self::session) shows the remaining time of that session. `None` then means that
+    ///   the server does not report it, as on ZooKeeper.
     pub time_left: Option<Duration>,
-    /// The session or etcd lease with which the hold ends, as `lease 694d9b3c1f2a0e05` or `session 0x1000a`.
+    /// The session whose end also ends the hold, such as `session 0x1000a`. etcd calls a session a lease, as in
+    /// `lease 694d9b3c1f2a0e05`.
     pub session: Option<String>,
     /// The address that a holder of another library has stored about itself, as Curator does.
     pub address: Option<IpAddr>,
@@ -124,8 +138,12 @@ pub struct Holder {
     pub process: Option<Process>,
     /// The time since the grant, by the server's clock.
     ///
-    /// It is `None` for readers, for the holders of other libraries, and on etcd and ZooKeeper. Redis derives it from
-    /// the fencing token, which follows the server's clock. Permits have no token, so there it is also `None` for them.
+    /// It is `None` if the server has not stored that time:
+    ///
+    /// - for readers, and for the holders of other libraries;
+    /// - on etcd and ZooKeeper;
+    /// - for permits on Redis. There the time is derived from the fencing token, which follows the server's clock, and
+    ///   a permit has no token.
     pub held_for: Option<Duration>,
 }
 
@@ -189,9 +207,9 @@ impl Inspection {
 
     /// Whether the key may be unrelated data, because neither Lockkeeper nor Redisson is known to have written it.
     ///
-    /// Redis stores a lock of rslock or `SET NX` like a cache entry, and an idle semaphore or a latch of Redisson like
-    /// a counter. The other fields describe such a key as a lock, so its holder's `owner` may be the application's
-    /// data.
+    /// Redis cannot tell some objects from ordinary data. A lock of rslock or `SET NX` looks like a cache entry, and
+    /// Redisson's latch or idle semaphore looks like any counter. The inspection still describes such a key as an
+    /// object. So if this is true, what it shows as a holder's `owner` may in fact be a value of the application.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -267,14 +285,16 @@ impl Holder {
         }
     }
 
-    /// A waiter without a `time_left`, because its entry lasts as long as its process is connected.
+    /// Describes a process that waits in a mutex's queue. It has no `time_left`, because its entry lasts as long as the
+    /// process is connected.
     pub(crate) fn queued(owner: &Owner) -> Self {
         Self::new(owner.as_str().to_owned(), None)
     }
 
-    /// The eight hexadecimal digits that the holder's own log events have in their field `owner`.
+    /// The hash of the owner id, as eight hexadecimal digits.
     ///
-    /// A hold of several permits is logged with the hash of one of them.
+    /// The holder's log events show this hash in their field `owner`, so it links an inspection to the holder's log. An
+    /// inspection lists each permit as a holder, but a hold of several permits is logged with the hash of only one.
     ///
     /// **Unstable:** public only for the CLI.
     #[doc(hidden)]

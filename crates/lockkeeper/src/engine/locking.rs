@@ -19,18 +19,22 @@ pub(crate) struct Acquire {
     pub(crate) from: Option<Owner>,
     /// The lease in milliseconds.
     pub(crate) lease: u64,
-    /// The milliseconds that were added to a fixed lease, which is one that is never renewed. `lease` includes them.
+    /// The part of `lease` that was added for local hand-offs, in milliseconds.
     ///
-    /// A caller that gets the lock by a local hand-off expects a full lease, but no request extends the key for it. So
-    /// the acquire asks for the hand-off budget in addition.
+    /// This applies to a *fixed* lease, one that is never renewed. A caller that gets the lock by a local hand-off
+    /// expects a full lease, but no request extends the key for it. So the acquire asks for the hand-off budget in
+    /// addition. A store with sessions subtracts it again, to choose the session by the caller's own lease.
     #[cfg_attr(
         not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
         expect(dead_code, reason = "no engine has sessions")
     )]
     pub(crate) extra_ms: u64,
-    /// How many fencing tokens to reserve, at least 1. Each local hand-off uses one. A grant may have fewer.
+    /// How many consecutive fencing tokens to reserve, at least 1. The server may grant fewer.
+    ///
+    /// The first guard uses one, and each local hand-off uses another.
     pub(crate) block: u32,
-    /// How many permits a counting semaphore grants. Leased permits are counted by the ids in `owner`.
+    /// How many permits to take from a counting semaphore. For the semaphore with leased permits, `owner` says that
+    /// instead, because it consists of one id for each permit.
     pub(crate) permits: u32,
     /// The total number of permits that the caller has declared for a semaphore with leased permits.
     ///
@@ -40,19 +44,21 @@ pub(crate) struct Acquire {
     pub(crate) waiting: Option<Waiting>,
     /// Whether the caller lets other waiters go first.
     ///
-    /// The server sometimes keeps a free mutex or permit for others, as during a yield or a priority (see
-    /// `ARCHITECTURE.md`). If this is set, the caller gets a busy reply during that time.
+    /// During a yield or a priority (see `ARCHITECTURE.md`), the server keeps a free mutex or permit for certain
+    /// waiters. If this is set, the caller gets a busy reply during that time. Otherwise it may acquire anyway.
     pub(crate) yields: bool,
-    /// For how many milliseconds after a busy reply the server should assume that this caller polls for the mutex.
+    /// Tells the server that this caller polls for the mutex, instead of waiting for a signal. 0 if it does not.
     ///
-    /// No signal wakes a caller that polls. So during that time, releases occasionally leave the mutex free for it. 0
-    /// if the caller does not poll.
+    /// A contended mutex is handed from one queued waiter to the next, so a caller that polls would never find it free.
+    /// For this many milliseconds after a busy reply, releases therefore occasionally leave it free, which is a yield.
     pub(crate) polls_for: u64,
-    /// Set if the caller's process has long been losing the race for an object that has no queue on the server.
+    /// Set to ask the server for the priority, because other processes have long been winning the race for the object.
+    /// Only objects without a queue on the server have priorities.
     pub(crate) starving: Option<Starving>,
     /// The candidate's description, which observers of an election see.
     pub(crate) candidate: Option<Arc<str>>,
-    /// The record of the requests that were sent for this owner id. The engine adds each request before it sends it.
+    /// Tracks the requests that were sent for this owner id, so that a clean-up knows what may still reach the server.
+    /// The engine adds each request before it sends it.
     pub(crate) requests: Arc<InFlightRequests>,
 }
 
@@ -97,9 +103,10 @@ impl Acquire {
 pub(crate) struct Waiting {
     /// How long the caller has waited so far, in milliseconds.
     pub(crate) waited: u64,
-    /// The grace period in milliseconds: how long the server waits for this waiter if it stops sending requests.
+    /// How long the server waits for this waiter if it stops sending requests, in milliseconds.
     ///
-    /// For that long, the server keeps the waiter's queue entry, or a lock that was handed off to it.
+    /// - With remote hand-offs, this is the provisional lease of a lock that is handed off to the waiter.
+    /// - Otherwise it is how long the server keeps the waiter's entry, as in the queue of a fair mutex.
     pub(crate) grace: u64,
 }
 
@@ -110,7 +117,8 @@ pub(crate) struct Starving {
     pub(crate) id: u32,
     /// How long the process claims to have found the object busy, in milliseconds. The longest wait gets the priority.
     ///
-    /// After a long wait the process claims a random time, so that the priority also moves to other processes.
+    /// At first this is the true time. But the process that has waited longest may be unable to use its turn, and would
+    /// then keep the priority forever. So after a long wait each process claims a random time.
     pub(crate) waited: u64,
 }
 
@@ -141,12 +149,12 @@ pub(crate) struct Release {
     pub(crate) owner: Owner,
     /// The owner's entry in the queue of a mutex, if it may have one.
     pub(crate) queue_entry: Option<QueueEntry>,
-    /// Whether this is the first release of a hold that has no known waiters and no queue entry.
+    /// Whether a cheaper release may do, because the acquire showed no sign of other waiters. A retry clears this.
     pub(crate) is_uncontended: bool,
     /// The earlier requests of the owner id, if some of them are unanswered and may still run.
     ///
-    /// Such a request could acquire the lock after this release. `Answer::open_for` says whether that is still
-    /// possible.
+    /// Such a request could acquire the lock after this release. The engine reports in `Answer::open_for` for how long
+    /// that is still possible, and the release must then be retried after that time.
     pub(crate) unanswered: Option<Arc<InFlightRequests>>,
 }
 
@@ -181,12 +189,13 @@ pub(crate) struct Renew {
     pub(crate) owner: Owner,
     /// The new TTL in milliseconds. If more time is left already, the server keeps that, up to `longest`.
     pub(crate) lease: u64,
-    /// The longest TTL that was ever requested for this hold, in milliseconds. It can exceed `lease` after an `extend`.
+    /// The longest TTL that was ever requested for this hold, in milliseconds.
     ///
-    /// The key can have more time left than this only if the server's clock has stepped back. The renewal then cuts the
-    /// TTL to this value, so that a crashed holder's lock does not stay for too long.
+    /// It exceeds `lease` if the holder has extended the hold beyond its usual lease. The key can have more time left
+    /// than this only if the server's clock has stepped back. The renewal then cuts the TTL to this value, so that a
+    /// crashed holder's lock does not stay for too long.
     pub(crate) longest: u64,
-    /// The same record of sent requests as in the hold's [`Acquire`].
+    /// The same value as `Acquire::requests` of this hold.
     pub(crate) requests: Arc<InFlightRequests>,
 }
 
@@ -195,7 +204,8 @@ pub(crate) struct Renew {
 pub(crate) enum Acquired {
     /// Granted, with `block` consecutive fencing tokens from `first_token` on. A retry gets the same tokens.
     Granted { first_token: u64, block: u32 },
-    /// Granted for as long as the session lasts.
+    /// Granted on a store with sessions. `first_token` and `block` are as in `Granted`. The hold ends with its session
+    /// at the latest.
     #[cfg_attr(
         not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
         expect(dead_code, reason = "no engine has sessions")
@@ -203,10 +213,10 @@ pub(crate) enum Acquired {
     InSession {
         first_token: u64,
         block: u32,
-        /// When the lease began.
+        /// The moment from which the hold's lease counts.
         ///
         /// The servers expire only whole sessions, and know nothing of a hold's lease. So the engine times the lease
-        /// itself. Each time it reports the grant, it starts the lease again.
+        /// itself. If it reports the same grant again, as to a retry, the lease starts anew.
         since: Moment,
         /// Until when the session is certain to last.
         session: Arc<SessionProof>,
@@ -273,10 +283,12 @@ pub(crate) enum Released {
     Freed { receivers: u64 },
     /// This owner does not hold it.
     NotThere,
-    /// The owner does not hold the object, but it is unknown whether this release ended the hold.
+    /// The owner does not hold the object, but it is unknown whether it was released or had already been lost.
     ///
-    /// An earlier release may have succeeded and lost its reply. Or the nodes of a quorum disagree, and those that
-    /// would decide the majority do not reply.
+    /// That happens in two cases:
+    ///
+    /// - An earlier release may have succeeded and lost its reply.
+    /// - The nodes of a quorum disagree, and those that would decide the majority do not reply.
     Unclear,
 }
 

@@ -82,11 +82,12 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// Performs one step once, within `timeout`. An error says whether the step may have run.
     ///
-    /// Some engines need several requests for one step. On the background connection, they may give each of those
-    /// requests the whole `timeout`.
+    /// Some engines need several requests for one step. For `ConnectionKind::Background`, they may give each of those
+    /// requests the whole `timeout`, so the step can take longer.
     ///
-    /// Dropping the future is safe for the connection, but the step may already have been sent. The engine records that
-    /// in the [`InFlightRequests`] of the step.
+    /// The caller may drop the future at any time. The connection stays usable, but the step may still run on the
+    /// server. So the engine notes each request in the step's [`InFlightRequests`] before it sends it, and the clean-up
+    /// learns from there what it must undo.
     fn perform(&self, connection_kind: ConnectionKind, step: Step, timeout: Duration) -> StepFuture<'_>;
 
     /// Returns the next page of names that match a pattern.
@@ -96,8 +97,9 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// Finds out which of these mutexes are free. It changes nothing, and reserves none of them.
     ///
-    /// `timeout` applies to each read. A read on the background connection may miss the latest changes of other
-    /// clients. The signals of those changes arrive later, so a subscriber can read again.
+    /// `timeout` applies to each read. With `ConnectionKind::Background`, the engine may read from a server that lags
+    /// behind, and so miss a recent release. A caller that has subscribed gets that release's signal later, and can
+    /// then read again.
     fn peek<'a>(&'a self, connection_kind: ConnectionKind, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
         // By default, inspect each name with a step of its own, so each batch has one name.
         peek_in_batches(names, 1, move |batch| async move {
@@ -116,8 +118,8 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// Stores the process record of this keeper, or looks up those of others, within `timeout`.
     ///
-    /// An engine that stores the host, program and pid with each hold can keep this default. Its inspections set
-    /// [`Holder::process`] directly.
+    /// An inspection uses process records to name the host, program and pid of a holder. An engine that stores those
+    /// with each hold needs no records. It keeps this default, and its inspections set [`Holder::process`] directly.
     fn processes(&self, _request: ProcessRequest, _timeout: Duration) -> ProcessFuture<'_> {
         Box::pin(async { Ok(ProcessList::default()) })
     }
@@ -132,21 +134,27 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// Checks a name and a lease by the store's own rules, without a request.
     ///
-    /// A step would report the same error. This check is for a call that returns before its first step is sent.
+    /// A step would report the same error. But standing for an election returns before any step is sent, and uses this
+    /// check to report bad input at once.
     fn validate(&self, _name: &Name, _lease: Duration) -> Result<(), Error> {
         Ok(())
     }
 
     /// Identifies the shard that currently stores a name. Always 0 if the store has no shards that can fail separately.
+    ///
+    /// The services track their traffic for each shard, so that a silent shard does not hold up requests to the others.
     fn shard_of(&self, _name: &Name) -> u64 {
         0
     }
 
-    /// When a server last replied to a request that was made for a caller.
+    /// When a server last replied to a request that was made for a caller, as opposed to a heartbeat, for example.
     ///
-    /// The services use this time to distinguish a slow server from an unreachable one. With `None`, they use the time
-    /// at which the last step returned. An engine with sessions must override this method, because its steps do not
-    /// match the replies. It completes some steps without a request, and needs several requests for others.
+    /// The services use this time to distinguish a slow server from an unreachable one. With `None`, they assume that
+    /// the server last replied when the last step returned.
+    ///
+    /// An engine with sessions must override this method, because that assumption fails in both directions. It
+    /// completes some steps without any request, so a dead server would look alive. It needs several requests for
+    /// others, so a live server would look silent.
     fn last_reply(&self) -> Option<Moment> {
         None
     }
@@ -158,12 +166,16 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Counts failovers or lost sessions, after which some holds may be gone. `None` if there are never any.
+    /// A counter that rises with each failover or lost session. Some holds may then be gone, so the services check
+    /// them.
+    ///
+    /// `None` if the engine has no such events.
     fn failovers(&self) -> Option<watch::Receiver<u64>> {
         None
     }
 
-    /// Wakes the renewal task when a connection breaks, so that it checks at once whether the holds still exist.
+    /// Is notified when a connection breaks. The server may have restarted and lost its locks, so the renewal task
+    /// checks at once whether the holds still exist.
     ///
     /// `None` if a restart of a server cannot lose holds.
     fn disconnections(&self) -> Option<&Notify> {
@@ -208,11 +220,13 @@ pub(crate) struct Answer<R = Reply> {
     pub(crate) stamp: u64,
     /// For a release: how much longer an [unanswered](Release::unanswered) request of the owner id may still run.
     ///
-    /// `None` if no such request can run any more, which makes the release final.
+    /// A delayed acquire could grant the lock again during that time, so the release must be retried after it. `None`
+    /// if no such request can run any more, which makes the release final.
     pub(crate) open_for: Option<Duration>,
     /// For a release on a quorum: whether a majority of the nodes is certainly free of this owner id.
     ///
-    /// Others can then acquire the lock, even if a slow node still has the owner's key, or creates it later.
+    /// A slow node may still have the owner's key, or create it later. But that majority outvotes such *leftovers*, so
+    /// the next acquire need not wait for their removal.
     pub(crate) outvotes_leftovers: bool,
 }
 
@@ -253,6 +267,8 @@ pub(crate) enum Step {
 
 impl Step {
     /// The record of sent requests, which all retries of the step share. `None` if the step keeps no such record.
+    ///
+    /// In a batch of renewals each hold has its own record, and this returns that of the first.
     pub(crate) fn requests(&self) -> Option<&Arc<InFlightRequests>> {
         match self {
             Self::Acquire(Acquire { requests, .. }) | Self::Operate(Operation { requests, .. }) => Some(requests),
@@ -269,8 +285,8 @@ impl Step {
         let Self::Operate(Operation { action, .. }) = self else {
             return false;
         };
-        // `is_change` covers only the actions whose result is stored. An arrival at a barrier is recognised by its
-        // participant's record instead.
+        // `is_change` is true for the actions whose result the server stores for a retry. An arrival at a barrier is
+        // not among them, because the server recognises its retry by finding the participant already there.
         action.is_change() || matches!(action, Action::Barrier(BarrierAction::Arrive { .. }))
     }
 

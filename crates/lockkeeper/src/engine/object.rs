@@ -27,7 +27,9 @@ pub(crate) static PLAIN_MUTEX: ObjectSpec = ObjectSpec {
     server_queue: ServerQueue::None,
     ..MUTEX
 };
-/// The mutex that shares its fencing tokens with Redisson's `RFencedLock`. It has no local hand-off.
+/// The mutex that shares its fencing tokens with Redisson's `RFencedLock`.
+///
+/// It has no local hand-off, so each acquisition gets its token from the server.
 pub(crate) static FENCED_MUTEX: ObjectSpec = ObjectSpec {
     local_callers: LocalCallers::OneHold,
     ..ObjectSpec::new(ObjectKind::RedissonFencedMutex)
@@ -82,7 +84,7 @@ pub(crate) const fn mutex_in(layout: Layout) -> &'static ObjectSpec {
 /// Each spec is a static, and two specs are equal only if they are the same static.
 pub(crate) struct ObjectSpec {
     pub(crate) kind: ObjectKind,
-    /// The stored format that the caller chose. Only the engines interpret it.
+    /// The stored format of a mutex, as the caller chose it. Other kinds of object have the default.
     pub(crate) layout: Layout,
     pub(crate) owner_ids: OwnerIds,
     pub(crate) local_callers: LocalCallers,
@@ -126,9 +128,10 @@ impl OwnerIds {
 /// How the callers of one process share an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LocalCallers {
-    /// Each caller has its own hold and its own wait queue, so callers do not wait for each other in the process.
+    /// Each caller has its own hold. Callers do not wait for each other in the process, because the server orders them.
+    /// So each waiting caller gets a private wait queue, in which it is alone.
     Apart,
-    /// Each caller has its own hold. Waiting callers share one queue, and only its head sends requests.
+    /// Each caller has its own hold. Waiting callers share one wait queue, and only the first of them sends requests.
     Queued,
     /// Like `Queued`, but many callers can hold at once. So the queue sends requests for several waiters at a time.
     Concurrent,
@@ -142,15 +145,17 @@ pub(crate) enum LocalCallers {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ServerQueue {
     None,
-    /// Each waiting writer stores an *intent*: a record that keeps new callers from overtaking it.
+    /// Each waiting writer of a read-write lock stores an *intent*. While there is one, new readers get a busy reply,
+    /// so that they cannot starve the writers.
     Intents,
     /// Each waiter has a queue entry and a channel of its own. The server serves the entries in order.
     InOrder,
     /// Each waiting process has one queue entry. A release hands the lock off to the first entry.
     HandOff,
-    /// The first waiter of each wait queue has an entry in the engine's session.
+    /// For stores with sessions: the first waiter of each wait queue has an entry in the store, which ends with the
+    /// keeper's session. The engine watches the store, and wakes that waiter when its turn comes.
     ///
-    /// The engine watches the store, and wakes that waiter.
+    /// No spec has this value. The engine sets it in its [`Support`].
     #[cfg_attr(
         not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
         allow(dead_code, reason = "no engine has sessions")
@@ -172,9 +177,9 @@ impl ObjectSpec {
 
     /// Whether the object's grants expire by themselves.
     ///
-    /// The permits of a counting semaphore do not. They have no owner either, so only the idempotency key of an acquire
-    /// shows that it was granted. The client can therefore undo such a grant only while the server still stores that
-    /// key.
+    /// The permits of a counting semaphore do not, so the client must return a permit whose caller has given up. But
+    /// these permits have no owner. The only evidence that an unanswered acquire was granted is the result under its
+    /// idempotency key. The client can therefore undo such a grant only until that key expires.
     pub(crate) fn is_leased(&self) -> bool {
         self.kind != ObjectKind::CountingSemaphore
     }
@@ -232,13 +237,15 @@ pub(crate) struct Support {
     pub(crate) unsupported: Option<&'static str>,
     /// How this engine records waiters. It replaces the value in the spec.
     pub(crate) server_queue: ServerQueue,
-    /// Whether a release may grant the object to a queued waiter, and inform that waiter by a
-    /// [`Notice`](super::Notice).
+    /// Whether the engine lets a release grant the object to a queued waiter, and inform that waiter by a
+    /// [`Notice`](super::Notice). The object must also have a `server_queue` that is served in this way.
     ///
     /// Such a remote hand-off is impossible if other servers must confirm each grant, such as replicas or the nodes of
     /// a quorum.
     pub(crate) hands_off_remotely: bool,
-    /// Holds with the same number here are renewed in one step. Separate steps keep a slow shard from delaying the
+    /// Only holds with the same number here may be renewed in one step.
+    ///
+    /// For example, a Redis cluster uses the name's slot, so that a slow shard does not delay the renewals on the
     /// others.
     pub(crate) renewal_group: u16,
 }
@@ -292,7 +299,8 @@ impl Target {
 
     /// Whether each caller has its own entry in an ordered queue on the server, as with a fair mutex on Redis.
     ///
-    /// The first waiter of a process can then poll for the others (`service/wait_queue/poll_order.rs`).
+    /// The first waiter of a process can then poll for the process's other waiters, because none of them can get the
+    /// lock before it (`service/wait_queue/poll_order.rs`).
     pub(crate) fn queues_each_caller(&self) -> bool {
         self.support.server_queue == ServerQueue::InOrder
     }
@@ -302,9 +310,10 @@ impl Target {
         self.support.server_queue == ServerQueue::Session
     }
 
-    /// Whether each waiter has an entry or an intent on the server, which it must remove if it gives up.
+    /// Whether the server keeps a record for a single waiter, which that waiter must remove if it gives up.
     ///
-    /// This does not cover the entries for remote hand-offs, of which a process has only one.
+    /// That is so for a writer's intent, for the fair mutex, and on stores with sessions. It is not so for the ordinary
+    /// mutex on Redis, whose queue entry stands for a whole process.
     pub(crate) fn keeps_entries(&self) -> bool {
         self.support.server_queue == ServerQueue::Intents || self.wakes_each_waiter()
     }

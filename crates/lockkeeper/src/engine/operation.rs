@@ -16,15 +16,15 @@ use crate::base::timeouts::RETRY_WINDOW;
 /// It is twice as long as the client retries, so no retry can arrive after the server has forgotten the result.
 pub(crate) const IDEMPOTENCY_TTL: u64 = 2 * RETRY_WINDOW.as_secs() * 1_000;
 
-/// The reply to [`Action::AwaitLatch`], instead of a count, if the latch was *opened*: counted down to zero.
+/// In a reply to [`Action::AwaitLatch`], this count means that the latch was *opened*: counted down to zero.
 ///
 /// While its count is positive, a latch is *closed*.
 pub(crate) const LATCH_OPENED: i64 = 0;
 
-/// Like [`LATCH_OPENED`], if the latch was removed.
+/// In a reply to [`Action::AwaitLatch`], this count means that the latch was removed before it opened.
 pub(crate) const LATCH_REMOVED: i64 = -1;
 
-/// Like [`LATCH_OPENED`], if the latch is gone, and the store has no record of why.
+/// In a reply to [`Action::AwaitLatch`], this count means that the latch is gone, and the store has no record of why.
 ///
 /// For example, another library such as Redisson has opened or removed it.
 pub(crate) const LATCH_GONE: i64 = -2;
@@ -52,28 +52,32 @@ pub(crate) enum Action {
     CountDown,
     /// Returns the count of a latch.
     Count,
-    /// Returns the count and TTL of a latch, or how it ended (such as [`LATCH_OPENED`]) after `since`.
+    /// Returns the count and TTL of a latch for a waiter, or how the latch has ended (such as [`LATCH_OPENED`]).
     ///
-    /// `since` says when the waiter last saw the latch closed, and is 0 in its first request. The value comes from the
-    /// previous reply (`version` in [`Outcome::Latch`]). It lets the waiter notice that the latch has opened, even if
-    /// the latch has been set again since.
+    /// A latch may open and be set again between two requests of a waiter. From the count alone, the waiter would miss
+    /// that opening. So `since` says when the waiter last saw the latch closed, and the reply reports any later end.
+    /// The value comes from the previous reply (see [`Outcome::Latch`]), and is 0 in the first request.
     AwaitLatch { since: u64 },
     /// Deletes a latch whatever its count. Returns 1 if it existed, else 0.
     RemoveLatch,
     /// Makes one node of a quorum adopt the fencing token that was chosen for a hold. Returns that token.
     ///
-    /// Each node grants with a token of its own, but the hold needs one token that the nodes agree on. The idempotency
-    /// key is the owner id, which must hold the lock. `granted_at` is the time of the server that chose the token, in
-    /// microseconds.
+    /// Each node grants with a token of its own, but the hold needs one token that the nodes agree on. So the quorum
+    /// engine chooses one node's token, and sends it to the others. `granted_at` is the time of the grant on that
+    /// node's clock, in microseconds.
+    ///
+    /// The operation's idempotency key is the hold's owner id. The action succeeds only on a node where that owner id
+    /// holds the lock.
     RaiseToken { token: u64, granted_at: u64 },
     /// An operation on a barrier.
     Barrier(BarrierAction),
-    /// Creates a semaphore unless it exists, with an optional TTL in milliseconds. Returns 1 if it did, else 0.
+    /// Creates a semaphore unless it exists. `life` is its optional TTL in milliseconds. Returns 1 if it did, else 0.
     TrySetPermits { permits: u64, life: Option<u64> },
     /// Sets the total of a semaphore with leased permits, including the held ones.
     SetPermits(u64),
-    /// Adds or removes permits. Returns 1, except that with `if_there` a missing semaphore stays missing, and the
-    /// result is 0.
+    /// Adds permits, or removes them if the number is negative. Returns 1.
+    ///
+    /// With `if_there`, a missing semaphore is not created, and the result is then 0.
     AddPermits { permits: i64, if_there: bool },
     /// Removes all available permits. Returns their number.
     DrainPermits,
@@ -83,12 +87,12 @@ pub(crate) enum Action {
     RemovePermits,
     /// Returns the mark of a job, or [`NO_MARK`].
     ///
-    /// A caller that `holds_lock` runs the job if the mark is before the current period. A stale read would run the job
-    /// twice, so that read must include every confirmed write.
+    /// `holds_lock` says that the caller holds the job's mutex, and will run the job if the mark is before its period.
+    /// The read must then include every confirmed write, because a stale mark would make the job run twice.
     ReadMark { holds_lock: bool },
     /// Raises the mark of a job to `start`, and lets it expire after `ttl_ms`. A higher mark stays. Returns 0.
     ///
-    /// The write is as durable as a grant.
+    /// A lost mark would make the job run again. So the store makes this write as durable as the grant of a lock.
     RaiseMark { start: i64, ttl_ms: u64 },
 }
 
@@ -105,7 +109,7 @@ impl Action {
         )
     }
 
-    /// The lease of a barrier's participant, if the action states it.
+    /// The lease of a barrier's participant, or `None` for an action that is not a participant's.
     pub(crate) const fn lease(self) -> Option<Duration> {
         match self {
             Self::Barrier(
@@ -118,13 +122,14 @@ impl Action {
         }
     }
 
-    /// Whether a retry would change the state again, so that the result must be stored.
+    /// Whether the store must keep the result under the idempotency key, because running the action a second time would
+    /// change the object again. This is false for queries, and also for writes that are safe to run twice.
     pub(crate) const fn is_change(self) -> bool {
         match self {
             // Raising a value to the same number twice changes nothing.
             Self::RaiseToken { .. } | Self::RaiseMark { .. } => false,
-            // The server records each participant under its idempotency key, so it recognises that participant's
-            // retries.
+            // The barrier itself lists each participant under its idempotency key, so it recognises that participant's
+            // retries. Only `Reset` comes from a caller that is no participant.
             Self::Barrier(action) => matches!(action, BarrierAction::Reset { .. }),
             _ => !self.is_query(),
         }
@@ -133,8 +138,8 @@ impl Action {
 
 /// A step that reads or changes an object without acquiring, renewing or releasing it.
 ///
-/// If the action changes something, the server stores its result under the idempotency key. A retry gets that result
-/// and changes nothing.
+/// If a second run would change the object again ([`Action::is_change`]), the server stores the result under the
+/// idempotency key. A retry gets that result and changes nothing.
 #[derive(Clone, Debug)]
 pub(crate) struct Operation {
     pub(crate) target: Arc<Target>,
@@ -162,8 +167,8 @@ pub(crate) enum Outcome {
     Latch {
         count: i64,
         time_left: Option<u64>,
-        /// The value for `since` in the waiter's next request. With `None`, the waiter uses the reply's `stamp`, which
-        /// says when the store ran the step.
+        /// The value for `since` in the waiter's next [`Action::AwaitLatch`]. With `None`, the waiter uses
+        /// `Answer::stamp` instead, which says when the store ran this step.
         version: Option<u64>,
     },
     /// For a participant of a barrier.
@@ -198,12 +203,15 @@ impl Outcome {
 /// An operation on a barrier. Each may be retried.
 ///
 /// A participant is identified by its idempotency key, which it keeps from its arrival until it leaves.
+///
+/// `lease` is the participant's lease in milliseconds. `Open` and `Leave` renew nothing, but a store with sessions
+/// needs the lease to find the participant's session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BarrierAction {
     /// Joins the current round, which needs `parties` participants.
     ///
-    /// The last arrival opens the round at once. If that participant has an action to run (`acts`), it opens the round
-    /// later, with `Open`.
+    /// The last arrival opens the round at once, unless it has set `acts`. That participant then first runs the
+    /// barrier's action, which is the application's own code, and opens the round afterwards with `Open`.
     Arrive { parties: u64, lease: u64, acts: bool },
     /// Renews the participant's lease (in milliseconds), and returns the state of its round.
     Heartbeat { lease: u64 },

@@ -17,14 +17,20 @@ use super::RenewalRecord;
 use crate::base::clock::Moment;
 
 /// Records until when the servers are certain to keep a session. No hold in that session has a later deadline.
+///
+/// That time is `since` plus `timeout`. For example, with a timeout of 30 s, a confirmed heartbeat that was sent at
+/// 12:00:00 proves the session until 12:00:30, however late its reply arrived.
 #[derive(Debug)]
 pub(crate) struct SessionProof {
     /// The session timeout that the servers granted.
     pub(crate) timeout: Duration,
-    /// When the client sent the latest request that is known to have restarted the session's timeout, in nanoseconds.
+    /// When the client sent the latest request that is known to have restarted the session's timeout. It is a `Moment`
+    /// of the keeper's clock, in nanoseconds.
     since: AtomicU64,
+    /// Whether the servers no longer have the session.
     is_gone: AtomicBool,
-    /// Set by [`abandon`](Self::abandon).
+    /// Whether the client has given the session up, although the servers may still have it (see
+    /// [`abandon`](Self::abandon)).
     is_abandoned: AtomicBool,
     /// Why the heartbeats are failing, if they are.
     pub(crate) heartbeats: RenewalRecord,
@@ -55,9 +61,12 @@ impl SessionProof {
 
     /// Makes [`confirm`](Self::confirm) ignore all later heartbeats.
     ///
-    /// When [`time_left`](Self::time_left) reaches zero, the engine stops looking after the session's entries. So the
-    /// late reply to a heartbeat must not make that session look usable again. `abandon` and `confirm` are both called
-    /// on the keeper's thread, so they cannot race.
+    /// When [`time_left`](Self::time_left) reaches zero, the engine gives the session up, and stops removing its
+    /// entries. If the late reply to a heartbeat made the session look usable again, further heartbeats would keep
+    /// those entries alive, and they would block their names.
+    ///
+    /// `confirm` checks the flag and moves `since` in two steps. That is safe because `abandon` and `confirm` are both
+    /// called on the keeper's thread.
     pub(crate) fn abandon(&self) {
         self.is_abandoned.store(true, Ordering::Release);
     }
@@ -82,6 +91,7 @@ impl SessionProof {
     }
 }
 
+/// Two proofs are equal only if they are the same value in memory, and so belong to the same session.
 impl PartialEq for SessionProof {
     fn eq(&self, other: &Self) -> bool {
         std::ptr::eq(self, other)
@@ -90,7 +100,8 @@ impl PartialEq for SessionProof {
 
 impl Eq for SessionProof {}
 
-/// Tells a holder that its entries were removed from the store, so that it need not wait for its next renewal.
+/// Tells a holder that another client has removed its entries, as a forced release does. Without the notice, the holder
+/// would learn of the loss only at its next renewal.
 ///
 /// The engine may send the notice before or after the holder has registered its receiver.
 #[derive(Default)]
@@ -105,17 +116,18 @@ impl RemovalNotice {
         self.deliver();
     }
 
-    /// Registers `receiver`, which is called at least once after the removal. Only the first receiver is kept.
+    /// Registers the callback for the notice. Only the first callback that is registered is kept.
     ///
-    /// If the notice has already been sent, the receiver is called at once.
+    /// If the notice has already been sent, the callback runs at once. It may run more than once, for example if `send`
+    /// runs at the same time.
     pub(crate) fn receive_with(&self, receiver: impl Fn() + Send + Sync + 'static) {
         self.receiver.get_or_init(|| Box::new(receiver));
         self.deliver();
     }
 
     fn deliver(&self) {
-        // `send` and `receive_with` may run at the same time. With this fence, at least one of them sees the other's
-        // write, so the notice is not lost.
+        // `send` and `receive_with` each write one field, and then read both here. If they run at the same time, each
+        // could miss the other's write, and the notice would be lost. This fence makes at least one of them see both.
         fence(Ordering::SeqCst);
         if let (true, Some(receiver)) = (self.is_sent.load(Ordering::Relaxed), self.receiver.get()) {
             receiver();

@@ -21,31 +21,33 @@ use crate::error::Effect;
 
 /// A summary of the requests that were sent under one owner id, or for one operation.
 ///
-/// A release is final only once no unanswered request can run any more. The engine reports that in
-/// [`Answer::open_for`](super::Answer::open_for).
+/// A release is *final* if no earlier request can run after it. The engine compares this summary with the time at which
+/// the release ran, and reports the result in [`Answer::open_for`](super::Answer::open_for).
 #[derive(Debug)]
 pub(crate) struct InFlightRequests {
     /// When the oldest request was sent, in nanoseconds. `u64::MAX` if there is none.
     first_sent: AtomicU64,
-    /// The latest use-by of any request, as a stamp of the store. `u64::MAX` if some request has none.
+    /// The latest use-by of any request. `u64::MAX` if some request has no use-by, and so could run at any time.
     last_stamp: AtomicU64,
     /// The number of requests whose replies the client is waiting for.
     in_flight: AtomicU32,
-    /// The client stopped waiting for the reply to some request.
+    /// Whether the client has stopped waiting for the reply to some request. This is never reset.
     abandoned: AtomicBool,
     /// The server granted some request, but the client cannot use the grant and must release it.
     to_undo: AtomicBool,
-    /// Some request had an effect on the server, or may have.
+    /// Whether some request may have changed something on the server. Every ended request counts, even one with a busy
+    /// reply, unless it failed with `Effect::None`.
     touched: AtomicBool,
     /// The owner id is being released, so it must not be granted again.
     is_retired: AtomicBool,
     /// The last moment at which the engine may send the current acquire or operation.
     ///
-    /// The server recognises a retry only for a limited time. Suppose that the machine is suspended just before a retry
-    /// is sent. Tokio's timers stand still meanwhile, so the request's timeout does not fire. After the suspend, the
-    /// retry would be sent with a fresh use-by. By then the server may have forgotten the earlier request, and would
-    /// run the step twice. To prevent that, the engine checks this moment, on a clock that keeps running during a
-    /// suspend.
+    /// The server recognises a retry only for a limited time, for example while it keeps an operation's result.
+    /// Timeouts normally end the retries before that. But suppose that the machine is suspended just before it sends a
+    /// retry. Tokio's timers stand still meanwhile, so no timeout fires, and the retry would go out much later with a
+    /// fresh use-by. The server would have forgotten the earlier request, and would run the step twice.
+    ///
+    /// So the engine checks this moment before it sends, on a clock that keeps running during a suspend.
     pub(crate) send_by: AtomicMoment,
     /// How long the last request took, which decides the timeout of the next one.
     pub(crate) pace: ReplyPace,
@@ -86,8 +88,9 @@ impl InFlightRequests {
 
     /// Like [`sending_until`](Self::sending_until), for an acquire. Fails if the owner id is [retired](Self::retire).
     ///
-    /// Another thread may retire the id at the same time. The request is therefore recorded before the check. Either
-    /// that thread sees the request, or this call fails.
+    /// Another thread may retire the id at the same time. This call records the request and then checks the flag, while
+    /// that thread sets the flag and then looks for requests. So either that thread sees the request, or this call
+    /// fails. In the opposite order, both could miss each other.
     pub(crate) fn acquiring(&self, now: Moment, last: u64) -> Result<InFlightRequest<'_>, StepError> {
         let request = self.sending_until(now, last);
         if self.is_retired.load(Ordering::SeqCst) {
@@ -100,9 +103,9 @@ impl InFlightRequests {
 
     /// Resets [`first_sent`](Self::first_sent) if all requests were answered.
     ///
-    /// A hold's deadline counts from `first_sent`, because any request may be the one that was granted. After a long
-    /// wait with only busy replies, that would shorten the hold needlessly. Call this only if none of the requests was
-    /// granted.
+    /// A hold's deadline counts from `first_sent`, because any request may be the one that was granted. But suppose
+    /// that a waiter has got only busy replies for 20 seconds, and is then granted a lease of 30. Without this reset,
+    /// its hold would have only 10 seconds left. Call this only if none of the requests so far was granted.
     pub(crate) fn forget_answered(&self) {
         if self.open_until() == 0 {
             self.first_sent.store(u64::MAX, Ordering::Release);
@@ -126,15 +129,17 @@ impl InFlightRequests {
 
     /// Forbids all further acquires under this owner id. Call it before the id is released.
     ///
-    /// A later acquire would race with that release. If the release ran last, it would end the new hold. If it ran
-    /// first, the new grant would stay on the server.
+    /// A later acquire would race with that release. If the release ran last, it would end the hold that the acquire
+    /// has just been granted. If it ran first, the grant would stay on the server, and nothing would release it.
     pub(crate) fn retire(&self) {
         self.is_retired.store(true, Ordering::SeqCst);
         // The caller reads `in_flight` next. The fence keeps that read after the store, which `acquiring` relies on.
         fence(Ordering::SeqCst);
     }
 
-    /// Whether the server has made, or may still make, a grant that was not reported to the caller.
+    /// Whether the server may have, or may still make, a grant that no caller knows of.
+    ///
+    /// That is the case if some request is unanswered, or after [`undo`](Self::undo).
     pub(crate) fn is_open(&self) -> bool {
         self.open_until() > 0 || self.to_undo.load(Ordering::Acquire)
     }
@@ -144,12 +149,13 @@ impl InFlightRequests {
         self.abandoned.load(Ordering::Acquire)
     }
 
-    /// Returns this record if it [is open](Self::is_open), for [`Release::unanswered`](super::Release::unanswered).
+    /// Returns this summary if it [is open](Self::is_open). A release carries the result in
+    /// [`Release::unanswered`](super::Release::unanswered), so that the engine can work out whether it is final.
     pub(crate) fn if_open(self: &Arc<Self>) -> Option<Arc<Self>> {
         self.is_open().then(|| Arc::clone(self))
     }
 
-    /// Whether nothing was sent, or every request was refused without effect.
+    /// Whether nothing was sent, or every request has failed with `Effect::None`. There is then nothing to release.
     pub(crate) fn had_no_effect(&self) -> bool {
         self.in_flight.load(Ordering::Acquire) == 0 && !self.touched.load(Ordering::Acquire)
     }
@@ -201,7 +207,8 @@ impl Drop for InFlightRequest<'_> {
 
 /// Remembers why the renewals of a hold or a session are failing, so that the report of its loss can name the cause.
 ///
-/// It stores when the first unconfirmed renewal was sent, and the most useful error since then.
+/// It stores when the first renewal since the last successful one was sent, and the errors since then.
+/// `StepError::follow_with` merges those errors into one.
 #[derive(Debug, Default)]
 pub(crate) struct RenewalRecord(Mutex<Option<(Moment, Option<StepError>)>>);
 
@@ -220,8 +227,8 @@ impl RenewalRecord {
         }
     }
 
-    /// Why the last renewal is unconfirmed, if it is. If no error has been recorded yet, the cause is the missing
-    /// reply.
+    /// Why the renewals are failing, or `None` if the last one has succeeded. If no error has been recorded yet, the
+    /// cause is the missing reply.
     pub(crate) fn failure(&self, now: Moment) -> Option<StepError> {
         let (since, last) = lock(&self.0).clone()?;
         Some(last.unwrap_or_else(|| StepError::possible(Cause::NoReply("reply".to_owned(), now.since(since)))))

@@ -27,9 +27,12 @@ use crate::base::random::HashMap;
 
 /// The signals that this process has received on one topic, as a rising count.
 ///
-/// A waiter reads [`count`](Self::count) before it sends an attempt, and later sleeps only while the count is
-/// unchanged. Replies and signals use different connections, so the signal of a release can arrive before the busy
-/// reply that preceded it. A waiter that read the count after that reply would miss the release.
+/// A waiter reads [`count`](Self::count) *before* it sends an attempt. After a busy reply, it sleeps only while the
+/// count is unchanged.
+///
+/// The order matters, because replies and signals use different connections. The holder may release just after the
+/// server has sent the busy reply, and that signal may arrive first. A waiter that read the count only after the reply
+/// would sleep although the lock is free.
 #[derive(Debug, Default)]
 pub(crate) struct Channel {
     name: Arc<str>,
@@ -116,8 +119,8 @@ impl Channel {
 
     /// Counts the messages that were 0.
     ///
-    /// A latch publishes 0 when it opens, and 1 when it is set again. The channel keeps only the last message, so a
-    /// waiter needs this count to notice the 0.
+    /// A latch publishes 0 when it opens, and 1 when it is set again. Both may arrive before a waiter wakes up, and the
+    /// channel keeps only the last message. The waiter then learns of the opening from this count.
     pub(crate) fn zeros(&self) -> u64 {
         self.zeros.load(Ordering::Acquire)
     }
@@ -205,7 +208,7 @@ pub(crate) enum Topic {
     ///
     /// Some objects wake each waiter separately, as a fair mutex does. `waiter` is then the owner id of that waiter.
     Change { waiter: Option<Owner> },
-    /// The lock was handed off to this process.
+    /// A remote hand-off to a waiter of this process, whose id is `process`. The signals are [`Notice`]s.
     Handoff { process: Arc<str> },
 }
 
@@ -222,9 +225,10 @@ impl Topic {
 pub(crate) enum Notice {
     /// The lock was handed off to this owner.
     Granted(Owner, RemoteGrant),
-    /// The lock was handed off to another process, which has this long to react.
+    /// The receiver should retry after this time, because the lock may then become free without a signal.
     ///
-    /// That process may be frozen, so the receiver of this notice should retry after that time.
+    /// For example, the lock was handed off to another process with a provisional lease of this length. If that process
+    /// is frozen, that lease simply expires, which publishes nothing.
     RetryAfter(Duration),
 }
 
@@ -238,11 +242,12 @@ pub(crate) struct RemoteGrant {
     pub(crate) life: Duration,
     /// When the provisional lease ends, by the store's clock. Only `outlasts` interprets it.
     pub(crate) ends: u64,
-    /// Computes how long the grant lasts after the waiter's last busy reply.
+    /// Computes how long the grant lasts, counted from the waiter's last request that found the lock busy.
     ///
-    /// A deadline must count from when a request was sent, but the waiter sent none for this grant. So the deadline is
-    /// derived from the earlier request that found the lock busy. The argument is the *stamp* of that busy reply: the
-    /// store's time when the request ran.
+    /// A deadline must count from when a request was sent, but the waiter sent none for this grant. So it counts from
+    /// that earlier request. The second argument is the *stamp* of the busy reply: the store's time when the request
+    /// ran. For example, if the stamp is 3 seconds before `ends`, the grant lasts for 3 seconds after that request was
+    /// sent.
     ///
     /// The function returns `None` if the grant looks stale or forged. A request must then confirm it.
     pub(crate) outlasts: fn(&Self, u64) -> Option<Duration>,
@@ -276,8 +281,8 @@ impl SignalTable {
         }
     }
 
-    /// A table that runs one task for each channel in use, on the runtime `keeper`. It aborts that task when the
-    /// channel's last subscription is dropped.
+    /// A table that runs one task for each channel in use, and aborts it when the channel's last subscription is
+    /// dropped. `keeper` is the runtime of the keeper's thread, on which the tasks run.
     pub(crate) fn with_tasks(
         keeper: &Handle,
         task: impl Fn(Arc<Channel>) -> BoxFuture<'static, ()> + Send + Sync + 'static,

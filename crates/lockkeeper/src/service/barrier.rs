@@ -59,8 +59,10 @@ pub(crate) enum BarrierEvent {
 impl BarrierParticipant {
     /// Arrives at the barrier in the background. `acts` says whether the participant has an action to run.
     ///
-    /// `has_timeout` says whether the caller has a wait timeout. If so, the task does not give up on an unreachable
-    /// server after `unreachable_after`. It retries until the caller leaves, as long as a retry is safe.
+    /// `has_timeout` says whether the caller has a wait timeout, which decides how long the task retries an unreachable
+    /// server. Without one, it gives up after the setting `unreachable_after`, ten seconds by default. With one, it
+    /// retries until the caller leaves, or until the server may have forgotten the request, so that a retry could run
+    /// it twice.
     #[inline]
     pub(crate) fn arrive(queue: &WaitQueue, parties: u32, lease: Terms, acts: bool, has_timeout: bool) -> Self {
         let WaitQueue { core, target, .. } = queue;
@@ -118,8 +120,9 @@ impl BarrierParticipant {
         let progress = core.timeout_at(core.clock_now().plus(NO_REPLY_AFTER), left).await;
         match progress {
             Some(Ended(result)) => result.map(BarrierEvent::Opened),
-            // The participant has left, so this is an ordinary timeout. `None` means that no failed requests are to
-            // blame, and `true` sets the error's `was_busy`.
+            // The server has confirmed that the participant left, so this is an ordinary timeout. The arguments say
+            // that no failed request is to blame (`None`), and that the caller was kept waiting by the barrier, not by
+            // a slow server (`true`).
             Some(_) => Err(core.deadline_error(target, "waiting", self.started, None, true)),
             // The server has not replied, so the round may or may not have opened.
             None => {
@@ -170,15 +173,16 @@ struct BarrierHeartbeat {
     lease: Terms,
     has_timeout: bool,
     should_open: SetOnce<()>,
-    /// Set when the caller leaves. The `Unflushed` in it delays the exit of the process until the participant and its
-    /// task are gone, so that the request to leave is still sent.
+    /// Set when the caller leaves. As long as the `Unflushed` in it exists, a thread that ends waits for it
+    /// (`flush.rs`). It is dropped with this struct, so the process does not exit before the request to leave is sent.
     should_leave: SetOnce<Option<Unflushed>>,
 }
 
 impl BarrierHeartbeat {
     /// Takes part in the round until it ends, the caller leaves or the keeper closes. Sends the progress to `report`.
     async fn run(&self, report: &watch::Sender<RoundProgress>) {
-        // The branch for leaving comes first. If the caller is already gone, its arrival must not open the round.
+        // The branch for leaving comes first. If the caller is gone before the task starts, the arrival must not be
+        // sent, because it could complete the round and let the others proceed.
         let result = tokio::select! {
             biased;
             _ = self.should_leave.wait() => {
@@ -190,8 +194,9 @@ impl BarrierHeartbeat {
             () = self.core.closes() => Err(Error::Closed),
             result = self.participate(report) => result,
         };
-        // After these results, the server has no registration of the participant. After any other error it may still
-        // have one, so the participant leaves.
+        // After these results the participant is in no round on the server: its round has opened or broken, or its
+        // arrival was rejected. After any other error it may still be in one. It then leaves, so that the others need
+        // not wait for its lease to expire.
         let is_unregistered = matches!(
             result,
             Ok(_) | Err(Error::BarrierBroken { .. } | Error::Invalid { .. } | Error::WrongKind { .. })
@@ -205,12 +210,13 @@ impl BarrierHeartbeat {
     /// Arrives, then sends heartbeats until the round ends.
     async fn participate(&self, report: &watch::Sender<RoundProgress>) -> Result<BarrierSeat, Error> {
         let (core, target, lease) = (&self.core, &self.arrival.target, self.lease.milliseconds);
-        // The watch sleeps until the barrier's next signal. It has no timeout (`None`), because the caller's side
-        // handles that by leaving.
+        // `watch` serves to sleep until the barrier's next signal. It needs no wait timeout (`None`). At that timeout
+        // the caller sets `should_leave`, and `run` then drops this future.
         let mut watch = Watch::new(core, target, None);
         let mut operation = self.arrival.clone();
         loop {
-            // Count the signals before the request, so that one which overtakes the reply still ends the pause below.
+            // Count the signals before the request. If the round ends right after the server has replied, its signal
+            // may arrive before that reply, and must still end the pause below.
             let seen = watch.signal_counts();
             let sent = core.clock_now();
             let state = self.ask(&operation).await;
@@ -254,9 +260,9 @@ impl BarrierHeartbeat {
     /// Sends an operation, and retries it until the server replies or the retry deadline passes.
     async fn ask(&self, operation: &Operation) -> Result<ParticipantState, StepError> {
         let core = &self.core;
-        // A caller with a wait timeout ends these retries itself, by leaving, so it gets an endless timeout here.
-        // `Unlimited` stands for a call without a wait timeout, which gives up once the server has been silent for
-        // `unreachable_after`.
+        // If the caller has a wait timeout, it ends these retries itself, by leaving. So they need no end of their own,
+        // hence `Duration::MAX`. Despite its name, `Unlimited` ends sooner. It stands for a call without a wait
+        // timeout, which gives up once the server has been silent for `unreachable_after`.
         let wait_timeout = if self.has_timeout {
             WaitTimeout::Within(Duration::MAX)
         } else {
@@ -270,8 +276,8 @@ impl BarrierHeartbeat {
 
     /// Leaves the barrier, and returns how the round ended if the server replies.
     ///
-    /// Unlike the release of a lock, this needs only one reply. The server remembers that the participant has left, and
-    /// does not admit a delayed arrival of it.
+    /// Revoking a lock takes releases until no delayed acquire can run any more. Here one reply is enough, because the
+    /// server remembers that the participant has left, and does not admit its delayed arrival.
     async fn leave(&self) -> Option<RoundProgress> {
         let (core, target, lease) = (&self.core, &self.arrival.target, self.lease.milliseconds);
         // Count this as a revocation, so that a closing keeper waits for it.
@@ -287,8 +293,9 @@ impl BarrierHeartbeat {
         match operate_until(core, ConnectionKind::Background, leave.clone(), retry_deadline).await {
             Ok(answer) => Some(match answer.reply.participant_state() {
                 ParticipantState::Opened(seat) => RoundProgress::Ended(Ok(seat)),
-                // Report a broken round only if no earlier request to leave is unanswered. Such a request may have
-                // broken the round itself, and the result is then `Left`.
+                // `Broken` normally means that the round had broken before this participant left. But if an earlier
+                // request to leave is unanswered (`is_open`), that request may have broken it. The result is then
+                // `Left`.
                 ParticipantState::Broken if !leave.requests.is_open() => RoundProgress::Ended(Err(self.broken())),
                 _ => RoundProgress::Left,
             }),

@@ -1,4 +1,7 @@
-//! The tokio runtime on which a keeper runs its background tasks. With a server, this is *the keeper's thread*.
+//! The tokio runtime on which a keeper runs its background tasks.
+//!
+//! A keeper that connects to a server runs it on a thread of its own, *the keeper's thread*. An *embedded* keeper,
+//! which has its store in memory, normally shares the user's runtime.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,16 +16,16 @@ use tokio::time::Sleep;
 
 /// Runs renewals, revocations and dispatchers.
 ///
-/// A keeper with a server gives its executor a thread of its own. Then neither blocking user code nor the end of the
-/// user's runtime can stop these tasks. An embedded keeper uses the runtime in which it was created, so that it follows
-/// a test that pauses that runtime's clock.
+/// On a thread of its own, neither blocking user code nor the end of the user's runtime can stop these tasks. An
+/// embedded keeper instead uses the runtime in which it was created. If a test pauses or advances that runtime's clock,
+/// the keeper's timers then follow.
 #[derive(Debug)]
 pub(crate) struct Executor {
     handle: Handle,
-    /// Ends the executor's own thread. `None` if the executor uses an existing runtime.
+    /// Notifying this ends the executor's own thread. `None` if the executor uses an existing runtime.
     stop: Option<Arc<Notify>>,
-    /// Whether a short task may begin on the thread that spawns it. True for the embedded engine, whose steps need no
-    /// I/O.
+    /// Whether [`spawn_short`](Self::spawn_short) first polls a task on the calling thread. True only for the embedded
+    /// engine, whose steps need no I/O, and so can finish in that first poll.
     is_eager: bool,
 }
 
@@ -69,11 +72,12 @@ impl Executor {
 
     /// Whether the executor sends requests to a server from its own thread.
     ///
-    /// Only then can another thread block until a release is answered, as it does before the process exits
-    /// (`service/flush.rs`). On a shared runtime, the blocked thread might be the one that has to send the release.
+    /// A thread that ends blocks until its releases are answered, so that the process does not exit before they are
+    /// sent (`service/flush.rs`). It may do so only if this is true. On a shared runtime, the blocked thread might be
+    /// the very one that has to send the releases.
     pub(super) const fn sends_from_own_thread(&self) -> bool {
-        // Only an executor with its own thread has `stop`. An eager one belongs to the embedded engine, which has no
-        // server.
+        // `stop` exists only if the executor has its own thread. `is_eager` stands for the embedded engine, which may
+        // have a thread too, but has no server.
         self.stop.is_some() && !self.is_eager
     }
 
@@ -85,7 +89,8 @@ impl Executor {
 
     /// Spawns a task that usually ends with its first request, such as a release.
     ///
-    /// An eager executor first polls the task on the calling thread, and spawns it only if it is not finished then.
+    /// With the embedded engine, the task is first polled on the calling thread, and spawned only if it is not finished
+    /// then. So a release usually takes effect before this call returns.
     pub(super) fn spawn_short(&self, mut task: BoxFuture<'static, ()>) {
         if !self.is_eager || (&mut task).now_or_never().is_none() {
             self.handle.spawn(task);
@@ -101,12 +106,13 @@ impl Executor {
         self.handle.spawn(work.boxed());
     }
 
-    /// Spawns a last task, which outlives this executor. A dropped keeper uses it to remove its session or process
-    /// record from the server.
+    /// Spawns a last task, and keeps the executor's thread running until that task is done.
     ///
-    /// Dropping the executor normally ends its thread. After this call, the thread ends when `work` is done.
+    /// Dropping the executor normally ends its thread at once. A keeper that is being dropped calls this first, so that
+    /// it can still remove its session or process record from the server.
     pub(super) fn stop_after(&mut self, work: impl Future<Output = ()> + Send + 'static) {
-        // The successor takes over `stop`, so it is the successor's drop that ends the thread.
+        // Dropping the executor that has `stop` ends the thread. So move `stop` from `self` into a second executor,
+        // which is dropped when `work` is done.
         let successor = Self {
             handle: self.handle.clone(),
             stop: self.stop.take(),
@@ -121,8 +127,9 @@ impl Executor {
     #[inline]
     pub(super) fn spawn_for_user(&self, work: BoxFuture<'static, ()>) -> JoinHandle<()> {
         match Handle::try_current() {
-            // Use the caller's runtime, unless that is the runtime of the keeper's own thread. A blocking call has
-            // entered that runtime, for example.
+            // The current runtime is usually the user's. But it may be that of the keeper's thread, for example because
+            // a call of the blocking API has entered it. The work then goes to that runtime's pool of blocking threads,
+            // as it does if there is no current runtime.
             Ok(current) if self.stop.is_none() || current.id() != self.handle.id() => current.spawn(work),
             _ => self.handle.spawn_blocking(|| Handle::current().block_on(work)),
         }

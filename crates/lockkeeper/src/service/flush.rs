@@ -4,12 +4,18 @@
 //! process. If `main` returned right after the drop, the release might never be sent, and the lock would stay until its
 //! lease expires.
 //!
-//! To *flush* is to wait for these releases. It is not enough to do that when the keeper is dropped, although
-//! [`FlushOnDrop`] does so as a fallback. A guard may outlive its keeper, and a static keeper is never dropped. Such a
-//! wait would also stall a runtime that keeps running. So a thread that has started a release waits for it when that
-//! thread ends, in the destructor of a thread-local value. This delays the exit, because the process runs the
-//! destructors of its main thread, and a tokio runtime waits for its workers. Windows is an exception, where only the
-//! fallback applies.
+//! To *flush* is to wait for these releases. Each thread that has started a release flushes when that thread ends, in
+//! the destructor of a thread-local value. This delays the exit, because the process runs the destructors of its main
+//! thread, and a tokio runtime waits for its workers when it shuts down.
+//!
+//! The obvious alternative is to flush when the keeper is dropped. [`FlushOnDrop`] does that too, but it is only a
+//! fallback, for these reasons:
+//!
+//! - A guard may outlive its keeper.
+//! - A keeper in a `static` is never dropped.
+//! - Waiting inside a task would stall a runtime that still has other work.
+//!
+//! On Windows, a thread cannot wait in such a destructor, so only the fallback applies.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -30,7 +36,9 @@ thread_local! {
     static OF_THREAD: RefCell<FlushAtThreadEnd> = const { RefCell::new(FlushAtThreadEnd(Vec::new())) };
 }
 
-/// The keepers for which a thread has started releases, each with the serial number of the latest.
+/// Flushes when its thread ends. It lists each keeper for which the thread has started releases.
+///
+/// A keeper numbers its releases with rising *serial numbers*. The list has that of this thread's latest release.
 struct FlushAtThreadEnd(Vec<(Weak<Flush>, u64)>);
 
 impl Drop for FlushAtThreadEnd {
@@ -43,7 +51,7 @@ impl Drop for FlushAtThreadEnd {
     }
 }
 
-/// The background releases of one keeper that await their first reply.
+/// Tracks the background releases of one keeper until their first reply. Threads do not wait for any later retries.
 #[derive(Debug)]
 pub(crate) struct Flush {
     /// How long after its start a release is waited for.
@@ -77,19 +85,22 @@ impl Flush {
 
     /// Whether this process is a forked child of the one that created the keeper.
     ///
-    /// A child must not wait. It has no keeper's thread, and that thread may have had the state locked during the fork.
+    /// A child must not flush, for two reasons. A fork does not copy the keeper's thread, so the releases would never
+    /// finish. And if that thread had `state` locked during the fork, it stays locked forever in the child.
     pub(crate) fn is_inherited(&self) -> bool {
         self.fork.clone().detected_fork()
     }
 
-    /// Registers a release. When the calling thread ends, it waits until the returned value is dropped.
+    /// Registers a release. The caller drops the returned value when the release is answered.
+    ///
+    /// If the calling thread ends before that, it waits, at most until `timeout` after the release began.
     ///
     /// Returns `None` if a timeout of zero has turned flushing off, or in a forked child.
     pub(crate) fn begin(self: &Arc<Self>) -> Option<Unflushed> {
         self.begin_within(Duration::ZERO)
     }
 
-    /// Like [`begin`](Self::begin), for a release that starts after up to `delay`.
+    /// Like [`begin`](Self::begin), for a release that may start up to `delay` later. Threads wait that much longer.
     pub(crate) fn begin_within(self: &Arc<Self>, delay: Duration) -> Option<Unflushed> {
         if self.timeout.is_zero() || self.is_inherited() {
             return None;
@@ -105,7 +116,8 @@ impl Flush {
 
     /// Makes the calling thread wait, when it ends, for the releases up to `serial`.
     fn wait_at_thread_end(self: &Arc<Self>, serial: u64) {
-        // Windows runs these destructors under its loader lock, where a thread must not wait for another.
+        // Windows runs thread-local destructors under a process-wide lock, the loader lock. Waiting for another thread
+        // there could deadlock.
         if !cfg!(windows) {
             // This fails only in a thread that is already ending.
             let _ = OF_THREAD.try_with(|keepers| {
@@ -117,8 +129,10 @@ impl Flush {
         }
     }
 
-    /// Stops waiting for releases, also for later ones. `Keeper::close` calls this, because its caller has already
-    /// chosen how long to wait.
+    /// Turns flushing off for good, and wakes the threads that are waiting.
+    ///
+    /// `Keeper::close` calls this. Its caller has already chosen how long to wait for the releases, and a flush would
+    /// wait beyond that time.
     pub(crate) fn give_up(&self) {
         lock(&self.state).has_given_up = true;
         self.changed.notify_all();
@@ -159,7 +173,8 @@ impl Drop for Unflushed {
 
 /// Makes the thread that drops the keeper's last clone wait for all releases so far.
 ///
-/// This covers the releases of threads that never end, and whose destructors therefore never run.
+/// This covers the releases of threads that are still running when the process exits. Their thread-local destructors
+/// never run, so they do not flush themselves.
 #[derive(Debug)]
 pub(crate) struct FlushOnDrop(pub(crate) Arc<Flush>);
 
@@ -169,9 +184,12 @@ impl Drop for FlushOnDrop {
             return;
         }
         let serial = lock(&self.0.state).last_serial;
-        // Blocking here could stall a runtime, so inside a task the wait is deferred to the end of the thread. Code
-        // that has a runtime but is no task, such as an async `main`, defers it only where the main thread can flush at
-        // its end.
+        // Blocking here could stall a runtime, so the wait is deferred to the end of the thread where possible:
+        //
+        // - Inside a task, it is always deferred.
+        // - In a runtime but outside a task, as in an async `main`, this may be the main thread. So the wait is
+        //   deferred only on systems where that thread can flush at its end.
+        // - Outside any runtime, the thread waits here.
         if tokio::task::try_id().is_some() || (MAIN_THREAD_FLUSHES && Handle::try_current().is_ok()) {
             self.0.wait_at_thread_end(serial);
         } else {

@@ -7,8 +7,10 @@
 //! This file uses these terms:
 //!
 //! - A *fixed* lease is one that is never renewed.
-//! - The *trusted* time of a grant or renewal is the part of its lease on which the holder may rely. It excludes an
-//!   allowance for clock drift, and the *margin* in which cancelled work can stop.
+//! - The *margin* is a time at the end of the lease that the holder does not use. Work that is cancelled at the
+//!   deadline can stop in that time, while the lock is still on the server.
+//! - The *trusted* time of a grant or renewal is the part of its lease on which the holder may rely: the lease minus
+//!   the margin and an allowance for clock drift.
 //! - `max_hold` is the user's optional cap on the total time of a hold, including renewals.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -63,15 +65,16 @@ pub(crate) struct Hold {
     pub(super) max_deadline: AtomicMoment,
     /// Whether the hold began with the short lease of a remote hand-off, and needs an early first renewal.
     pub(super) is_provisional: bool,
-    /// False from when a waiter is given a guard until its future is polled and takes it.
+    /// Whether the caller has received its guard. False while the guard waits for the caller's future to be polled.
     ///
-    /// The hold is not renewed during that time, because that future may never be polled again.
+    /// The hold is not renewed during that time. If that future were never polled again, renewals would keep the lock
+    /// forever for a caller that does not use it.
     pub(super) is_picked_up: AtomicBool,
     /// True while a read hold is being upgraded.
     ///
     /// The upgrade replaces the read hold on the server. A renewal may then find it gone, which is not a loss.
     pub(super) is_converting: AtomicBool,
-    /// When the next renewal is due. It is a part of the hold's key in the renewal schedule.
+    /// When the next renewal is due. The renewal schedule is sorted by this time, and uses it to find the hold.
     pub(super) renewal_due: AtomicMoment,
     /// Why the renewals are failing, so that the report of a loss can name the cause.
     pub(super) renewals: RenewalRecord,
@@ -79,7 +82,9 @@ pub(crate) struct Hold {
     pub(super) meters: Arc<Meters>,
     /// Detects a forked child, which inherits the memory, but not the lock.
     fork: forkguard::Guard,
-    /// The deadline that follows from the lease. The method `deadline` also takes the session into account.
+    /// The deadline that follows from the lease and `max_hold`.
+    ///
+    /// On a store with sessions, the session may end earlier. The method `deadline` takes that into account too.
     deadline: AtomicMoment,
     /// When the state becomes `Doubtful`, unless a renewal is confirmed first.
     doubtful_from: AtomicMoment,
@@ -95,7 +100,8 @@ impl Hold {
         static NEXT_SERIAL: AtomicU64 = AtomicU64::new(0);
         let (spec, since) = (&grant.attempt.spec, grant.since);
         let is_renewed = spec.terms.lease.is_renewed();
-        // Only a remote hand-off gives a renewed hold less than the usual trusted time.
+        // A grant normally has the trusted time of the whole lease. If a renewed one has less, it must come from a
+        // remote hand-off, which starts with only a part of the lease.
         let is_provisional = is_renewed && grant.trusted < spec.terms.trusted();
         let max_deadline = spec.max_hold.map_or(Moment::MAX, |span| since.plus(span));
         let doubtful_from = if is_provisional {
@@ -152,8 +158,8 @@ impl Hold {
             self.lose(self.why_expired(now));
         }
         let mut doubtful_from = self.doubtful_from.get();
-        // `session.since()` is the moment from which the session's timeout counts, and confirmed heartbeats move it. A
-        // session's heartbeat is overdue after half of that timeout, as a renewal is after half of the lease.
+        // On a store with sessions, the hold is also doubtful once the session's heartbeat is overdue, which is after
+        // half of the session's timeout. That timeout counts from `session.since()`, which confirmed heartbeats move.
         if let Some((session, _)) = &self.grant.session {
             doubtful_from = doubtful_from.min(session.since().plus(session.timeout / 2));
             if session.is_gone() {
@@ -161,8 +167,8 @@ impl Hold {
             }
         }
         match self.end.get() {
-            // A released hold reads as lost too. `LossReason` has no variant for a release, so the reason is
-            // `DeadlinePassed`.
+            // `loss` is `None` after a release. Such a hold must read as lost too, but `LossReason` has no variant for
+            // a release, so `DeadlinePassed` stands in.
             Some(loss) => HoldState::Lost(loss.clone().unwrap_or(LossReason::DeadlinePassed)),
             None if now >= doubtful_from => HoldState::Doubtful,
             None => HoldState::Held,
@@ -171,11 +177,13 @@ impl Hold {
 
     /// Explains why the deadline has passed.
     ///
-    /// If renewals or the session's heartbeats have been failing, that is the reason, unless a fixed lease has simply
-    /// run out.
+    /// - If a fixed lease has run out, the reason is `DeadlinePassed`. It would have ended even without any failure.
+    /// - Otherwise, if renewals or the session's heartbeats have been failing, it is `RenewalFailed` with their error.
+    /// - Without such a failure, it is `DeadlinePassed` too.
     #[cold]
     fn why_expired(&self, now: Moment) -> LossReason {
-        // The field `deadline` ignores the session, so this is false if only the session has run out.
+        // Whether a fixed lease has run out. This reads the field `deadline` and not the method, so it is false if only
+        // the session has run out.
         let is_used_up = !self.is_renewed() && now >= self.deadline.get();
         let of_session = self
             .grant
@@ -201,6 +209,9 @@ impl Hold {
     }
 
     /// The time after the deadline that is reserved for cancelled work to stop.
+    ///
+    /// The lease and the session each have a margin. Either may set the deadline, so only the smaller margin is
+    /// certain.
     pub(crate) fn margin(&self) -> Duration {
         let of_session = self.grant.session.iter().map(|(_, terms)| terms.effective_margin());
         of_session.fold(self.spec().terms.effective_margin(), Ord::min)
@@ -211,9 +222,10 @@ impl Hold {
         !self.fork.clone().detected_fork()
     }
 
-    /// Whether a release that is sent `now` still undoes the grant.
+    /// Whether a release that is sent `now` still undoes the grant, as is needed if the caller never takes its guard.
     ///
-    /// The permits of a counting semaphore have no owner, and the server remembers their grant only for a while.
+    /// That is always so for a hold with a lease. The permits of a counting semaphore have no owner, so the server can
+    /// undo their grant only while it still remembers the request, which is certain for `RETRY_WINDOW`.
     pub(super) fn can_be_undone(&self, now: Moment) -> bool {
         self.target().spec.is_leased() || now.since(self.grant.since) < RETRY_WINDOW
     }
@@ -274,7 +286,7 @@ impl Hold {
         }
     }
 
-    /// Makes the hold doubtful after a failover, until the new server confirms it.
+    /// Makes the hold doubtful until its next confirmed renewal, because the server may have lost it, as in a failover.
     pub(super) fn doubt(&self) {
         // This moment is always in the past.
         self.doubtful_from.set(Moment::from_nanos(0));
@@ -300,7 +312,8 @@ impl Hold {
         self.longest_lease_ms.load(Ordering::Acquire)
     }
 
-    /// How long the hold's previous request has waited. A slow server thereby gets a longer timeout for the next one.
+    /// Records how long the hold's previous request has waited. After a long wait, the next request gets a longer
+    /// timeout, so that it can succeed on a slow server.
     pub(super) fn pace(&self) -> &ReplyPace {
         &self.grant.attempt.step.requests.pace
     }
@@ -327,7 +340,8 @@ impl Hold {
     pub(super) fn release_step(&self) -> Release {
         let step = &self.grant.attempt.step;
         Release {
-            // An unanswered acquire may still add an entry to the server's queue, so the release removes it too.
+            // The lock is granted, but an earlier, unanswered acquire may still arrive and add this process to the
+            // server's queue of waiters. If that is possible, the release removes that entry too.
             queue_entry: step.queue_entry().filter(|_| self.grant.may_enqueue_late),
             // If the acquire showed no sign of other waiters, Redis may use a cheaper release.
             is_uncontended: step.is_uncontended(),

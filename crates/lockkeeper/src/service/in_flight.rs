@@ -1,7 +1,8 @@
 //! Tracks unfinished work, so that other code can wait for it.
 //!
-//! An attempt to acquire a name first waits for this keeper's [`InFlightReleases`] of that name. A closing keeper waits
-//! until each [`TaskCount`] is zero.
+//! - [`InFlightReleases`] has the keeper's unanswered releases. An attempt to acquire a name first waits for those of
+//!   that name.
+//! - A [`TaskCount`] counts background tasks. A closing keeper waits until they have ended.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,16 +15,18 @@ use crate::base::clock::Moment;
 use crate::base::name::Name;
 use crate::engine::Target;
 
-/// The releases that await their first reply, by name.
+/// The releases that await their first reply, by name. Later retries of a release are not tracked.
 ///
 /// A release and the next attempt to acquire may use different connections, so the server may run them in either order.
-/// A caller that drops a guard and calls `try_lock` could then find its own old lock busy. A direct attempt therefore
-/// waits for all earlier releases of its name, whichever kind of object sent them. For example, a writer waits for the
-/// release of a reader that was just dropped.
+/// A caller that drops a guard and calls `try_lock` could then find the lock busy with its own old hold. A direct
+/// attempt therefore waits for all earlier releases of its name.
+///
+/// The releases are listed by name and not by target, because two kinds of hold can share a name. For example, a writer
+/// must wait for the release of a read guard that was just dropped.
 #[derive(Debug, Default)]
 pub(super) struct InFlightReleases {
     next_serial: AtomicU64,
-    /// By name and serial number.
+    /// The key is the name and a serial number, which gives the order in which the releases began.
     releases: Mutex<BTreeMap<(Name, u64), Arc<ReleaseEvents>>>,
 }
 
@@ -37,8 +40,9 @@ struct ReleaseEvents {
 impl InFlightReleases {
     /// Registers a release until the returned value is dropped.
     ///
-    /// Attempts wait for the release only until `overdue`. An `unlock` sends its release from the caller's future,
-    /// which may never be polled again, and must not block the name forever.
+    /// Attempts wait for the release only until `overdue`. An `unlock` sends its release from the caller's future. If
+    /// the caller keeps that future but never polls it again, the registration stays, and would otherwise block the
+    /// name forever.
     pub(super) fn begin(self: &Arc<Self>, target: &Arc<Target>, overdue: Moment) -> PendingRelease {
         let serial = self.next_serial.fetch_add(1, Ordering::AcqRel);
         let events = Arc::new(ReleaseEvents {
@@ -71,8 +75,8 @@ impl Core {
     /// Waits for the releases of the target's name that are pending now. It ignores those that begin later.
     pub(super) async fn releases_settled(&self, target: &Target) {
         let mut before = self.releases.next_serial.load(Ordering::Acquire);
-        // Wait for the newest release first. It usually ends last, so the caller is rarely woken more than once, and
-        // needs no list of the others.
+        // Go from the newest release to the oldest. The newest usually ends last, so the others are gone by then, and
+        // the caller is woken only once.
         while let Some((serial, release)) = self.releases.latest(&target.name, before) {
             self.timeout_at(release.overdue, release.ended.wait()).await;
             before = serial;

@@ -26,17 +26,20 @@ use crate::error::{Error, InvalidInput, Refusal};
 const MIN_PERIOD: Duration = Duration::from_secs(1);
 const MAX_PERIOD: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 
-/// How early a call may come and still count for the period that is about to begin. It is at most a tenth of the
-/// period.
+/// How early a call may come and still count for the period that is about to begin.
 ///
-/// A timer for 12:00:00 may fire just before that time. The call would otherwise count for the previous period.
+/// A timer for 12:00:00 may fire just before that time. The call would otherwise count for the previous period. For
+/// periods under ten seconds, the allowance is a tenth of the period instead.
 const EARLY_TIMER_ALLOWANCE: Duration = Duration::from_secs(1);
 
-/// A mark expires after this many periods, so that a mark from a clock far ahead does not stop the job for good.
+/// A mark expires after this many periods.
+///
+/// A replica whose clock is a year ahead writes a mark for next year. If that mark never expired, all other replicas
+/// would skip the job until then.
 const PERIODS_PER_MARK: u32 = 3;
 
-/// The shortest TTL of a mark. If the period is short, a caller may be late by many periods, and must still find the
-/// mark.
+/// The shortest TTL of a mark. With a period of one second, a delayed caller can easily be more than three periods
+/// late. It must still find the mark, or it would run the job again.
 const MIN_MARK_TTL: Duration = Duration::from_secs(10 * 60);
 
 /// One call of a job. The period that it belongs to is chosen when the call begins, however long it then waits.
@@ -102,9 +105,11 @@ impl JobCall {
     /// job.
     pub(crate) async fn acquire(&self, request: &Request) -> Result<Option<Arc<GuardInner>>, Error> {
         let core = self.core();
-        // A retry deadline says when failed requests are no longer retried. The reads and the acquire each get a new
-        // one, but all of them end at the caller's wait timeout. Without a wait timeout, and for a try, `deadline` is
-        // `Moment::MAX`.
+        // A retry deadline says when failed requests are not retried any more. Each read of the mark and the acquire
+        // get their own, from this closure:
+        // - With a wait timeout, `deadline` is the end of that timeout, and all of them share it.
+        // - Without one, and for a try, `deadline` is `Moment::MAX`. Each then retries until the server has been silent
+        //   for too long.
         let deadline = core.settings.retry_deadline(request.wait_timeout, core.now()).deadline;
         let retry_deadline = || {
             core.settings
@@ -124,8 +129,9 @@ impl JobCall {
         match locked {
             // This read decides (`true`: under the lock). If the run is recorded, dropping the guard releases the lock.
             Ok(guard) => Ok((!self.is_recorded(true, retry_deadline()).await?).then_some(guard)),
-            // The run may have succeeded meanwhile, while other callers have kept the lock busy. So read the mark once
-            // more. A call with a wait timeout skips that, because it must not return late.
+            // The lock is busy, but the run may have succeeded since the first read, with other callers holding the
+            // lock afterwards. So read the mark once more, and skip the job instead of failing. A call with a wait
+            // timeout cannot do that, because it has used up its time.
             Err(busy) if busy.is_busy() && deadline == Moment::MAX => {
                 let is_recorded = self.is_recorded(false, retry_deadline()).await;
                 if is_recorded == Ok(true) { Ok(None) } else { Err(busy) }
@@ -136,8 +142,8 @@ impl JobCall {
 
     /// Returns a timeout error once the lock has been busy for one period. This bounds a call without a wait timeout.
     ///
-    /// It does not return while the cause of the wait is a slow or failing server. The wait queue reports that by
-    /// itself.
+    /// The wait may also be long because the server is slow or failing. This function then keeps waiting, and leaves it
+    /// to the acquire to report an unreachable server.
     async fn stays_busy(&self) -> Error {
         let (core, started) = (self.core(), self.core().now());
         let deadline = started.plus(self.period);
@@ -176,10 +182,10 @@ impl JobCall {
         }
     }
 
-    /// Raises the mark to the call's period. The caller cancels this future if the hold is lost.
+    /// Raises the mark to the call's period, and retries if that fails.
     ///
-    /// The retries also end after about one lease. A server may accept renewals and still refuse to write the mark, so
-    /// the hold might never be lost, and the retries would go on forever.
+    /// The caller cancels this future if the hold is lost. That alone might never end the retries, because a server may
+    /// accept renewals and still refuse to write the mark. So they also end after about one lease.
     pub(crate) async fn record(&self, guard: &GuardInner) -> Result<(), Error> {
         let (core, hold, now) = (self.core(), &guard.hold, self.core().now());
         let action = Action::RaiseMark {
@@ -218,7 +224,8 @@ impl Core {
     }
 }
 
-/// The start of the period that contains a Unix time, in milliseconds. `None` if no mark can hold it.
+/// The start of the period that contains a Unix time, in milliseconds. Periods count from the Unix epoch, so all
+/// replicas agree on them. `None` if the start is too large for a mark ([`MARK_LIMIT`]).
 fn period_start(time: Duration, period: Duration) -> Option<i64> {
     let nanoseconds = time.as_nanos() - time.as_nanos() % period.as_nanos();
     i64::try_from(nanoseconds / 1_000_000)
@@ -228,8 +235,8 @@ fn period_start(time: Duration, period: Duration) -> Option<i64> {
 
 /// Whether a failed write of the mark is retried.
 ///
-/// Without the mark, another replica runs the whole job again. So this accepts more errors than just the transient
-/// ones.
+/// Without the mark, another replica runs the whole job again. So besides transient errors, this also retries a write
+/// that too few Redis replicas have confirmed, and one that the server refused for lack of memory.
 fn is_worth_retrying(error: &StepError) -> bool {
     error.is_transient()
         || matches!(

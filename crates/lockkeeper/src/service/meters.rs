@@ -1,8 +1,11 @@
 //! The metrics of a keeper.
 //!
-//! Each event is counted twice: in the keeper's own totals, and through the facade of the `metrics` crate. The
-//! application installs a *recorder* behind that facade, such as a Prometheus exporter. It may do so after it has
-//! created the keeper, so [`Meters`] notices a new recorder and passes the earlier totals to it.
+//! Each event is counted in two places: in the keeper's own totals, and in the `metrics` crate. That crate is only a
+//! facade, which passes values on to the *recorder* that the application has installed, such as a Prometheus exporter.
+//! Until one is installed, a placeholder discards them.
+//!
+//! The application may install its recorder after it has created the keeper. So [`Meters`] notices a new recorder, and
+//! adds the totals so far to its counters.
 //!
 //! A test compares the table in `guide/observing.md` with this file.
 
@@ -17,18 +20,19 @@ use crate::error::{Error, LossReason};
 /// An event that the keeper counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Counted {
+    /// An acquiring call got its guard. `Busy`, `TimedOut` and `Failed` are the other ways in which such a call ends.
     Acquired,
     Busy,
     TimedOut,
     Failed,
     LocalHandoff,
     Revocation,
-    /// A hold was lost. The value is the label of the reason.
+    /// A hold was lost. The value names the reason, and becomes the counter's label `reason`.
     Lost(&'static str),
 }
 
 impl Counted {
-    /// Every event that has a counter, with one loss for each reason.
+    /// Every event that has a counter. `Lost` occurs once for each reason.
     fn all() -> impl Iterator<Item = Self> {
         use Counted::{Acquired, Busy, Failed, LocalHandoff, Lost, Revocation, TimedOut};
         let others = [Acquired, LocalHandoff, Busy, TimedOut, Failed, Revocation];
@@ -36,8 +40,9 @@ impl Counted {
     }
 }
 
-/// The counters and histograms of one recorder. They are cached, because looking one up costs more than a local
-/// hand-off.
+/// The counters and histograms of one recorder.
+///
+/// They are cached, because looking one up by its name would take longer than a whole local hand-off of a lock.
 #[derive(Debug)]
 pub(super) struct MetricHandles {
     /// One counter for each event, in the order of [`Counted::all`].
@@ -78,7 +83,8 @@ pub(crate) struct Meters {
     totals: Vec<AtomicU64>,
     /// The handles of the recorder that was current at the keeper's creation.
     first: MetricHandles,
-    /// The address of that recorder, if it may be the facade's placeholder for "none installed".
+    /// The memory address of that recorder if it may be the placeholder, and `None` if it is certainly a real one. Once
+    /// the current recorder has another address, a real one has been installed.
     placeholder: Option<usize>,
     /// The handles of the recorder that replaced the placeholder.
     later: OnceLock<MetricHandles>,
@@ -86,9 +92,9 @@ pub(crate) struct Meters {
 
 impl Meters {
     pub(super) fn new() -> Self {
-        // The facade does not report whether a recorder is installed. But its placeholder has size zero, so a recorder
-        // of that size may be the placeholder. Mistaking a real recorder for it is harmless, because nothing replaces a
-        // real one.
+        // The `metrics` crate does not report whether a recorder is installed. But its placeholder is a zero-sized
+        // type, so any recorder of size zero is assumed to be the placeholder. If it is in fact a real one, no harm is
+        // done. An installed recorder is never replaced, so `handles` keeps returning `first`.
         let placeholder = with_recorder(|recorder| (size_of_val(recorder) == 0).then(|| address_of(recorder)));
         Self {
             totals: Counted::all().map(|_| AtomicU64::new(0)).collect(),
@@ -118,8 +124,8 @@ impl Meters {
 
     pub(super) fn count(&self, event: Counted) {
         if let Some(index) = Counted::all().position(|known| known == event) {
-            // `handles` passes the totals to a new recorder. If the total rose first, that recorder would get this
-            // event twice.
+            // The order matters. If `handles` finds a new recorder, it copies the totals to it. Had the total risen
+            // first, that recorder would get this event twice: with the copy, and with the increment.
             self.handles().counters[index].increment(1);
             self.totals[index].fetch_add(1, Ordering::Relaxed);
         }
@@ -127,7 +133,8 @@ impl Meters {
 
     /// Counts an acquiring call that succeeded or ended with `error`.
     ///
-    /// The histogram of waits gets only the calls that got a guard, timed out or ran out of attempts.
+    /// `waited` goes into the histogram of waits only if the call got a guard, timed out or ran out of attempts. A try
+    /// that found the lock busy and a call that failed are only counted.
     pub(super) fn count_call(&self, error: Option<&Error>, waited: Duration) {
         match error {
             None => self.count(Counted::Acquired),

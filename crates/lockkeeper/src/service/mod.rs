@@ -76,20 +76,23 @@ pub(crate) struct Core {
     pub(crate) renewal: Arc<Renewal>,
     /// The background tasks that are revoking an owner id or leaving a barrier.
     pub(crate) revocations: Arc<TaskCount>,
-    /// The heartbeat tasks of barrier participants. They leave their barriers when the keeper closes.
+    /// The tasks that send the heartbeats of callers who wait at a barrier. When the keeper closes, each of these tasks
+    /// takes its participant out of the barrier.
     pub(crate) barrier_waits: Arc<TaskCount>,
     /// Delays the exit of the process until the background releases are answered.
     pub(crate) flush: Arc<Flush>,
-    /// The description of this process that is stored on the server.
+    /// This keeper's process record on the server.
     pub(crate) own_record: Arc<OwnRecord>,
+    /// The process records of other keepers that were read from the server.
     process_cache: Mutex<ProcessCache>,
+    /// The background lookups that find out who holds a lock, so that a timeout error can name the holder.
     holder_lookups: Mutex<Vec<HolderLookup>>,
-    /// The latest transient error of any request.
+    /// The latest transient error of any request. The CLI uses it to say why a call is still waiting.
     pub(crate) last_failure: Mutex<Option<StepError>>,
     /// The background searches of callers that wait for any one of several mutexes.
     searches: Searches,
-    /// The tasks that run the user's work for a call of `carry`, which finishes that work even if the caller is
-    /// cancelled.
+    /// The tasks that run the user's work under a lock for the public `carry` methods. Such a task finishes the work
+    /// even if its caller is cancelled.
     pub(crate) carried: Arc<TaskCount>,
     /// The tasks that record the success of a job, and then release its lock.
     pub(crate) recordings: Arc<TaskCount>,
@@ -107,11 +110,14 @@ pub(crate) struct Core {
 
 /// The source of time for one keeper: real time with a server, or the virtual time of the embedded engine.
 ///
-/// Tests move virtual time in jumps. A jump over a due renewal would let a held lock expire. Time must also not advance
-/// while a thread in a blocking call is still running. So the services announce both renewals and such threads to the
-/// time source.
+/// Tests move virtual time in jumps, and two things could go wrong with that. The services announce both to the time
+/// source:
+///
+/// - A jump over a due renewal would let a held lock expire (`expect_renewal`).
+/// - A thread in one of the blocking calls may still be working, and time must not advance until it waits
+///   (`add_thread`).
 pub(crate) trait Timebase: fmt::Debug + Send + Sync {
-    /// Reads the deadline clock, after running any renewals that a jump has passed.
+    /// Reads the deadline clock. If virtual time has jumped over some renewals, this runs them first.
     fn now(&self) -> Moment;
 
     /// Reads the wall clock, which the periods of jobs follow.
@@ -119,7 +125,7 @@ pub(crate) trait Timebase: fmt::Debug + Send + Sync {
         unix_time()
     }
 
-    /// A timer for `moment`. It may fire early.
+    /// A timer for `moment`. It may fire early, so the caller must check the clock and sleep again.
     fn timer(&self, moment: Moment, executor: &Executor) -> BoxFuture<'_, ()>;
 
     /// Announces that a renewal is due at this time.
@@ -146,7 +152,8 @@ impl Timebase for RealTime {
 /// The timeouts and options of a keeper.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
-    /// The addresses in the URL, for errors that no single connection reports.
+    /// The addresses in the URL. An error names them if it comes from no particular connection, as when a call gives up
+    /// because no reply has arrived.
     pub(crate) servers: String,
     pub(crate) prefix: Prefix,
     /// The layout of mutexes and jobs whose handles set none.
@@ -164,25 +171,28 @@ pub(crate) struct Settings {
     pub(crate) pickup_timeout: Duration,
     /// How long a fair mutex keeps the queue entry of a waiter that has stopped sending requests.
     pub(crate) fair_grace: Duration,
-    /// How long this process leaves a contended lock to others after using up its hand-off budget.
+    /// How long this process pauses its attempts on a contended lock after using up its hand-off budget, so that other
+    /// processes get the lock. This pause is local, and is not the yield that the release script makes.
     pub(crate) yield_time: Duration,
     /// The longest sleep between two attempts of a waiter whose subscription to signals is confirmed.
     pub(crate) recheck: Duration,
     /// The longest sleep of a waiter without a confirmed subscription.
     pub(crate) recheck_unsubscribed: Duration,
-    /// The longest sleep in the plain layout, where other clients release without a signal.
+    /// The longest sleep of a waiter for a mutex in the plain layout. Other libraries release such a lock without a
+    /// signal, so only a retry finds it free.
     pub(crate) recheck_plain: Duration,
     /// Whether the keeper writes its process record.
     pub(crate) records_process: bool,
-    /// How long after a key's TTL a waiter retries. Redis keeps a key through its last millisecond.
+    /// How long after the holder's TTL has run out a waiter retries. Redis keeps a key through its last millisecond, so
+    /// a retry exactly at that time would still find the lock busy.
     pub(crate) expiry_delay_ms: u64,
 }
 
 impl Settings {
     /// The retry deadline of a call that began at `started`.
     ///
-    /// A call with a wait timeout retries until that timeout. Other calls retry until the server has been silent too
-    /// long.
+    /// A call with a wait timeout retries until that timeout. A try, and a call that waits without a timeout, retry
+    /// until the server has been silent for too long.
     pub(crate) fn retry_deadline(&self, wait_timeout: WaitTimeout, started: Moment) -> RetryDeadline {
         match wait_timeout {
             WaitTimeout::Try => RetryDeadline::for_silence(self.response_timeout.min(self.unreachable_after), started),
@@ -202,9 +212,9 @@ pub(crate) struct HandoffBudget {
 impl HandoffBudget {
     /// The number of fencing tokens to reserve for local hand-offs.
     ///
-    /// Tokens follow the server's time in microseconds. So the block has at most one token for each microsecond of the
-    /// budget. A larger block could be used up faster than that clock advances, and the tokens of a contended lock
-    /// would run ahead of it.
+    /// On Redis, tokens are the server's time in microseconds, and reserving 1,000 of them uses up the next
+    /// millisecond. So the block has at most one token for each microsecond of the budget. With larger blocks, a
+    /// contended lock would reserve tokens faster than time passes, and they would run ever further ahead of the clock.
     fn block(&self) -> u32 {
         let microseconds = u32::try_from(self.time.as_micros()).unwrap_or(u32::MAX);
         self.count.min(microseconds).max(1)
@@ -212,8 +222,8 @@ impl HandoffBudget {
 }
 
 impl Default for HandoffBudget {
-    /// The default time is well below [`Settings::yield_time`], so that several other processes can each use their
-    /// budget while one pauses.
+    /// The default time is well below [`Settings::yield_time`], the pause of a process that has used up its budget. So
+    /// during that pause, several other processes can each have the lock for a whole budget.
     fn default() -> Self {
         Self {
             count: 4_000,
@@ -324,17 +334,18 @@ impl Core {
 
     /// When a lease of `lease_ms` has certainly expired, if no further request is sent for it.
     fn latest_expiry(&self, lease_ms: u64) -> Moment {
-        // An unanswered request may still run, and restart the lease, until its timeout. Timeouts grow with the
-        // previous request's wait, so `Duration::MAX` gives the longest one.
+        // An unanswered request may still run, and restart the lease, until its timeout. `timeout_after` gives the
+        // timeout of a request from how long the previous one took. Passing `Duration::MAX` for that yields the longest
+        // timeout that any request can have had.
         let lease = Duration::from_millis(lease_ms);
         let longest_timeout = timeout_after(Duration::MAX, self.settings.response_timeout, lease);
         self.clock_now().plus(longest_timeout).plus(lease)
     }
 
-    /// Starts a task with the user's work.
+    /// Starts a task with the user's work, for the public `carry` methods.
     ///
-    /// The task counts in [`carried`](Self::carried) of this keeper, and of the `others` whose locks it also uses. A
-    /// keeper that is listed several times counts it once.
+    /// The work may run under a set of locks from several keepers, which are this one and the `others`. The task counts
+    /// once in [`carried`](Self::carried) of each, even if a keeper is listed several times.
     #[inline]
     pub(crate) fn carry(&self, others: &[Arc<Self>], task: BoxFuture<'static, ()>) -> JoinHandle<()> {
         let mut counts = vec![&self.carried];

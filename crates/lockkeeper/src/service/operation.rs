@@ -1,7 +1,9 @@
 //! Sends the steps that acquire nothing, such as counting down a latch or inspecting a name.
 //!
-//! These steps need no wait queue and no guard. The handles call [`operate`], which retries, or [`ask_once`], which
-//! does not.
+//! These steps need no wait queue and no guard. There are two ways to send one:
+//!
+//! - [`operate`] retries. It is for operations, such as counting down.
+//! - [`ask_once`] does not retry. It is for inspections and forced releases.
 
 use std::sync::Arc;
 
@@ -17,11 +19,14 @@ use crate::base::timeouts::RetryDeadline;
 use crate::engine::{Action, Answer, ConnectionKind, Operation, Outcome, StepError, Target, TypedStep};
 use crate::error::Error;
 
-/// Performs an operation, and retries it until the server has been unreachable for the keeper's setting
-/// `unreachable_after`.
+/// Performs an operation, and retries it after transient failures.
+///
+/// It gives up once the server has been unreachable for as long as the keeper's setting `unreachable_after` says.
 ///
 /// All retries carry the same idempotency key, so the operation takes effect at most once. If the future is dropped, it
-/// is unknown whether the operation ran. `doing` names the action in an error message.
+/// is unknown whether the operation ran.
+///
+/// `doing` describes the action in error messages, as in "removing a latch".
 pub(crate) async fn operate(
     core: &Arc<Core>,
     target: &Arc<Target>,
@@ -43,9 +48,9 @@ type OperationFuture<'a> = BoxFuture<'a, Result<Answer<Outcome>, FailureStreak>>
 
 /// Like [`operate_until`], but respects the limit on requests in flight (`service/traffic.rs`).
 ///
-/// Each request needs a *slot*, a permit that counts against that limit. Normally a *direct slot* is free, and the
-/// caller's own future sends the operation. In a burst, the operation *overflows*: it moves to the keeper's thread, and
-/// waits there for its turn to get a slot.
+/// Each request needs a *slot*, a permit that counts against that limit. Normally one of the *direct slots* is free,
+/// which are for requests that callers send from their own futures. In a burst none is free, and the operation
+/// *overflows*: it moves to the keeper's thread, and waits for a slot there (`Core::turn`).
 #[inline]
 pub(super) fn operate_in_turn(
     core: &Arc<Core>,
@@ -85,7 +90,10 @@ pub(super) fn operate_until(
     })
 }
 
-/// Performs a step once, without retries. It serves inspections and forced releases, whose result an operator checks.
+/// Performs a step once, without retries.
+///
+/// It serves inspections and forced releases. These are an operator's tools, and the operator decides whether to try
+/// again after an error.
 ///
 /// `doing` names the action in an error message. `wanted` is the kind of object that the caller expects, for the error
 /// if the name holds another kind.

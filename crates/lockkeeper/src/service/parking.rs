@@ -1,7 +1,12 @@
 //! Runs the library's futures for the blocking API.
 //!
 //! A blocking call polls the same future as its async counterpart, on the calling thread. Between two polls the thread
-//! is parked. The keeper's executor drives the timers and connections, so the caller needs no runtime.
+//! is parked. The keeper's `Executor`, the runtime of its background thread, drives the timers and connections. So the
+//! caller needs no runtime of its own.
+//!
+//! Tests can run a keeper in *virtual time*, a clock that they advance themselves. That clock must not advance while a
+//! thread in a blocking call has work to do, or the call could time out only because its thread was slow. So each such
+//! thread shows whether it is busy, in a `ParkedThread`.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -22,7 +27,10 @@ pub(crate) fn block_on<F: Future>(core: &Core, future: F) -> Result<F::Output, E
     Ok(run(&core.executor, Some(core), pin!(future)))
 }
 
-/// Like [`block_on`] for a future that consumes `value`. Returns the value if this thread must not block.
+/// Like [`block_on`], for a future that `work` builds from `value`.
+///
+/// If this thread must not block, `value` is returned with the error. For example, the caller of a rejected upgrade
+/// thus gets its read guard back.
 pub(crate) fn block_on_with<T, F: Future>(
     core: &Core,
     value: T,
@@ -58,8 +66,7 @@ fn park_on(executor: &Executor, core: Option<&Core>, poll: &mut dyn FnMut(&mut C
         is_polling: AtomicBool::new(true),
     });
     if let Some(core) = core {
-        // Tests can run a keeper in *virtual time*, which they advance themselves. It must not advance while this
-        // thread has work, so register the thread. In real time this does nothing.
+        // Let virtual time see whether this thread is busy. In real time this does nothing.
         core.time.add_thread(&parked);
     }
     let waker = Waker::from(Arc::clone(&parked));
@@ -68,22 +75,26 @@ fn park_on(executor: &Executor, core: Option<&Core>, poll: &mut dyn FnMut(&mut C
         while !parked.woken.load(Ordering::Acquire) {
             thread::park();
         }
-        // Set `is_polling` before `woken` is cleared. Otherwise virtual time could see the thread as idle in between.
+        // The thread counts as busy while either flag is set. So set `is_polling` before clearing `woken`. In the other
+        // order, virtual time could find both flags clear, and advance.
         parked.is_polling.store(true, Ordering::Release);
         parked.woken.swap(false, Ordering::AcqRel);
     }
 }
 
-/// A thread in a blocking call, and its waker. The virtual time of tests reads the flags, because it may advance only
-/// while the thread is idle.
+/// A thread in a blocking call. It is also the waker of that call's future.
 pub(crate) struct ParkedThread {
     thread: Thread,
+    /// Set by the waker, and cleared just before the next poll.
     woken: AtomicBool,
+    /// False while the thread waits to be woken. Only virtual time reads this.
     is_polling: AtomicBool,
 }
 
 impl ParkedThread {
-    /// Whether the thread is polling its future or is about to. Always false if the thread asks about itself.
+    /// Whether the thread is polling its future or is about to, so that virtual time must wait for it.
+    ///
+    /// It is false if the thread asks about itself. The thread that advances the time would otherwise wait for itself.
     pub(crate) fn is_busy_elsewhere(&self) -> bool {
         let is_busy = self.woken.load(Ordering::Acquire) || self.is_polling.load(Ordering::Acquire);
         is_busy && self.thread.id() != thread::current().id()
@@ -99,10 +110,12 @@ impl Wake for ParkedThread {
 
 /// Fails inside a tokio task, where blocking would stall the other tasks of the thread.
 ///
-/// The presence of a runtime does not decide this, because code in `spawn_blocking` and `block_in_place` has one and
-/// may block. The difference is tokio's cooperative budget: the number of operations that a task may do in one poll.
-/// Outside a task it is unlimited. So this function tries to exhaust that budget with *probes*, each of which takes one
-/// unit, and then restores it.
+/// It is not enough to check for a current runtime, because code in `spawn_blocking` and `block_in_place` has one and
+/// may block. What differs is tokio's *cooperative budget*, the number of operations that a task may do in one poll. It
+/// is limited inside an async task, and unlimited everywhere else.
+///
+/// So this function takes one unit of the budget after another, each with a *probe*. If the budget runs out, the thread
+/// is in a task. Afterwards the function gives the units back.
 pub(crate) fn check_may_block() -> Result<(), Error> {
     /// More than tokio's budget for one poll.
     const MAX_PROBES: usize = 256;

@@ -29,10 +29,11 @@ const RECORD_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after a transient failure to write the record.
 const RECORD_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// The lease that the record's TTL covers from the start: one hour.
+/// The shortest lease that the record's TTL covers: one hour.
 ///
 /// The record *covers* a lease if it outlives that lease, so that a crashed holder can be named for as long as its lock
-/// exists. A longer lease needs another write of the record, which this minimum makes rare.
+/// exists. A lease that is not yet covered causes an extra write of the record, with a longer TTL. This minimum makes
+/// such writes rare.
 const MIN_COVERED_LEASE_MS: u64 = 60 * 60 * 1_000;
 
 /// The longest lease that the record's TTL covers: 30 days.
@@ -44,17 +45,17 @@ const RECORD_EXTRA_TTL: Duration = Duration::from_secs(10 * 60);
 /// How long replies about other processes are reused.
 const CACHE_TTL: Duration = Duration::from_secs(2);
 
-/// The most records that are read for the holders of one object, and again for its waiters.
+/// The most records that one call of `describe` reads. Any further holders or waiters stay without a description.
 const MAX_RECORD_READS: usize = 256;
 
 /// Controls the task that writes the record of this process.
 #[derive(Debug, Default)]
 pub(crate) struct OwnRecord {
-    /// The longest lease that this keeper has used, or 0 while none has exceeded [`MIN_COVERED_LEASE_MS`].
+    /// The longest lease that this keeper has used. It stays 0 until a lease exceeds [`MIN_COVERED_LEASE_MS`].
     longest_lease_ms: AtomicU64,
     /// Wakes the task, so that it writes the record with a longer TTL.
     changed: Notify,
-    /// Whether the server may have the record.
+    /// Whether the task has started, so that the server may have a record that `leave_server` must remove.
     exists: AtomicBool,
 }
 
@@ -78,10 +79,11 @@ pub(super) struct ProcessCache {
     expires: Option<Moment>,
     /// `None` for a process without a readable record.
     records: HashMap<ProcessId, Option<ProcessRecord>>,
-    /// The results of `check_processes`: whether each process is connected to the server. `None` if that is unknown.
+    /// The results of `check_processes`: the description of each process, including whether it is connected to the
+    /// server. `None` if that is unknown.
     ///
-    /// The server's whole list of connected processes is not cached. A process that connected later would wrongly
-    /// appear disconnected.
+    /// Only the processes that were asked about are cached, not the server's whole list of connected ones. A process
+    /// that connected later would be missing from a cached list, and would wrongly appear disconnected.
     checked: HashMap<ProcessId, Option<Process>>,
 }
 
@@ -123,7 +125,8 @@ impl Core {
     pub(crate) fn leave_server(&self) -> Option<BoxFuture<'static, ()>> {
         let engine = Arc::clone(&self.engine);
         let has_record = self.own_record.exists.swap(false, Ordering::AcqRel);
-        // An engine with sessions returns its own clean-up. For the others, only the record needs to be removed.
+        // An engine with sessions closes them, which also deletes the process record. Any other engine returns `None`,
+        // and the record must then be removed with a request.
         self.engine.close().or_else(|| {
             // Rewriting the record with a TTL of 1 ms removes it, and needs no permission to delete. The timeout is
             // short, because the record expires anyway.
@@ -166,16 +169,19 @@ impl Core {
         }
     }
 
-    /// Returns the description of each process, or `None` if it is unknown whether the process is connected.
+    /// Finds out whether each of these processes is connected to the server.
+    ///
+    /// Returns each one's description with its field `connected` set, or `None` if that could not be determined.
     async fn check_processes(&self, ids: HashSet<ProcessId>) -> HashMap<ProcessId, Option<Process>> {
         let list = self.ask_processes(ProcessRequest::ListConnected).await;
-        // A process is disconnected if a complete list lacks it. Its description then comes from its record.
+        // The list may be incomplete, for example if one master of a cluster has not replied. Only a process that is
+        // missing from a complete list counts as disconnected. The list has no description of it, so read its record.
         let is_absent = |id: &ProcessId| list.is_complete && !list.records.contains_key(id);
         let absent = self.records(ids.iter().copied().filter(is_absent).collect()).await;
         let check = |id| {
             let listed = list.records.get(&id);
-            // `is_listable` says that the list can recognise the process's connections. Otherwise the list proves
-            // nothing.
+            // On Redis, the list recognises a process by the names of its connections. If the server did not let it set
+            // those names, it is not `is_listable`, and is missing from the list even while it is connected.
             let record = listed.or(absent.get(&id)).filter(|record| record.is_listable)?;
             Some(Process {
                 connected: Some(listed.is_some()),

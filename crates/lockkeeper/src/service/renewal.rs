@@ -4,11 +4,15 @@
 //! task on the keeper's thread, the *driver*, sleeps until the first is due. It then renews all holds that are due or
 //! almost due in *batches*, so that many holds cost few requests.
 //!
-//! A confirmed renewal moves the hold's deadline. A failed one is retried until that deadline, at which the hold is
-//! lost. After a failover, the new server may lack some holds. So all holds become *doubtful*, a state which tells
-//! their holders that the lock is unconfirmed. They are renewed at once to find out which still exist.
+//! A successful renewal moves the hold's deadline. A failed one is retried until that deadline, at which the hold is
+//! lost.
 //!
-//! A *fixed lease* is one that the user has chosen not to renew. Its hold gets a request only for such a confirmation.
+//! After a failover, the new server may lack some holds. So all holds become *doubtful*, a state which tells their
+//! holders that the lock may be gone. They are then *confirmed*: a renewal is sent at once to find out which still
+//! exist.
+//!
+//! A *fixed lease* is one that the user has chosen not to renew. It gets a request only to confirm it after a failover,
+//! and that request does not extend it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -44,9 +48,9 @@ type BatchAnswer = Result<Answer<Vec<Result<Renewed, StepError>>>, StepError>;
 
 /// The renewal schedule of one keeper.
 ///
-/// In real time, the driver ([`drive`](Self::drive)) runs on the keeper's thread. Tests with the embedded engine can
-/// use *virtual time*, which moves in jumps. That clock calls [`renew_at`](Self::renew_at) for each due time that it
-/// passes.
+/// Normally the driver ([`drive`](Self::drive)) runs on the keeper's thread. A test with the embedded engine can
+/// instead use *virtual time*, a clock that the test advances in jumps. That clock takes the driver's place, and calls
+/// [`renew_at`](Self::renew_at) for each due time that a jump passes.
 #[derive(Debug)]
 pub(crate) struct Renewal {
     engine: Arc<dyn Engine>,
@@ -55,6 +59,7 @@ pub(crate) struct Renewal {
     response_timeout: Duration,
     /// The holds in order of their due time; see [`key_of`].
     holds: Mutex<BTreeMap<(Moment, u64), Arc<Hold>>>,
+    /// Whether the engine reports failovers. The stores with sessions report a lost session as one.
     can_fail_over: bool,
     /// Counts failovers, so that a batch can tell whether one happened while its request was in flight.
     failovers: AtomicU64,
@@ -86,7 +91,10 @@ impl Renewal {
         })
     }
 
-    /// Whether the hold belongs on the schedule. A fixed lease is there only to be confirmed after a failover.
+    /// Whether the hold belongs on the schedule.
+    ///
+    /// A renewed lease always does. A fixed lease does only if there can be a failover, after which it must be
+    /// confirmed. The permits of a counting semaphore have no lease at all (`is_leased`), and never do.
     fn tracks(&self, hold: &Hold) -> bool {
         hold.is_renewed() || (self.can_fail_over && hold.target().spec.is_leased())
     }
@@ -101,9 +109,11 @@ impl Renewal {
             let hold = Arc::downgrade(hold);
             let clock = Arc::clone(self.engine.clock());
             removal.receive_with(move || {
-                // If the deadline has already passed, that stays the reason of the loss. During an upgrade from a read
-                // lock to a write lock (`is_converting`), the removal of the read hold is expected. If the upgrade
-                // fails without effect, it calls `add` again, which repeats this check.
+                // The removal makes the hold lost, with two exceptions:
+                //
+                // - The hold is lost already, as when its deadline has passed. That stays the reason of the loss.
+                // - It is a read hold that is being upgraded to a write hold (`is_converting`), which is expected to
+                //   remove it. If the upgrade fails without effect, it calls `add` again, which repeats this check.
                 let is_held = |hold: &Arc<Hold>| !hold.is_lost(Moment::of(&*clock));
                 if let Some(hold) = hold.upgrade().filter(is_held)
                     && !hold.is_converting.load(Ordering::Acquire)
@@ -114,14 +124,14 @@ impl Renewal {
         }
         let since = hold.grant.since;
         if hold.is_provisional {
-            // A remote hand-off starts with a short provisional lease, which needs an early renewal. The short delay
-            // saves that request if the holder unlocks quickly.
+            // The lock came by a remote hand-off, so it has only a short provisional lease, and needs a renewal right
+            // away. Waiting for `BATCH_WINDOW` first saves that request if the holder unlocks quickly.
             self.schedule(hold, since.plus(BATCH_WINDOW));
         } else {
             self.schedule(hold, next_due(hold, since));
         }
-        // The granting server may have been replaced while its reply was in flight. `failed_over` has then missed this
-        // hold, so confirm it here.
+        // `since` is when the acquire was sent. If a failover has happened since then, the grant may come from the old
+        // server. The hold was not on the schedule yet, so `failed_over` has missed it. Confirm it here.
         if self.can_fail_over && since <= self.last_failover.get() {
             self.remove(hold);
             self.reconfirm(hold, self.clock_now());
@@ -143,8 +153,8 @@ impl Renewal {
         self.failovers.fetch_add(1, Ordering::AcqRel);
         let mut holds = lock(&self.holds);
         for hold in std::mem::take(&mut *holds).into_values() {
-            // With sessions, the event is the loss of one session. Holds in a session that is still alive are not
-            // affected.
+            // On a store with sessions, a "failover" is the loss of one session. It does not affect the holds of other
+            // sessions that are still alive. A hold without a session, as on Redis, is always affected.
             let session = hold.grant.session.as_ref();
             if session.is_none_or(|(session, _)| session.time_left(now).is_zero()) {
                 hold.doubt();
@@ -165,7 +175,8 @@ impl Renewal {
         loop {
             disconnections.notified().await;
             let now = self.clock_now();
-            // Take the holds that are not yet due. Renewed ones become due now, and fixed leases keep their time.
+            // Take the holds that are not yet due. Those with a renewed lease become due now. Those with a fixed lease
+            // go back unchanged.
             let not_due = lock(&self.holds).split_off(&(now, 0));
             for ((due, _), hold) in not_due {
                 self.schedule(&hold, if hold.is_renewed() { now } else { due });
@@ -183,12 +194,14 @@ impl Renewal {
     /// Puts a hold on the schedule, and wakes the driver if the hold is due earlier than the driver would wake.
     fn schedule(&self, hold: &Arc<Hold>, mut due: Moment) {
         if hold.is_renewed() {
-            // The user's `max_hold` ends the hold at `max_deadline`. The driver must wake then, to mark it as lost.
+            // The user may limit a hold's total duration with `max_hold`, which runs out at `max_deadline`. The driver
+            // must wake then, to mark the hold as lost.
             due = due.min(hold.max_deadline.get());
         }
         let mut holds = lock(&self.holds);
-        // A hold is marked as ended before it is removed from the schedule. Checking under the lock therefore ensures
-        // that a late reply never puts a removed hold back.
+        // A hold may end while its renewal is in flight, and the reply must not put it back on the schedule. A hold is
+        // marked as ended before `remove` takes this lock. So either this check sees the mark, or `remove` runs after
+        // the insertion below.
         if !hold.is_live() {
             return;
         }
@@ -199,13 +212,15 @@ impl Renewal {
             self.wake.notify_one();
         }
         drop(holds);
+        // A virtual clock must know the due time, so that its next jump does not skip it.
         self.time.expect_renewal(due);
     }
 
     /// Decides when the driver wakes next.
     ///
-    /// A planned time is kept even if its hold has ended. Later holds are usually due after that time, so they need not
-    /// wake the driver. If the plan were cleared, each short hold would wake the keeper's thread.
+    /// A planned time is kept even if the hold for which it was planned has ended. Suppose that a caller locks and
+    /// unlocks in a loop. Each new hold is due after the planned time, so `schedule` need not wake the driver. If the
+    /// plan were cleared with each unlock, every lock would wake the keeper's thread.
     fn plan_wake(&self, now: Moment) -> Moment {
         let holds = lock(&self.holds);
         let mut next = holds.keys().next().map_or(Moment::MAX, |(due, _)| *due);
@@ -216,7 +231,8 @@ impl Renewal {
         next
     }
 
-    /// Takes the holds that are due within their `window` off the schedule, and returns those to renew.
+    /// Takes the holds that are due off the schedule, and returns those to renew. `window` says how long before its due
+    /// time a hold may be taken.
     fn take_due(&self, now: Moment, window: fn(&Hold) -> Duration) -> Vec<Arc<Hold>> {
         let mut due = Vec::new();
         let mut holds = lock(&self.holds);
@@ -228,8 +244,9 @@ impl Renewal {
         }
         drop(holds);
         due.retain(|hold| !hold.is_lost(now));
-        // A waiter picks up its guard when its future is next polled, which may never happen. So the hold is not
-        // renewed before that. If the waiter never takes the guard, the wait queue hands the lock off or releases it.
+        // A waiter that was granted the lock *picks up* its guard when its future is next polled. That may never
+        // happen, and renewals would then keep an unused lock forever. So such a hold is only checked again later. If
+        // the waiter never takes the guard, the wait queue hands the lock off or releases it.
         for hold in due.extract_if(.., |hold| !hold.is_picked_up.load(Ordering::Acquire)) {
             self.schedule(&hold, now.plus(retry_pause(&hold, now)));
         }
@@ -246,14 +263,14 @@ impl Renewal {
             match reply {
                 Ok(Renewed::Held) => {
                     hold.meters.handles().renewal_slack.record(hold.deadline().since(now));
-                    // `trusted` is how long the holder may rely on this renewal. For a fixed lease it is zero, so the
-                    // deadline stays.
+                    // The new deadline is `trusted` after the request was sent: the lease, less a safety margin. For a
+                    // fixed lease `trusted` is zero, so the deadline stays.
                     let trusted = hold.is_renewed().then(|| hold.spec().terms.trusted());
                     hold.confirm(answer.sent, trusted.unwrap_or_default(), now);
                     self.schedule(hold, next_due(hold, answer.sent));
                 }
-                // A running upgrade may have replaced this read hold by a write hold. If the upgrade fails without
-                // effect, it adds the hold again.
+                // This read hold is being upgraded, and the write hold may already have replaced it. That is no loss.
+                // The hold stays off the schedule, and the upgrade calls `add` again if it fails without effect.
                 Ok(Renewed::Gone) if hold.is_converting.load(Ordering::Acquire) => {}
                 Ok(Renewed::Gone) => hold.lose(LossReason::GoneOnServer),
                 Err(error) => self.retry(hold, &error, now),
@@ -309,9 +326,9 @@ impl Renewal {
     fn renew_due(self: &Arc<Self>, now: Moment) {
         let mut groups: HashMap<_, Vec<Arc<Hold>>> = HashMap::default();
         for hold in self.take_due(now, batch_window) {
-            // A batch uses the shortest timeout of its holds. Holds that need a longer timeout, because their last
-            // request was slow, therefore get separate batches, one for each length of lease, because the lease caps
-            // that timeout.
+            // A hold whose last request was slow gets a longer timeout for its next one. But a batch uses the shortest
+            // timeout of its holds, so slow holds must not share a batch with others. How long their timeout may grow
+            // depends on the lease, so they are also grouped by the length of their lease.
             let is_slow = hold.request_timeout(self.response_timeout) > self.response_timeout;
             let group = (
                 hold.target().support.renewal_group,
@@ -339,11 +356,11 @@ impl Renewal {
             .ask(ConnectionKind::Background, steps(&batch, now), timeout)
             .await;
         let (sent, now) = (now, self.clock_now());
-        // Record how long the request took. The timeout of each hold's next request follows from that.
+        // Record how long the request took. If it was slow, the next request of each hold gets a longer timeout.
         batch.iter().for_each(|hold| hold.pace().note(now.since(sent)));
         if (answer.as_ref()).is_ok_and(|answer| answer.reply.iter().any(Result::is_ok)) {
-            // Record that the server has replied, so that other calls take it for slow and not for down. The holds of
-            // one batch are on one server.
+            // Record that the server has replied. Other calls that are still waiting for it then know that it is slow
+            // and not down. All holds of a batch are on one server, so the first name identifies it.
             self.traffic.of(&*self.engine, &batch[0].target().name).note_answer(now);
         }
         if self.failovers.load(Ordering::Acquire) == failovers {
@@ -394,7 +411,10 @@ fn steps(batch: &[Arc<Hold>], now: Moment) -> Vec<Renew> {
     batch.iter().map(step).collect()
 }
 
-/// The pause before an overdue renewal is tried again.
+/// The pause before a hold that could not be renewed is tried again.
+///
+/// It is an eighth of the renewal period, or an eighth of the time left if that is less. So the attempts become more
+/// frequent as the deadline nears.
 fn retry_pause(hold: &Hold, now: Moment) -> Duration {
     let left = hold.deadline().since(now);
     (hold.spec().terms.renewal_period() / 8).min((left / 8).max(Duration::from_millis(1)))
@@ -405,8 +425,8 @@ fn next_due(hold: &Hold, sent: Moment) -> Moment {
     if hold.is_renewed() {
         sent.plus(hold.spec().terms.renewal_period())
     } else {
-        // A fixed lease needs no renewal. It becomes due just after its deadline, when the driver finds it lost and
-        // drops it.
+        // A fixed lease needs no renewal. It becomes due only so that the driver finds it lost, and drops it from the
+        // schedule. The driver may take a hold one `BATCH_WINDOW` early, and two windows keep that after the deadline.
         hold.deadline().plus(2 * BATCH_WINDOW)
     }
 }

@@ -24,8 +24,10 @@ use crate::error::{Effect, Error};
 pub(crate) struct FailureStreak {
     /// When the first failed request was sent.
     pub(super) sent: Moment,
-    /// When the server last replied to another request, as of the streak's latest timeout. Up to that reply the server
-    /// was only slow. `Moment::ZERO` if no request of the streak has timed out.
+    /// The latest time at which the server is known to have been only slow, and not down.
+    ///
+    /// When a request of the streak times out, this is set to the time of the server's last reply to any request. It is
+    /// `Moment::ZERO` if none has timed out.
     answered: Moment,
     /// The latest error that explains the failure.
     pub(crate) error: StepError,
@@ -34,7 +36,8 @@ pub(crate) struct FailureStreak {
 impl FailureStreak {
     /// A streak of one request, which was sent at `sent`. `answered` is when the server last replied to any request.
     pub(super) fn of(error: StepError, sent: Moment, answered: Moment) -> Self {
-        // Other replies excuse only a timeout, which is the case in which `silence` is `Some`.
+        // `silence` is `Some` only for a timeout. If the server has replied to other requests meanwhile, a timeout only
+        // shows that it is slow. Any other error is a real failure, regardless of those replies.
         let answered = error.silence().map_or(Moment::ZERO, |_| answered);
         Self { sent, answered, error }
     }
@@ -52,7 +55,9 @@ impl FailureStreak {
         self.answered.max(self.sent)
     }
 
-    /// The error for a caller that gives up `now`. A timeout covers the whole streak instead of its last request.
+    /// The error for a caller that gives up `now`.
+    ///
+    /// If it is a timeout, it reports how long the server has been silent in all, and not only for the last request.
     pub(super) fn error_at(&self, now: Moment) -> StepError {
         let mut error = self.error.clone();
         if let Cause::NoReply(_, silence) = &mut error.cause {
@@ -84,14 +89,16 @@ impl Core {
             // retry.
             let must_be_recognised = step.must_be_recognised();
             // `pace` remembers how long the previous request waited, and lengthens the timeout after a slow one. Most
-            // steps have a record of their sent requests, whose pace lasts beyond this call.
+            // steps carry an `InFlightRequests`, which outlives this call. Use the pace in there, so that a later call
+            // with the same value starts from what this one has learned.
             let requests = step.requests().map(Arc::clone);
             let pace = requests.as_ref().map_or(&own_pace, |requests| &requests.pace);
             let left = retry_deadline.end().since(sent).max(Duration::from_millis(1));
             let timeout = left.min(pace.timeout(self.settings.response_timeout, step.lease()));
             if let Some(requests) = &requests {
-                // The engine must not send the request after this time. If the machine were suspended first, a retry
-                // could otherwise arrive when the server no longer recognises it.
+                // The engine must not send the request after this time. Suppose that the machine is suspended just
+                // before a retry is sent. The retry would go out much later, when the server has forgotten the first
+                // request, and the step would run twice.
                 requests.send_by.set(sent.plus(timeout.max(NO_REPLY_AFTER)));
             }
             let result = self.send::<S>(connection_kind, name, step, timeout).await;
@@ -112,8 +119,9 @@ impl Core {
                 // would run the step a second time.
                 retry_deadline = retry_deadline.at_most(sent.plus(RETRY_WINDOW));
             } else if retry_deadline.deadline == Moment::MAX && streak.answered > sent {
-                // The server replies to other requests, so the silence never gets long enough to end this call. Set a
-                // fixed end, in case this one request keeps timing out.
+                // This call has no fixed end, so only a long silence ends it. But the server replies to other requests,
+                // which restarts the silence each time. If this one step kept failing, the call would retry forever, so
+                // give it a fixed end.
                 retry_deadline = retry_deadline.at_most(now.plus(RETRY_WINDOW));
             }
             // `Revoked` means that the owner id is being released, so the engine will send no further acquire for it.
@@ -141,9 +149,12 @@ impl Core {
         timeout: Duration,
     ) -> FailureStreak {
         let was_cut_short = error.silence().is_some() && timeout < self.settings.response_timeout;
-        // Keep the earlier cause if the new error says less about the server. That is so if the request was not sent
-        // because its owner id is revoked. It is also so if the earlier cause is an error reply, and the new one only a
-        // timeout that the retry deadline had shortened.
+        // The new error's cause normally replaces the earlier one. Keep the earlier cause in two cases, in which the
+        // new one says less about the server:
+        //
+        // - The request was not even sent, because its owner id is revoked.
+        // - The earlier cause is an error reply, and the new one is a timeout of a request that had less than the usual
+        //   time, because the retry deadline was near.
         let kept = earlier.as_ref().map(|earlier| earlier.error.cause.clone());
         let kept =
             kept.filter(|kept| error.cause == Cause::Revoked || was_cut_short && matches!(kept, Cause::Refused(..)));
@@ -166,16 +177,17 @@ impl Core {
         step: Step,
         timeout: Duration,
     ) -> Result<Answer<S::Reply>, StepError> {
-        // `of` converts the reply to the type for this step. Renewals are batches, whose reply has a result for each
-        // hold. If a single renewal has failed, `of` returns that error, so that it does not count as a reply.
+        // `of` converts the reply to the type for this step. A renewal is sent as a batch, so its failure can be inside
+        // a reply that is `Ok`. `of` turns that into an error too, and it then does not count as a reply.
         let answer = self.engine.perform(connection_kind, step, timeout).await?.of::<S>()?;
         self.server_of(name).note_answer(self.clock_now());
         Ok(answer)
     }
 
-    /// Waits for `work`, which depends on other requests to the server of `name`, such as earlier releases.
+    /// Waits for `work`, a future that ends when other requests to the server of `name` have ended.
     ///
-    /// Each reply of that server restarts the silence in `retry_deadline`.
+    /// For example, a caller may have to wait for an earlier release before it sends its own request. The wait follows
+    /// the same rule as a request: each reply of that server restarts the silence in `retry_deadline`.
     ///
     /// # Errors
     /// A timeout at the retry deadline. Its message names what the server did not send: `missing`, such as "reply to a
@@ -206,8 +218,8 @@ impl Core {
     /// Chooses the error of a call that began at `started`, and has reached its wait timeout.
     ///
     /// `failures` describes the call's failed or unanswered requests. If they show an outage or an error reply, the
-    /// error reports that. Otherwise the object was busy or the server only slow, and the error is `TimedOut`, whose
-    /// `was_busy` says which of the two.
+    /// error reports that, and `doing` names the activity in its message, such as "waiting". Otherwise the error is
+    /// `TimedOut`. Its `was_busy` is true if the object was busy, and false if the server was only slow.
     pub(super) fn deadline_error(
         &self,
         target: &Target,
@@ -235,7 +247,8 @@ impl Core {
                 waited: now.since(started),
                 was_busy,
                 held_by: self.last_seen_holder(target),
-                // This means a semaphore whose number of permits is not set. The wait queue fills it in.
+                // `is_unset` marks a semaphore whose number of permits is not set. Only the wait queue knows that, and
+                // it corrects this field afterwards.
                 is_unset: false,
             },
         }

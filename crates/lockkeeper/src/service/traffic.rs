@@ -28,14 +28,15 @@ use crate::engine::{Cause, Engine, StepError};
 
 /// The number of slots of each [`RequestClass`], and of direct slots.
 ///
-/// An engine with sessions combines concurrent requests into groups, and sends each group at once. This number is
-/// enough to fill several groups.
+/// On a store with sessions, the engine combines concurrent steps into one request. The number is high enough to fill
+/// several such requests at a time.
 const MAX_CALLS: usize = 128;
 
-/// The limit on the *backlog*: the revocations that are waiting for their first reply.
+/// The limit on the *backlog*: the revocations whose first release request has not ended yet.
 ///
-/// Each cancelled attempt can add a revocation. At this limit, a new direct attempt first waits until one of them
-/// leaves the backlog. So the backlog stops growing, however fast callers abandon their calls.
+/// A caller that abandons an unanswered acquire leaves a revocation behind. Callers that give up and retry in a fast
+/// loop could create revocations faster than they finish. So at this limit, a new direct attempt first waits until one
+/// revocation leaves the backlog.
 const MAX_BACKLOG: usize = 4_096;
 
 /// A class of requests on the keeper's thread. Each class has its own slots, which it gives out in order of arrival.
@@ -80,8 +81,8 @@ impl ServerTraffic {
     /// Takes a slot for a request in the caller's own future. With `None`, the request must queue on the keeper's
     /// thread.
     ///
-    /// No request ever waits for a direct slot. A caller's future may never be polled again, and then keeps its slot,
-    /// so such a wait might never end.
+    /// No request ever waits for a direct slot, because such a wait might never end. The slots belong to callers'
+    /// futures, and a future that is neither polled nor dropped keeps its slot for good.
     pub(super) fn direct_slot(&self) -> Option<SemaphorePermit<'_>> {
         self.direct.try_acquire().ok()
     }
@@ -161,14 +162,16 @@ impl Core {
 
     /// When the server of a name last replied to any request of this keeper.
     pub(super) fn last_answer(&self, name: &Name) -> Moment {
-        // An engine with sessions tracks this itself, because its steps do not correspond to single requests.
+        // On a store with sessions, the engine tracks this itself. One step may take several requests there, or none,
+        // so the end of a step does not show when the server last replied.
         let of_engine = self.engine.last_reply();
         of_engine.unwrap_or_else(|| self.server_of(name).answered.get())
     }
 
     /// Waits for a slot of this class. Fails when the keeper closes, or at `retry_deadline`, when the call gives up.
     ///
-    /// If that deadline depends on the server's silence, each reply to another request postpones it.
+    /// A deadline may be defined as a length of silence from the server. Each reply to another request then postpones
+    /// it, so a long wait behind a burst does not count as an outage.
     pub(super) async fn turn<'a>(
         &self,
         server: &'a ServerTraffic,
@@ -179,7 +182,8 @@ impl Core {
         if let Some(slot) = server.free_slot(class) {
             return Ok(slot);
         }
-        // The error for a closing keeper. The last argument, the time of the last reply, matters only for timeouts.
+        // The error for a closing keeper. `Moment::ZERO` is a placeholder for the time of the server's last reply,
+        // which only the error for a timeout needs.
         let closed = FailureStreak::of(
             StepError::not_sent("the keeper is closed"),
             retry_deadline.since,
@@ -194,8 +198,8 @@ impl Core {
 
     /// Runs a request that got no direct slot on the keeper's thread, and returns a future for its result.
     ///
-    /// `work` waits there for a slot. In the caller's future, it could get a slot and then never be polled again, which
-    /// would block the requests behind it.
+    /// `work` must wait for its slot there, and not in the caller's future. That future might be given a slot and then
+    /// never be polled again. The slot would be lost to the requests that wait behind it.
     ///
     /// Dropping the returned future cancels the work. If the work finishes just as the caller leaves, its result goes
     /// to `unclaimed`, which can undo it.

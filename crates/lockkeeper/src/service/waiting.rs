@@ -1,7 +1,8 @@
 //! Decides how long a waiter pauses after it has found an object busy.
 //!
-//! By default a waiter sleeps until a signal, and [`recheck_after`] gives the timer that covers a lost signal or an
-//! expired lease. A user can choose [`Polling`] instead, which needs no signals.
+//! By default a waiter sleeps until a signal. But a signal can be lost, and a lease that expires sends none. So the
+//! waiter also sets a timer, for the time that [`recheck_after`] returns. A user can choose [`Polling`] instead, which
+//! needs no signals.
 
 use std::time::Duration;
 
@@ -37,7 +38,7 @@ pub struct Polling {
     attempts: Option<u32>,
 }
 
-/// The schedule of Redisson's spin lock.
+/// The schedule of Redisson's spin lock, a mutex whose waiters poll: pauses that double from 1 ms to 128 ms.
 pub(crate) const SPINNING: Polling = Polling::every(Duration::from_millis(1)).growing(2.0, Duration::from_millis(128));
 
 impl Polling {
@@ -74,7 +75,7 @@ impl Polling {
         self.longest.max(self.pause)
     }
 
-    /// The pause that follows attempt number `attempts`.
+    /// The pause after the attempt with the number `attempts`, where the first attempt is 1.
     pub(super) fn pause_after(&self, attempts: u32) -> Duration {
         let exponent = i32::try_from(attempts.saturating_sub(1)).unwrap_or(i32::MAX);
         let longest = self.longest_pause().as_secs_f64();
@@ -88,12 +89,13 @@ fn jittered(pause: Duration) -> Duration {
     pause.saturating_add(pause.mul_f64(fastrand::f64() / 10.0))
 }
 
-/// How long a waiter sleeps after a busy reply if no signal arrives. `live` says whether its subscription is confirmed.
+/// How long a waiter sleeps after a busy reply if no signal arrives.
 ///
 /// The waiter retries when the holder's lease expires, or after a regular interval if that is sooner. The interval is
-/// long only if the waiter can rely on signals.
+/// long only if the waiter can rely on signals. `live` says whether the server has confirmed its subscription to them.
 pub(super) fn recheck_after(settings: &Settings, target: &Target, busy: Busy, live: bool) -> Duration {
-    // `is_silent`: in the plain layout, other libraries release the lock without a signal.
+    // `is_silent` stands for a mutex in the plain layout. Other libraries release such a lock without a signal, so even
+    // a subscribed waiter must retry often.
     let mut cap = if target.spec.is_silent() {
         settings.recheck_plain
     } else if live {
@@ -101,14 +103,16 @@ pub(super) fn recheck_after(settings: &Settings, target: &Target, busy: Busy, li
     } else {
         settings.recheck_unsubscribed
     };
-    // The busy reply may demand an earlier retry, as that of a fair mutex does.
+    // The busy reply may ask for an earlier retry. That of a fair mutex does, because the waiter ahead may stall, or
+    // leave the queue without a signal.
     if let Some(again) = busy.retry_after {
         cap = cap.min(Duration::from_millis(again));
     }
-    // Round to whole milliseconds, the unit of a TTL. With the simulated clock of tests, the last retry then falls
-    // exactly on the lock's expiry.
+    // Add jitter, and round to whole milliseconds, the unit of a TTL. In a test with a simulated clock, fractions would
+    // add up over the retries, and the last retry would not fall exactly on the lock's expiry.
     let cap = Duration::from_millis(whole_milliseconds(jittered(cap)));
-    // Redis keeps a key through its last millisecond, so the retry comes `expiry_delay_ms` after the TTL.
+    // Redis keeps a key through the last millisecond of its TTL, so a retry at exactly that time would still find the
+    // lock busy. It therefore comes `expiry_delay_ms` later.
     busy.time_left
         .map_or(cap, |left| {
             Duration::from_millis(left.saturating_add(settings.expiry_delay_ms)).min(cap)

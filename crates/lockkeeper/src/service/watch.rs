@@ -1,8 +1,12 @@
 //! Waits for an object to change, without acquiring it.
 //!
-//! Latches, barriers and the observers of an election use this instead of a wait queue. The caller runs a loop: it
-//! reads the signal counts, queries the server, and calls [`Watch::pause`] if the object is not yet in the state that
-//! it wants.
+//! Latches, barriers and the observers of an election use this instead of a wait queue. The caller runs a loop:
+//!
+//! 1. It notes how many signals have arrived so far ([`Watch::signal_counts`]).
+//! 2. It queries the server, and stops if the object is in the state that it wants.
+//! 3. It calls [`Watch::pause`], which sleeps until a further signal or a timer.
+//!
+//! A [`Watch`] works on every engine. It is not one of the watches that etcd and ZooKeeper offer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,10 +33,10 @@ pub(crate) struct Watch {
     subscription: Option<Subscription>,
 }
 
-/// A snapshot of the counters of the object's *channel*, on which the signals of a subscription arrive.
+/// How many signals a subscription had received at one moment. Comparing two of these shows what arrived in between.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SignalCounts {
-    /// All wake-ups. They include messages, and changes in whether the subscription is confirmed.
+    /// All reasons to query again: each message, and each time that the subscription was confirmed or lost.
     signals: u64,
     /// The messages that were published for the object.
     messages: u64,
@@ -54,10 +58,11 @@ impl Watch {
         }
     }
 
-    /// Subscribes before the first query, instead of after it.
+    /// Subscribes before the first query, instead of in the first `pause`.
     ///
-    /// Nothing then waits for the confirmation. So use this only if the engine signals once the subscription is
-    /// confirmed, or a change before that moment could be missed.
+    /// Unlike `pause`, this does not wait until the subscription is confirmed. A change between the first query and the
+    /// confirmation would send no signal. So use this only with an engine that signals the confirmation itself, which
+    /// makes the caller query again.
     pub(crate) fn subscribe_first(&mut self) {
         self.subscription = Some(self.core.engine.subscribe(&self.target, &Topic::CHANGE));
     }
@@ -79,9 +84,10 @@ impl Watch {
         (channel.messages() != seen.messages).then(|| channel.last_message())?
     }
 
-    /// Whether the message `0`, with which a latch announces that it has opened, arrives after the snapshot `seen`.
+    /// Waits up to `timeout` for the message `0`, with which a latch announces that it has opened.
     ///
-    /// Waits up to `timeout` for that message.
+    /// Returns whether one has arrived since `seen`. A latch's waiter uses this if it finds the latch gone, and the
+    /// server has no record of whether it opened or was removed.
     pub(crate) async fn receives_zero(&self, seen: SignalCounts, timeout: Duration) -> Result<bool, Error> {
         let end = self.core.clock_now().plus(timeout).min(self.deadline);
         while let (Some(subscription), Some(counts)) = (&self.subscription, self.signal_counts()) {
@@ -101,8 +107,8 @@ impl Watch {
         let core = &self.core;
         let sent = self.core.clock_now();
         core.check(&self.target)?;
-        // A wait timeout covers the whole wait, so it counts from the start. Without one, the time that the server may
-        // stay silent counts from this query.
+        // Choose when the retries of this query end. A wait timeout covers the whole wait, so it counts from the start
+        // of the wait. Without one, the query gives up after a long silence of the server, which counts from now.
         let since = if let WaitTimeout::Within(_) = self.wait_timeout {
             self.started
         } else {
@@ -121,7 +127,8 @@ impl Watch {
                 "waiting",
                 self.started,
                 Some(failures),
-                // `was_busy`: a subscription normally means that an earlier query found the object not yet ready.
+                // This argument is `was_busy`, which says that the object was not ready, as opposed to a slow server.
+                // The caller normally subscribes only after a query has found the object not ready.
                 self.subscription.is_some(),
             ),
             WaitTimeout::Try | WaitTimeout::Unlimited => {
@@ -132,8 +139,8 @@ impl Watch {
 
     /// Waits until the next query is due: at a signal after `seen`, or when a timer fires.
     ///
-    /// `busy` comes from the last query, and says when the object's current state expires. The timer fires then at the
-    /// latest.
+    /// The caller builds `busy` from the reply to its last query. It says when the object's state may change without a
+    /// signal, as when the leader's lease expires. The timer fires then at the latest.
     ///
     /// If there is no subscription yet, this call only subscribes, and waits briefly for the confirmation.
     ///

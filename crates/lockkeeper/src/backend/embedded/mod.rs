@@ -4,8 +4,10 @@
 //! in-memory model of Redis, and each [object](crate::backend::recipes) defines what its steps do to that [`Store`].
 //!
 //! The engine has no thread and no timer. Work that is due at a certain time, such as a renewal, is registered with the
-//! [`timeline`], which runs it the next time that the engine is used. By default the engine reads the clock of the
-//! runtime that created it, so it follows tokio's paused clock.
+//! [`timeline`]. Whenever the engine is used, it first runs the work that has become due, each piece as of the time
+//! when it was due. So a held lock survives even if a test advances the clock by an hour at once.
+//!
+//! By default the engine reads the clock of the runtime that created it, so it follows tokio's paused clock.
 
 mod clock;
 mod inspect;
@@ -53,7 +55,8 @@ pub(crate) struct EmbeddedEngine {
 
 struct EmbeddedState {
     keyspace: Keyspace,
-    /// The time of the latest step. No later step runs at an earlier time.
+    /// The time at which the latest step or scheduled work has run. A step that was due earlier runs at this time
+    /// instead, so that the modelled server's clock never goes back.
     reached: Moment,
     /// Whether yields and priorities are on. See [`EmbeddedEngine::disable_timed_turns`].
     has_timed_turns: bool,
@@ -71,7 +74,8 @@ impl EmbeddedEngine {
         let epoch = unix_time();
         #[cfg(feature = "__simulation")]
         let epoch = crate::base::random::seeded::start_time().unwrap_or(epoch);
-        // Start at a whole millisecond, so that rounding never lengthens a TTL in virtual time.
+        // Drop the fraction of a millisecond. With it, rounding the server time to milliseconds could lengthen a TTL,
+        // which a test on a paused clock would notice.
         Self::on_since(clock, u64::try_from(epoch.as_millis() * 1_000).unwrap_or(0))
     }
 
@@ -105,26 +109,32 @@ impl EmbeddedEngine {
         self.signals.subscribe(channel)
     }
 
-    /// Turns off yields and priorities, which keep a free lock for certain waiters for some milliseconds.
+    /// Turns off yields and priorities, which reserve a free lock for certain waiters for some milliseconds.
     ///
-    /// Such a reservation is a *timed turn*. On a manual clock, it would not end unless the test advanced the clock.
+    /// Call this if the engine has a manual clock, which moves only when a test advances it. Such a reservation would
+    /// never end there by itself, and other waiters would keep finding the free lock busy.
     pub(crate) fn disable_timed_turns(&self) {
         self.state().has_timed_turns = false;
     }
 
-    /// Registers scheduled work. It stays registered until it is dropped.
+    /// Registers scheduled work, such as a keeper's renewals, until the last `Arc` of that work is dropped.
     pub(crate) fn enroll(&self, work: Weak<dyn ScheduledWork>) {
         self.timeline.enroll(work);
     }
 
-    /// Tells the engine that some registered work is due at `due`, which may be earlier than the engine expected.
+    /// Tells the engine that some registered work is due at `due`.
+    ///
+    /// The engine looks for work only from the earliest due time that it knows. So call this whenever work becomes due
+    /// earlier than before.
     pub(crate) fn expect(&self, due: Moment) {
         self.timeline.expect(due);
     }
 
     /// Runs all scheduled work that is due, and returns the current time.
     ///
-    /// If some of that work could not run yet, it returns the earlier time that the engine's state has reached.
+    /// Some work may be left over, for example because there was too much for one call. The result is then the earlier
+    /// time up to which the work has run. Steps use that time, because at the current time a lock could look
+    /// expired only because its renewals have not run yet.
     pub(crate) fn settle(&self) -> Moment {
         let now = Moment::of(&*self.clock);
         if self.timeline.advance_to(now, self) {
@@ -171,7 +181,7 @@ impl EmbeddedEngine {
         Ok(Answer::new(reply?, at, now.server_time))
     }
 
-    /// Advances the time of the state to `due` unless it is already later, and returns that time.
+    /// Moves `reached` forward to `due`, and returns the new value. The timeline calls this before it runs due work.
     fn reach(&self, due: Moment) -> Moment {
         let mut state = self.state();
         state.reached = state.reached.max(due);
@@ -214,7 +224,10 @@ pub(crate) fn dispatch(step: Step, store: &mut Store<'_>) -> Result<Reply, StepE
     })
 }
 
-/// Performs an operation. One that changes the object runs only once for each idempotency key.
+/// Performs an operation, such as counting a latch down.
+///
+/// If a second run would change the object again, the result is stored under the operation's idempotency key. A retry
+/// then gets that result, and does not run.
 fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
     let key = step
         .action
@@ -230,7 +243,7 @@ fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError
     Ok(outcome)
 }
 
-/// Records a request as sent and answered at the moment `at`. The services count a hold's deadline from that time.
+/// Records a request as sent and answered at the same moment `at`, because there is no network in between.
 fn record_request(requests: &InFlightRequests, at: Moment) {
     requests.sending(at).answered();
 }
@@ -251,7 +264,7 @@ impl Engine for EmbeddedEngine {
         Box::pin(async move { self.perform_now(step) })
     }
 
-    /// Returns all names in one page, whether they match the pattern or not.
+    /// Returns all names in one page. It ignores the pattern, as `Engine::list` allows.
     fn list<'a>(&'a self, _cursor: Cursor, _pattern: &'a Pattern, _timeout: Duration) -> Listing<'a> {
         let now = self.settle();
         self.steps.fetch_add(1, Ordering::Relaxed);
@@ -265,7 +278,8 @@ impl Engine for EmbeddedEngine {
     fn processes(&self, request: ProcessRequest, _timeout: Duration) -> ProcessFuture<'_> {
         let mut process = Process::current();
         process.connected = Some(true);
-        // This engine has no connections, so `ListConnected` cannot find the process.
+        // A *listable* process counts as disconnected if it is missing from the reply to `ListConnected`. That reply is
+        // always empty here, so the process must not be listable.
         let is_listable = false;
         let list = match request {
             ProcessRequest::Read(id) => ProcessList::of(id, process, is_listable),

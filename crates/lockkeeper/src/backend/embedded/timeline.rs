@@ -17,30 +17,37 @@ use crate::base::lock;
 
 /// Work that is due at certain times, such as a keeper's renewals.
 ///
-/// The engine has no thread, so it runs due work before any later step or query.
+/// The engine has no thread. Instead, each call of the engine first runs the work that has become due.
 pub(crate) trait ScheduledWork: fmt::Debug + Send + Sync {
-    /// The earliest time at which work is due. Whenever this time becomes earlier, call [`EmbeddedEngine::expect`].
+    /// The earliest time at which work is due.
+    ///
+    /// The engine caches this time. Whenever it becomes earlier, the implementor must call [`EmbeddedEngine::expect`],
+    /// or the work would run late.
     fn next_due(&self) -> Option<Moment>;
 
     /// Runs some or all of the work that is due at `at`, using [`EmbeddedEngine::perform_at`].
     ///
-    /// While [`next_due`](Self::next_due) is not later than `at`, this method is called again, up to a limit. It runs
-    /// on any thread that uses the engine, so it must not take a lock that a caller of the engine may hold.
+    /// If [`next_due`](Self::next_due) is still not later than `at` afterwards, the engine calls this method again.
+    ///
+    /// The method runs inside any call of the engine, on that caller's thread. So it must not lock an in-process mutex
+    /// that such a caller may hold, or the thread would deadlock.
     fn run_due(&self, at: Moment, engine: &EmbeddedEngine);
 }
 
-/// How many times one advance runs due work. That is enough for months of renewals of one hold.
+/// The most rounds of one advance. A *round* is one call of `run_due`.
 ///
-/// The next advance handles the rest. Until then, the engine's state stays at the time that was reached.
+/// The limit keeps a huge jump of the clock from blocking a caller almost forever. It is enough for months of renewals
+/// of one hold. The next advance handles the rest, and until then the engine's time stays behind the clock.
 const MAX_ROUNDS: usize = 1_000_000;
 
-/// How many times work may run at the same due time. If it is then still due, it must wait for the next advance.
+/// The most rounds in a row at the same time. Work that is still due after them is skipped until the next advance.
 const MAX_ROUNDS_AT_ONCE: usize = 10_000;
 
 /// How long a thread waits for another thread that is running due work.
 ///
-/// The running thread may need an in-process lock that the waiting thread holds, if `run_due` breaks its rule about
-/// locks. The timeout turns that deadlock into a delay.
+/// Suppose that thread A calls the engine while it holds an in-process mutex, and waits here for thread B. If B's
+/// `run_due` needs that mutex, which its documentation forbids, neither can go on. The timeout turns that deadlock into
+/// a delay.
 const MAX_ADVANCE_WAIT: Duration = Duration::from_millis(200);
 
 /// All scheduled work, and the next time at which some is due.
@@ -83,10 +90,14 @@ impl Timeline {
         self.next_due.fetch_min(due.as_nanos(), Ordering::AcqRel);
     }
 
-    /// Runs all work that is due up to `now`, and returns whether none is left.
+    /// Runs the work that is due up to `now`. Returns true if all of it has run, so that the engine's time may move on
+    /// to `now`.
     ///
-    /// It returns `false` without running anything if the due work itself has called it, or if another thread has been
-    /// running the work for too long.
+    /// Returns false if the limits on rounds leave some work due. In two cases it also does so without running
+    /// anything:
+    ///
+    /// - The call comes from within `run_due`, so this thread is already in an advance.
+    /// - Another thread is in an advance, and does not finish within `MAX_ADVANCE_WAIT`.
     pub(super) fn advance_to(&self, now: Moment, engine: &EmbeddedEngine) -> bool {
         if self.next_due.load(Ordering::Acquire) > now.as_nanos() {
             return true;
@@ -110,7 +121,8 @@ impl Timeline {
             let Some((due, index)) = due.filter(|(due, _)| *due <= now) else {
                 break;
             };
-            // Move the engine's time forward to `due`. If a step has already run later, the work runs at that time.
+            // Move the engine's time forward to `due`. That time never moves back, so if it is already later than
+            // `due`, the work runs as of that later time.
             let at = engine.reach(due);
             scheduled[index].run_due(at, engine);
             rounds_at_once = if moment == Some(at) { rounds_at_once + 1 } else { 1 };

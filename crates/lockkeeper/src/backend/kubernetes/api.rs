@@ -24,7 +24,7 @@ use crate::error::{Effect, Refusal};
 /// The largest reply or watch event that the client accepts.
 pub(super) const MAX_REPLY_BYTES: usize = 16 << 20;
 
-/// After this time the server ends a watch.
+/// How long each watch lasts. The client asks the server to end the watch after this time, and then starts a new one.
 pub(super) const WATCH_DURATION: Duration = Duration::from_secs(5 * 60);
 
 /// How many Leases one page of a listing has.
@@ -36,9 +36,11 @@ const DEFAULT_RETRY_AFTER_SECS: u64 = 1;
 /// The longest `Retry-After` that the client obeys, in seconds. The API server itself asks for less.
 const MAX_RETRY_AFTER_SECS: u64 = 60;
 
-/// For how long after an outage a denial (the status 401 or 403) counts as transient, so that its request is retried.
+/// For how long the server may still be starting, after a request has failed without a reply.
 ///
-/// The server may have restarted, and it denies everything until it has loaded the accounts and the Roles.
+/// Such a failure may mean that the server is restarting. A starting server denies every request with the status 401 or
+/// 403, until it has loaded the accounts and their permissions (Roles). So during this time a denial counts as
+/// transient, and its request is retried.
 const STARTUP_TIME: Duration = Duration::from_secs(30);
 
 /// How much of a server's message an error quotes.
@@ -46,7 +48,9 @@ const MAX_MESSAGE_CHARS: usize = 300;
 
 /// Carries requests to the API server.
 pub(crate) trait ApiTransport: fmt::Debug + Send + Sync {
-    /// Sends a request once, and returns any reply that arrives within `timeout`. An error says whether it was sent.
+    /// Sends a request once, and returns the reply that arrives within `timeout`, whatever its status.
+    ///
+    /// The effect of an error is `None` if the request was certainly not sent, and `Possible` otherwise.
     fn send(
         &self,
         request: ApiRequest,
@@ -77,7 +81,8 @@ pub(crate) struct ApiReply {
     /// The header `Retry-After`, in seconds.
     pub(crate) retry_after: Option<u64>,
     pub(crate) body: Vec<u8>,
-    /// Replaces `body` if a watch has the status 200. The stream ends with its connection.
+    /// The body of a watch that has the status 200, piece by piece as it arrives. `body` is then unused. The stream
+    /// ends when its connection does.
     pub(crate) chunks: Option<BoxStream<'static, Vec<u8>>>,
 }
 
@@ -87,7 +92,9 @@ impl ApiReply {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
 
-    /// Whether the server says that an object of this kind does not exist. A proxy's own 404 says no such thing.
+    /// Whether the API server reports that the requested object is missing. `kind` is `leases` or `namespaces`.
+    ///
+    /// The status 404 alone does not show that, because it may come from a proxy. So the body must name the kind.
     fn is_missing(&self, kind: &str) -> bool {
         self.status == 404 && self.json()["details"]["kind"] == kind
     }
@@ -101,23 +108,28 @@ impl ApiReply {
     }
 }
 
-/// The classes of requests. Each has its own pause after the status 429.
+/// The classes of requests.
+///
+/// With the status 429, an overloaded server asks the client to pause. That pause applies only to the class of the
+/// rejected request.
 ///
 /// A server that is starting rejects watches for many seconds, although it already serves reads and writes. If that
 /// paused all requests, this keeper could not renew its Leases, and would lose its leaderships.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ApiTraffic {
-    /// Renewals and releases, which must not wait behind other requests.
+    /// The requests of an election's leader: renewals and releases. They must not wait behind other requests.
     Leader,
     Watch,
     Other,
 }
 
-/// The class of the requests of one step, and how long they may take, each alone and all together.
+/// The class and the timeouts of the requests of one step. A step may need several, such as a read and a write.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestOptions {
     traffic: ApiTraffic,
+    /// The timeout of each single request.
     each: Duration,
+    /// The timeout of all requests together, counted from `began`.
     total: Duration,
     began: Instant,
 }
@@ -149,7 +161,9 @@ impl RequestOptions {
     }
 }
 
-/// The client for the Leases of one namespace. It takes only names that [are valid](super::lease::check_name).
+/// The client for the Leases of one namespace.
+///
+/// It puts names into URLs without escaping them, so callers must [check](super::lease::check_name) each name first.
 #[derive(Debug)]
 pub(crate) struct ApiClient {
     transport: Arc<dyn ApiTransport>,
@@ -159,9 +173,9 @@ pub(crate) struct ApiClient {
     namespace: String,
     /// The end of the pause that the server has asked for with the status 429, for each [`ApiTraffic`].
     throttled_until: [AtomicMoment; 3],
-    /// Until when the server may be starting, because a request has just failed without a reply.
+    /// Until when a denial counts as transient (see [`STARTUP_TIME`]).
     may_be_starting_until: AtomicMoment,
-    /// How long the previous request took. After a slow one, background requests get a longer timeout.
+    /// How long the previous request took. [`in_background`](Self::in_background) derives its timeout from this.
     pace: ReplyPace,
     round_trips: AtomicU64,
 }
@@ -192,12 +206,14 @@ impl ApiClient {
         self.round_trips.load(Ordering::Relaxed)
     }
 
-    /// The options of a step that no caller's timeout depends on, such as a renewal.
+    /// The options for a step of the keeper's background work, such as a renewal.
     ///
-    /// If the reply to a renewal is lost, the client does not know the Lease's new version. The next renewal then needs
-    /// three requests: a write that conflicts, a read, and another write. If they shared one `timeout`, the leader
-    /// could never renew on a slow server. So each gets `timeout`. After a slow reply it gets more, up to a fraction of
-    /// `lease`.
+    /// Each request gets the whole `timeout`, and the step has no total timeout. Suppose that the reply to a renewal is
+    /// lost, so that the client does not know the Lease's new version. The next renewal then needs three requests: a
+    /// write that conflicts, a read, and another write. If they shared one `timeout`, the leader could never renew on a
+    /// slow server.
+    ///
+    /// If the previous request was slow, the timeout grows beyond `timeout`, up to an eighth of `lease`.
     pub(super) fn in_background(&self, timeout: Duration, lease: Duration) -> RequestOptions {
         RequestOptions::within(Duration::MAX).each_within(self.pace.timeout(timeout, lease))
     }
@@ -225,8 +241,8 @@ impl ApiClient {
 
     /// Writes a Lease, and returns it with its new version. Returns `None` if the write was based on an old version.
     ///
-    /// The `PUT` also creates a missing Lease. The usual `POST` has no name in its path, so a Role that is limited to
-    /// one Lease would deny it.
+    /// The same `PUT` also creates a missing Lease. Kubernetes clients usually create objects with `POST`, but the path
+    /// of a `POST` has no name. So an account whose Role allows only one Lease, by its name, could not use it.
     pub(super) async fn put(
         &self,
         name: &str,
@@ -258,7 +274,9 @@ impl ApiClient {
             return Ok(None);
         }
         let stored = self.lease_in(&reply, name, Effect::Possible)?;
-        // An admission webhook can change a write. Other candidates would then not wait as long as the holder expects.
+        // A cluster may have plug-ins (admission webhooks) that change an object before it is stored. If one has
+        // changed the holder or shortened the duration, another candidate could take over while this one still leads.
+        // So such a write counts as failed.
         if !write.is_stored_in(&stored) {
             let detail = format!(
                 "{} changed the holder or the duration of the written Lease",
@@ -282,9 +300,10 @@ impl ApiClient {
         reply.chunks.take().ok_or_else(|| self.error(&reply, Effect::None))
     }
 
-    /// Returns the names of the Leases with a holder on one page, and the position of the next page.
+    /// Reads one page of the namespace's Leases, and returns the names of those that have a holder.
     ///
-    /// The `position` of the first page is empty.
+    /// `position` is the server's token for that page, and is empty for the first page. The second result is the
+    /// `position` of the next page, or `None` after the last one.
     pub(crate) async fn list_held(
         &self,
         position: &str,
@@ -351,7 +370,7 @@ impl ApiClient {
         match (reply.status, LeaseObject::parse(reply.json(), name)) {
             (200 | 201, Ok(lease)) => Ok(lease),
             (200 | 201, Err(UnusableLease::Version)) => {
-                // The version serves as the fencing token, which must be such an integer.
+                // The Lease's version serves as the fencing token, so it must be an integer below 2^53.
                 let detail = format!("the resourceVersion of the Lease \"{name}\" is no integer below 2^53");
                 let cause = Cause::Refused(Refusal::TokenExhausted, detail);
                 Err(StepError { cause, effect })
@@ -362,7 +381,8 @@ impl ApiClient {
 
     /// The error for an unexpected reply.
     ///
-    /// `effect` is `Possible` for a write, and `None` for a read. It is used if the reply leaves the outcome open.
+    /// `effect` is `Possible` for a write, and `None` for a read. The error has that effect only if the reply does not
+    /// show whether the request ran. A clear refusal has no effect.
     fn error(&self, reply: &ApiReply, effect: Effect) -> StepError {
         let (server, namespace, status) = (&self.server, &self.namespace, reply.status);
         let message = reply.message();
@@ -372,7 +392,8 @@ impl ApiClient {
             cause: Cause::Unreachable(detail),
             effect,
         };
-        // A starting server denies everything until it has loaded the accounts and the Roles.
+        // A denial (401 or 403) is normally lasting. But a server that is starting denies everything for a while, so
+        // the denial then gets the transient `NotReady`, and is retried.
         let is_lasting = self.now() >= self.may_be_starting_until.get();
         let denial = if is_lasting {
             Refusal::Permission

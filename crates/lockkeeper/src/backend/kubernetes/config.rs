@@ -1,7 +1,11 @@
 //! Finds the API server, the namespace and the token, from the URL or from the pod in which this process runs.
 //!
-//! The token is the bearer token that authenticates each request. The one of the pod's service account is used only if
-//! the URL names no host, so it is never sent to any server but that of the pod's own cluster.
+//! In this file, a *token* is the bearer token that authenticates each request, and not a fencing token. It has two
+//! possible sources:
+//!
+//! - The application gives it as the password, in the URL or through the keeper's builder.
+//! - Kubernetes gives each pod the token of its service account. The keeper uses that token only if the URL names no
+//!   host, so that it never goes to any server but the API server of the pod's own cluster.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -50,7 +54,7 @@ pub(crate) struct KubernetesConfig {
     /// The host and port of the API server.
     pub(super) server: (String, u16),
     pub(super) namespace: String,
-    /// The file with the pod's token, if `server` is the pod's own.
+    /// The file with the pod's token. It is `None` if the URL names a host, which must not receive that token.
     token_file: Option<PathBuf>,
     pub(crate) options: ConnectOptions,
 }
@@ -62,11 +66,13 @@ impl KubernetesConfig {
 
     /// Parses `kubernetes://[:TOKEN@][HOST:PORT][/NAMESPACE]` or `kubernetes+http://HOST:PORT/NAMESPACE`.
     pub(crate) fn from_url_in(url: &str, pod: Option<PodEnvironment>) -> Result<Self, Error> {
-        // Kubernetes has no URL parameters beside those of all stores.
+        // The list is empty because Kubernetes has no URL parameters of its own, only those that all stores accept.
         let url = ServerUrl::parse(url, &[])?;
         url.check_path()?;
         let is_encrypted = url.scheme != PROXY_SCHEME;
         let mut tls = match TlsSettings::read(&url.parameters, PROXY_SCHEME, is_encrypted) {
+            // `read` rejects parameters such as `tls-ca` in an unencrypted URL. Its message would advise the scheme
+            // `kubernetes+https://`, which does not exist, so the message is replaced.
             Err(_) if !is_encrypted => return Err(invalid("TLS settings need a URL with kubernetes://")),
             tls => tls?,
         };
@@ -110,14 +116,16 @@ impl KubernetesConfig {
         })
     }
 
-    /// Checks the settings after the builder has added its credentials.
+    /// Checks the credentials and the TLS files. Call it after the keeper's builder has applied its settings, because
+    /// the builder may supply credentials that the URL lacks.
     pub(crate) fn check(&self) -> Result<(), Error> {
         match (&self.options.tls, &self.token_file) {
             (None, _) if self.options.has_credentials() => Err(invalid(
                 "kubernetes+http:// never sends a token, because it is not encrypted; leave the password out, or use \
                  kubernetes://",
             )),
-            // The pod's token is a credential. The general check does not know of it, and would report none.
+            // `ConnectOptions::check`, in the last arm, warns or fails if there are no credentials. It does not know
+            // that the pod's token is one. So with that token, only the TLS files are checked.
             (Some(tls), Some(_)) => tls.check(),
             _ => self.options.check(&self.address(), is_loopback(&self.server.0)),
         }
@@ -128,7 +136,9 @@ impl KubernetesConfig {
         authority(&self.server.0, self.server.1)
     }
 
-    /// Returns the token for one request: the user's password, or else the pod's token, which Kubernetes rotates.
+    /// Returns the token for one request: the password that the application has given, or else the pod's token.
+    ///
+    /// Kubernetes rotates the pod's token, so its file is read again for each request.
     pub(super) async fn current_token(&self) -> Result<Option<String>, StepError> {
         match &self.token_file {
             Some(file) if !self.options.has_credentials() => {

@@ -1,6 +1,7 @@
 //! Sends requests to the Kubernetes API server over HTTP/1.1, on streams from [`connect`](crate::connect).
 //!
-//! Each connection carries one request at a time, and is kept for the next. A watch keeps its connection for itself.
+//! Each connection carries one request at a time, and then waits in a pool of idle connections for the next one. The
+//! reply to a watch is a long stream of events, so its connection never returns to that pool.
 
 use std::error::Error as _;
 use std::future::ready;
@@ -25,12 +26,15 @@ use crate::connect::{HostAddress, HostSearch};
 use crate::engine::{Cause, StepError};
 use crate::error::Effect;
 
-/// The most requests of one class that wait for a reply at once. Each needs a connection.
+/// The most requests of one class ([`ApiTraffic`]) that may wait for a reply at once. Each needs its own connection.
 ///
-/// The classes ([`ApiTraffic`]) are a leader's renewals and releases, watches, and all other requests.
+/// Each class has this limit for itself, so that a leader's renewals and releases never wait behind other requests.
 const MAX_REQUESTS: usize = 16;
 
-/// The connections of one keeper. Its requests must run on the keeper's runtime.
+/// The connections of one keeper to the API server.
+///
+/// Its requests must run on the keeper's runtime. A new connection is driven by a task on the runtime of the request
+/// that opens it, and later requests depend on that task.
 #[derive(Debug)]
 pub(crate) struct HttpTransport {
     config: KubernetesConfig,
@@ -50,8 +54,9 @@ impl ApiTransport for HttpTransport {
             let mut effect = Effect::None;
             let reply = tokio::time::timeout(timeout, self.exchange(request, traffic, &mut effect)).await;
             let reply = reply.unwrap_or_else(|_| Err(Cause::no_reply("reply", self.config.address(), timeout)));
-            // 404 (a missing Lease) and 409 (a conflict) are normal. After any other failure, close the idle
-            // connections. The address may lead to several servers, and new connections can reach a healthy one.
+            // After a failure, close the idle connections. The address may lead to several servers, as with a load
+            // balancer. The idle connections may all go to a faulty one, while a new connection can reach a healthy
+            // one. The statuses 404 (a missing Lease) and 409 (a conflict) are ordinary replies, and not failures.
             if !reply
                 .as_ref()
                 .is_ok_and(|reply| matches!(reply.status, 200 | 201 | 404 | 409))
@@ -72,7 +77,10 @@ impl HttpTransport {
         }
     }
 
-    /// Sends the request and reads its reply. Sets `effect` once the request may have left.
+    /// Sends the request and reads its reply.
+    ///
+    /// Sets `effect` to `Possible` just before sending. It is a parameter because a timeout drops this future, and the
+    /// caller must still learn whether the request may have reached the server.
     async fn exchange(&self, request: ApiRequest, traffic: ApiTraffic, effect: &mut Effect) -> Result<ApiReply, Cause> {
         let is_watch = matches!(request, ApiRequest::Watch(_));
         let request = self.with_headers(request).await?;
@@ -133,15 +141,16 @@ impl HttpTransport {
         let stream = stream.map_err(|error| StepError::none(self.io_error(&error)))?;
         let opened = handshake(TokioIo::new(stream)).await;
         let (connection, driver) = opened.map_err(|error| StepError::none(self.http_error(&error)))?;
-        // The task ends when the connection is dropped and has no reply left to deliver.
+        // `driver` is hyper's future that does the connection's I/O. It ends once `connection` is dropped and no reply
+        // is left to deliver.
         task::spawn(&Handle::current(), driver.map(drop));
         Ok(connection)
     }
 
-    /// Converts an HTTP error, and checks whether a TLS failure has caused it.
+    /// Converts an HTTP error, and reports it as a TLS failure if that is its real cause.
     ///
-    /// That can happen after the handshake. With TLS 1.3, the client learns only at its first read that the server has
-    /// rejected the client's certificate.
+    /// A TLS failure can surface as an HTTP error, after the TLS handshake seemed to succeed. With TLS 1.3, the client
+    /// learns only at its first read that the server has rejected the client's certificate.
     fn http_error(&self, error: &hyper::Error) -> Cause {
         match error.source().and_then(|source| source.downcast_ref()) {
             Some(error) => self.io_error(error),

@@ -1,8 +1,10 @@
 //! The stored format of an election: a `Lease` of the API group `coordination.k8s.io`.
 //!
-//! The five fields of its `spec` mean what they mean to Go's client-go, so both libraries can share a Lease.
-//! Lockkeeper's own data is in annotations, which `docs/protocol.md` lists. One of them has the number of the *term*,
-//! which is the time for which one holder leads. That number is the holder's fencing token.
+//! The Lease's `spec` has the fields `holderIdentity`, `leaseDurationSeconds`, `acquireTime`, `renewTime` and
+//! `leaseTransitions`. Lockkeeper uses them as Go's client-go does, so both libraries can share a Lease.
+//!
+//! Lockkeeper's own data is in annotations, which `docs/protocol.md` lists. A *term* is the time for which one holder
+//! leads. One annotation has the term's number, which is the holder's fencing token.
 //!
 //! A write replaces the whole object. So each change here starts from a copy of the JSON that was read, which keeps the
 //! labels, annotations and owner references that others have set.
@@ -18,7 +20,10 @@ use crate::base::token::Token;
 use crate::engine::Acquire;
 use crate::error::{Error, InvalidInput};
 
-/// The annotation with the holder's owner id. The annotations `TERM`, `CANDIDATE` and `PROCESS` describe that owner.
+/// The annotation with the owner id of the Lockkeeper holder that wrote the next three annotations.
+///
+/// Those have its term's number, its description of itself, and its process. They are valid only while this owner id
+/// holds the Lease (see `own_annotation`).
 const OWNER: &str = "lockkeeper/owner";
 const TERM: &str = "lockkeeper/term";
 const CANDIDATE: &str = "lockkeeper/candidate";
@@ -53,9 +58,10 @@ pub(super) fn is_label(text: &str) -> bool {
 /// A Lease that the server has sent.
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseObject {
-    /// Its `metadata` and its `spec` are JSON objects.
+    /// The whole object. `parse` has checked that its `metadata` and `spec` are JSON objects.
     json: Value,
-    /// The `resourceVersion`. It rises with each write, also across a deletion.
+    /// The `resourceVersion`, which the server raises with each write. It does not restart if the Lease is deleted and
+    /// created again, so it can serve as a fencing token.
     pub(super) version: u64,
 }
 
@@ -63,7 +69,7 @@ pub(crate) struct LeaseObject {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum UnusableLease {
     Malformed,
-    /// Its version is no integer that fits a fencing token.
+    /// The `resourceVersion` is not an integer in the range of fencing tokens.
     Version,
 }
 
@@ -120,7 +126,8 @@ impl LeaseObject {
     /// The holder's term. `None` for the holder of another library.
     pub(super) fn term(&self) -> Option<Token> {
         let term = self.own_annotation(TERM)?.parse().ok()?;
-        // A term's number is an earlier version of the Lease, so any other value is invalid.
+        // A grant stores the version that it replaces as the term's number, and itself gets a higher version. So a
+        // number that is not below the current version is invalid.
         (1..self.version).contains(&term).then(|| Token::new(term))
     }
 
@@ -144,7 +151,7 @@ impl LeaseObject {
         annotations[key].as_str().filter(|_| is_current)
     }
 
-    /// The write that starts a term, whose number is the version that it replaces. `now` is a Unix time.
+    /// The write that starts a term. The current version of the Lease becomes the term's number. `now` is a Unix time.
     pub(super) fn granted(&self, step: &Acquire, process: Option<&Process>, now: Duration) -> LeaseWrite {
         let owner = step.owner.as_str();
         let mut write = self.without_annotations();
@@ -170,8 +177,10 @@ impl LeaseObject {
 
     /// The write that keeps the holder for another `duration`. `now` is a Unix time.
     ///
-    /// client-go compares `renewTime` in whole seconds. It would miss a renewal within the second of the previous one,
-    /// and take over before our deadline. So the stored second always rises, even if the wall clock has not.
+    /// A client-go candidate notices a renewal by a change of `renewTime`, but ignores fractions of a second. After a
+    /// renewal at 10.1 s, it would miss one at 10.9 s. It would count the duration from the first, and take over before
+    /// the holder's deadline. So each renewal stores a later second than the previous one, even if the wall clock has
+    /// not reached that second.
     pub(super) fn renewed(&self, duration: Duration, now: Duration) -> LeaseWrite {
         let previous = self.json["spec"]["renewTime"].as_str();
         let previous = previous.and_then(|text| humantime::parse_rfc3339(text).ok()?.duration_since(UNIX_EPOCH).ok());
@@ -207,7 +216,10 @@ impl LeaseObject {
     }
 }
 
-/// The new content of a Lease. The server accepts it only in place of the version and `uid` that it contains.
+/// The new content of a Lease.
+///
+/// It still has the version and the `uid` of the Lease from which it was copied. The server rejects the write if the
+/// stored Lease has different ones by then.
 #[derive(Debug)]
 pub(crate) struct LeaseWrite(pub(super) Value);
 
@@ -220,8 +232,9 @@ impl LeaseWrite {
         let json = json!({
             "apiVersion": "coordination.k8s.io/v1",
             "kind": "Lease",
-            // The server ignores the version if the Lease is missing. No existing Lease has the version 1, so this
-            // write conflicts if another client has just created the Lease.
+            // The write must not replace a Lease that another client has just created. So it names the version 1, which
+            // no existing Lease has, and gets a conflict in that case. If the Lease is still missing, the server
+            // ignores the version.
             "metadata": { "name": name, "resourceVersion": "1" },
             "spec": { "leaseTransitions": 0 },
         });
@@ -236,7 +249,8 @@ impl LeaseWrite {
 
     /// Clears the holder and sets the duration to one second, as client-go does.
     ///
-    /// Some libraries wait for the duration even if the holder is empty, so it must be short.
+    /// Some libraries wait for `leaseDurationSeconds` to pass even if the Lease has no holder. A longer duration would
+    /// delay their candidates.
     fn vacated(mut self, now: Duration) -> Self {
         let spec = self.spec();
         spec["holderIdentity"] = "".into();

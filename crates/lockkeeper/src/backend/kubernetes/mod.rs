@@ -1,5 +1,7 @@
 //! Leader elections on Kubernetes, each stored in a `Lease` object of the API server.
 //!
+//! With a capital, *Lease* means that object. In lower case, a lease is the duration of a hold, as on other stores.
+//!
 //! The API server offers little. It stores the object, gives each write a new version, and rejects a write that is
 //! based on an old version. It never expires a Lease, so the clients do that among themselves, in the same way as Go's
 //! client-go. The leader rewrites the Lease with each renewal. A candidate may replace a holder once it has seen no
@@ -12,7 +14,8 @@
 //! - [`observations`] remembers when this process last saw each Lease change.
 //! - [`lease`] is the stored format.
 //! - [`api`] builds the requests, and turns the replies into Leases or errors.
-//! - [`http`] sends the requests to the server that [`config`] has found. The simulation replaces it by a model.
+//! - [`http`] sends the requests to the server that [`config`] has found. In the simulation, a model of the server
+//!   takes the place of `http`.
 
 pub(crate) mod api;
 pub(crate) mod config;
@@ -51,9 +54,10 @@ use crate::error::{Error, InvalidInput};
 const ONLY_ELECTIONS: &str = "Kubernetes supports only elections; call Keeper::election or run `lockkeeper elect`, and \
                               keep other objects on Redis, PostgreSQL, etcd or ZooKeeper";
 
-/// The shortest lease. A hold is renewed three times per lease, which is then once a second.
+/// The shortest lease that this engine accepts.
 ///
-/// client-go compares the times of renewals in whole seconds, so it could not tell more frequent ones apart.
+/// Candidates that use client-go compare the times of renewals in whole seconds, so two renewals within one second look
+/// like one to them. A hold is renewed three times per lease, so this minimum keeps the renewals a second apart.
 const MIN_LEASE: Duration = Duration::from_secs(3);
 
 /// The engine for one namespace. All its requests run on the keeper's thread.
@@ -63,7 +67,8 @@ pub(crate) struct KubernetesEngine {
     keeper: Handle,
     /// How long the first connection and its reply may take.
     connect_timeout: Duration,
-    /// A counter that gives each target a renewal group of its own. The services batch the renewals of one group.
+    /// A counter that gives each target a different *renewal group*. The services renew the holds of one group in one
+    /// batch, so different groups prevent batching. `support` explains why.
     next_renewal_group: AtomicU16,
 }
 
@@ -74,7 +79,7 @@ pub(crate) struct LeaseClient {
     observations: LeaseObservations,
     /// Has a signal channel for each Lease that this process waits for, under the name of that Lease.
     signals: Arc<SignalTable>,
-    /// How this process describes itself as a leader, unless the user has turned that off.
+    /// The process record that a leader writes into its Lease. `None` if the user has turned such records off.
     process: Option<Process>,
 }
 
@@ -137,14 +142,17 @@ impl Engine for KubernetesEngine {
     fn perform(&self, connection_kind: ConnectionKind, step: Step, timeout: Duration) -> StepFuture<'_> {
         let client = Arc::clone(&self.client);
         let work = async move {
-            // In the foreground a caller is waiting, so all requests of the step share the timeout. In the background,
-            // each request gets the whole timeout.
+            // A step may need several requests, such as a read and a write.
+            //
+            // - In the foreground a caller is waiting, so those requests share the timeout.
+            // - In the background each request gets the whole timeout, or a renewal might never finish on a slow
+            //   server. That timeout may also grow, up to a fraction of the lease that is passed here.
             let options = match connection_kind {
                 ConnectionKind::Foreground => RequestOptions::within(timeout),
                 ConnectionKind::Background => client.api.in_background(timeout, step.lease().min(DEFAULT_LEASE)),
             };
             let sent = client.api.now();
-            // This engine does not report when the server ran the step.
+            // An `Answer` can carry the server's time at which the step ran. This engine has none to report.
             let no_stamp = 0;
             Ok(Answer::new(client.perform(&step, options).await?, sent, no_stamp))
         };
@@ -185,7 +193,8 @@ impl Engine for KubernetesEngine {
 impl LeaseClient {
     async fn perform(&self, step: &Step, options: RequestOptions) -> Result<Reply, StepError> {
         let check = |name| validate(name, step.lease()).map_err(|error| StepError::none(Cause::Invalid(error.into())));
-        // Renewals and releases have a class of their own, so that they do not wait behind other requests.
+        // An overloaded server can ask the client to pause, and the client then pauses one class of requests. Renewals
+        // and releases have a class of their own, so that a pause of other requests does not delay them.
         let of_leader = options.of(ApiTraffic::Leader);
         Ok(match step {
             Step::Acquire(acquire) => {
@@ -194,7 +203,8 @@ impl LeaseClient {
             }
             Step::Renew(holds) => {
                 // A request on a silent connection must time out early enough for a retry to fit into the lease. So it
-                // gets at most a quarter of `longest`, the longest lease that was ever requested for this hold.
+                // gets at most a quarter of the lease. `longest` is the hold's lease in milliseconds, or the longest
+                // one if the holder has requested several.
                 let options = |hold: &Renew| of_leader.each_within(Duration::from_millis(hold.longest) / 4);
                 Reply::Renewed(join_all(holds.iter().map(|hold| self.renew(hold, options(hold)))).await)
             }

@@ -1,10 +1,14 @@
-//! Remembers when this process last saw each Lease change, which decides when its holder has expired.
+//! Remembers when this process last saw each Lease change, to decide when the Lease's holder has expired.
 //!
 //! A Lease contains the time of its last renewal, but by the holder's wall clock. Comparing that with our own clock
-//! would give two leaders as soon as the clocks differ. So a holder's time counts from the moment at which its latest
-//! renewal *arrived here*. That is after the holder sent it, and the holder counts its deadline from the sending.
+//! could give two leaders if the clocks differ. So this process counts the Lease's duration on its own clock, from the
+//! moment at which the latest renewal *arrived here*. The holder counts its deadline from when it *sent* that renewal,
+//! which is earlier. So the holder has stopped before this process takes over.
 //!
-//! The price is that a process which sees a Lease for the first time must wait for its whole duration.
+//! The price is that a process which sees a held Lease for the first time must wait for its whole duration, even if the
+//! holder crashed long ago.
+//!
+//! An *observation* is what this process remembers of one Lease: its latest state, and when that was seen.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -15,20 +19,23 @@ use crate::base::lease::{DEFAULT_LEASE, MAX_LEASE};
 use crate::base::lock;
 use crate::base::random::HashMap;
 
-/// How long the observation of an unused name is kept beyond the Lease's duration.
+/// How long an observation is kept after its Lease was last seen, in addition to the Lease's duration.
 ///
 /// An observation must outlive the handle that made it. A caller may try again and again, each time with a new handle.
 /// If each try started the wait anew, that caller would never see the Lease expire.
 const KEEP_UNUSED: Duration = Duration::from_secs(60 * 60);
 
-/// The latest version of a Lease that this process has seen.
+/// The observation of one Lease: the latest version that this process has seen, and when.
 #[derive(Clone, Debug)]
 pub(super) struct ObservedLease {
     pub(super) lease: LeaseObject,
-    /// When this process first saw the Lease's current field `spec`, which changes with each grant and renewal.
+    /// When this process first saw the current content of the Lease. The content is Kubernetes' field `spec`, which
+    /// changes with each grant and renewal.
     changed_at: Moment,
-    /// Until when the holder of a deleted Lease of the same name may still be working.
+    /// Until when candidates must wait because an earlier Lease of this name was deleted while it was held. Its holder
+    /// may be working until then.
     reserved_until: Moment,
+    /// When a reply or a watch event last delivered the Lease, changed or not. This only decides when to forget it.
     last_seen: Moment,
 }
 
@@ -83,10 +90,15 @@ impl LeaseObservations {
 
     /// Records a Lease that has arrived `now`. Returns the latest observation, and whether the holder has changed.
     ///
-    /// Replies and watch events can overtake each other, so a lower version is normally ignored. But restoring etcd
-    /// (the API server's database) from a backup lowers the versions for good. `version_at_send` tells the two cases
-    /// apart. It is the [`version`](Self::version) from before the request, or `None` for a watch event. If it is still
-    /// the latest, nothing has overtaken the reply, so even a lower version is accepted.
+    /// A Lease can arrive with a lower version than the recorded one, for two reasons:
+    ///
+    /// - A newer reply or watch event has overtaken it. It must then be ignored.
+    /// - The API server's database, etcd, was restored from a backup, which lowers the versions for good. The Lease
+    ///   must then be accepted.
+    ///
+    /// `version_at_send` tells the two apart. It is the [`version`](Self::version) that was recorded when the request
+    /// was sent. If that is still the recorded one, nothing has overtaken the reply, so it is accepted. A watch event
+    /// has no request and passes `None`, so it counts only with a higher version.
     pub(super) fn record(
         &self,
         name: &str,
@@ -96,7 +108,8 @@ impl LeaseObservations {
     ) -> (ObservedLease, bool) {
         let mut all = lock(&self.0);
         let Some(observed) = all.get_mut(name) else {
-            // Forget the names that have long been unused. That visits all names, so it is done only at these sizes.
+            // A new name is added, so forget those that have long been unused. That visits all names, so to keep the
+            // cost low it is done only when their number is a power of two.
             if all.len().is_power_of_two() {
                 all.retain(|_, observed| observed.is_worth_keeping(now));
             }

@@ -22,9 +22,10 @@ use crate::error::{Effect, Refusal};
 const MAX_CONFLICTS: usize = 4;
 
 impl LeaseClient {
+    /// Starts a term for the step's owner id, unless the Lease has another holder that may still be working.
     pub(super) async fn acquire(&self, step: &Acquire, options: RequestOptions) -> Result<Acquired, StepError> {
         let name = step.target.name.as_str();
-        // An election has no local hand-offs, so a grant reserves only one token.
+        // Extra fencing tokens serve only local hand-offs, which an election never makes. So one token is enough.
         let token_count = 1;
         for _ in 0..MAX_CONFLICTS {
             let Some(observed) = self.read_or_create(name, options).await? else {
@@ -32,21 +33,25 @@ impl LeaseClient {
             };
             let lease = &observed.lease;
             if let Some(term) = lease.term().filter(|_| lease.is_held_by(&step.owner)) {
-                // An earlier request of this owner id has succeeded, but its reply was lost. No renewal is needed,
-                // because the caller counts its deadline from when its first request was sent.
+                // This owner id holds the Lease already: an earlier request has succeeded, but its reply was lost. The
+                // Lease need not be renewed here. The caller counts its deadline from when it sent its first request,
+                // and the term cannot have begun before that.
                 return Ok(Acquired::granted(term.get(), token_count));
             }
+            // Zero means that the Lease is free or has expired. `None` means that it is held and states no duration, so
+            // only a release can free it.
             let busy_for = observed.busy_for(self.api.now());
             if busy_for != Some(Duration::ZERO) {
                 return Ok(Acquired::Busy(Busy::until(busy_for.map(whole_milliseconds))));
             }
             let grant = lease.granted(step, self.process.as_ref(), self.api.unix_time());
-            // Record the request before it is sent. If it stays unanswered, it can run for as long as the Lease has
-            // this version, so the version is its use-by.
+            // Record the write before it is sent, together with the version that it replaces. If no reply comes, the
+            // write can still run for as long as the Lease has that version, and `release` must then prevent it.
             let request = step.requests.acquiring(self.api.now(), lease.version)?;
             match self.write(name, &grant, options).await {
                 Ok(Some(_)) => {
                     request.answered();
+                    // The term's number is the version that the grant has replaced.
                     return Ok(Acquired::granted(lease.version, token_count));
                 }
                 // A conflict. The next round reads the Lease again.
@@ -66,7 +71,8 @@ impl LeaseClient {
     pub(super) async fn renew(&self, hold: &Renew, options: RequestOptions) -> Result<Renewed, StepError> {
         let name = hold.target.name.as_str();
         let renewal = |observed: &ObservedLease| {
-            // The holder may have extended the term, and a renewal must not shorten it.
+            // The Lease may have more time left than a renewal would give it, because the user has extended the hold. A
+            // renewal must not shorten that time.
             let time_left = observed.time_left(self.api.now()).unwrap_or_default();
             let duration = Duration::from_millis(hold.lease).max(time_left);
             let lease = &observed.lease;
@@ -78,20 +84,24 @@ impl LeaseClient {
 
     /// Ends the owner's term, and makes sure that no unanswered acquire of that owner can start one later.
     pub(super) async fn release(&self, step: &Release, options: RequestOptions) -> Result<Released, StepError> {
-        // The version that an unanswered acquire of this owner could still replace. It must be fetched before the Lease
-        // is read. Otherwise an acquire could run just after that read and be answered, and neither would show it.
+        // If an acquire of this owner id is still unanswered, this is the version that it would replace.
+        //
+        // It must be fetched before the Lease is read. In the opposite order, the acquire could run and get its reply
+        // between the two. The read would show no holder, the acquire would not count as unanswered, and its term would
+        // stay unreleased.
         let open_version = step.unanswered.as_ref().map(|requests| requests.open_until());
         let release = |ObservedLease { lease, .. }: &ObservedLease| {
             if lease.is_held_by(&step.owner) {
                 return Some(lease.released(self.api.unix_time()));
             }
-            // While the Lease has that version, the acquire can still run. A write that changes the version stops it.
+            // The owner id holds nothing yet. But if the Lease still has `open_version`, the unanswered acquire could
+            // run later. `touched` only gives the Lease a new version, so that the acquire meets a conflict.
             (open_version == Some(lease.version)).then(|| lease.touched())
         };
         let name = step.target.name.as_str();
         let replaced = self.update(name, Some(&step.owner), options, release).await?;
         let was_held = replaced.is_some_and(|lease| lease.is_held_by(&step.owner));
-        // Kubernetes does not say how many waiters a release has woken.
+        // `receivers` is the number of subscribers that got the release's signal. Kubernetes reports no such number.
         let receivers = 0;
         Ok(Released::of(was_held.then_some(receivers)))
     }
@@ -127,8 +137,11 @@ impl LeaseClient {
 
     /// Applies `change` to the current Lease, and returns the Lease that it has replaced.
     ///
-    /// The result is `None` if the Lease is missing, or if `change` returns no write for it. If `likely_holder` held
-    /// the Lease when it was last seen, the first attempt skips the read. An ordinary renewal is thus one request.
+    /// `change` returns the write to make, or `None` to leave the Lease alone. It is called again after each conflict.
+    /// The result is `None` if nothing was written, which includes the case that the Lease is missing.
+    ///
+    /// `likely_holder` saves a request. If that owner id held the Lease when this keeper last saw it, the first attempt
+    /// starts from the remembered Lease instead of reading it. An ordinary renewal is thus one request.
     async fn update(
         &self,
         name: &str,
@@ -153,13 +166,16 @@ impl LeaseClient {
         Err(too_many_conflicts(name))
     }
 
-    /// Reads the Lease, or creates it without a holder. Returns `None` if another client has created it in between.
+    /// Reads the Lease, or creates it without a holder if it is missing.
+    ///
+    /// Returns `None` if another client has created it between the read and the write. The caller then reads again.
     async fn read_or_create(&self, name: &str, options: RequestOptions) -> Result<Option<ObservedLease>, StepError> {
         if let Some(observed) = self.read(name, options).await? {
             return Ok(Some(observed));
         }
         let empty = LeaseWrite::creating(name, self.api.unix_time());
-        // This write grants nothing, so the caller has nothing to undo even if its outcome is unknown.
+        // A Lease without a holder grants nothing. So a failure is reported as having no effect, even if the write may
+        // have run: the caller has nothing to revoke.
         let created = self.write(name, &empty, options).await;
         created.map_err(|error| StepError::none(error.cause))
     }
@@ -185,8 +201,10 @@ impl LeaseClient {
 
     /// Records a Lease from a reply or a watch event, and wakes this process's waiters if its holder has changed.
     ///
-    /// `version_at_send` is the latest version that was known before the request. It shows whether a newer state has
-    /// overtaken the reply.
+    /// Returns the latest known state. That is not `lease` if a newer reply or watch event has overtaken it.
+    ///
+    /// `version_at_send` is the latest version that this keeper knew when it sent the request, or `None` for a watch
+    /// event. If the known version is still the same, nothing has overtaken the reply.
     pub(super) fn observe(&self, name: &str, lease: LeaseObject, version_at_send: Option<u64>) -> ObservedLease {
         let (observed, has_new_holder) = self.observations.record(name, lease, version_at_send, self.api.now());
         if has_new_holder && let Some(channel) = self.signals.get(name) {

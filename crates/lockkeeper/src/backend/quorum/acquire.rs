@@ -1,15 +1,17 @@
 //! Acquires a mutex on a quorum, which consists of several independent Redis masters, the *nodes*.
 //!
-//! A node that grants the mutex stores a *record*: the mutex's key with the owner id. The caller needs a record on a
-//! majority of the nodes. This takes two rounds of requests:
+//! A node that grants the mutex stores the mutex's key with the owner id. In this folder, that key is called a
+//! *record*. The caller holds the lock once it has a record on a majority of the nodes. Acquiring takes two rounds of
+//! requests:
 //!
 //! 1. The client sends the acquire to all nodes, under one owner id. Each node that grants it chooses a fencing token
 //!    of its own. If a majority grants, [`grants`](super::grants) picks one of those tokens for the hold.
 //! 2. The client writes that token back, until a majority has it. The majority of any later holder includes one of
 //!    these nodes, so that holder gets a higher token.
 //!
-//! If only a minority grants, the lock is busy. The records on that minority stay until the owner id is released. A
-//! node is *clean* if it has no record of the owner id, and no request on its way can still create one.
+//! If a majority replies, but only a minority grants, the result is a busy reply. The records on that minority are not
+//! removed here. They stay until the service layer revokes the owner id, which sends a release. A node is *clean* if it
+//! has no record of the owner id, and no request on its way can still create one (`owner_state.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,12 +27,15 @@ use super::{DUPLICATE_NODE, QuorumCall};
 use crate::engine::{Acquire, Acquired, Action, Busy, Cause, Operation, Reply, StepError, TypedStep};
 use crate::error::{NodeOutcome, Refusal};
 
-/// The shortest wait for slow nodes that could still complete a majority of grants.
+/// How long the first round waits for slow nodes, if their grants could still complete a majority.
+///
+/// This wait begins once a majority has replied. It is longer if those replies were slow too (`Broadcast::limit_wait`).
 const UNDECIDED_GRACE: Duration = Duration::from_millis(10);
 
-/// The shortest wait for slow nodes once the lock is certainly busy.
+/// Like `UNDECIDED_GRACE`, for the case that too many nodes have replied busy for a majority to grant.
 ///
-/// If they reply busy too, they have no record that must be cleaned up.
+/// The result is already known, but the short wait can save a release. A node without a reply may have a record,
+/// whereas a node that has replied busy has none.
 const BUSY_GRACE: Duration = Duration::from_millis(2);
 
 /// The replies to the first round, from at least a majority of the nodes.
@@ -43,10 +48,13 @@ struct FirstRound {
 /// Performs both rounds, and returns the grant or a busy reply.
 pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquired, StepError> {
     let quorum = &call.quorum;
-    // The nodes have no common clock, so the step as a whole has no use-by. The request to each node has its own.
+    // `step.requests` tells the service layer whether this owner id may have left something on the servers. The step
+    // counts there as one request, and stays unanswered until all nodes are clean. It has no use-by, because the nodes
+    // have no common clock. The request to each node gets its own.
     let no_use_by = u64::MAX;
     let in_flight = step.requests.acquiring(call.sent, no_use_by)?;
-    // The grants of a restarted node are ignored for at least the longest lease, so the quorum must know this one.
+    // A restarted node may have lost locks, so its grants are ignored until those locks have expired. That time must
+    // cover the longest lease, which may be this one.
     quorum.note_lease(step.lease);
     let state = quorum.owners.track(&step.owner, &step.requests, quorum.nodes.len());
     state.was_busy.store(false, Ordering::Release);
@@ -54,19 +62,24 @@ pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquire
     let result = match first_round(call, step, &state).await {
         Ok(FirstRound { grants, busy_replies }) => {
             if let Some((token, node)) = grants.chosen() {
-                // A retry must get the same token as the first grant of this owner id.
+                // The nodes that reply to a retry may differ, and so may the token chosen from their grants. If this
+                // owner id has already been granted a token, keep that one.
                 let token = state.token.get().copied().unwrap_or(token);
                 write_back_token(call, step, &grants, token, state.nodes[node].held_at()).await?;
                 quorum.backoff.reset(&step.target.name);
-                // `in_flight` is deliberately not marked as answered. The services then retry the later release until
-                // no node can have a record of this owner id.
+                // `in_flight` is deliberately not marked as answered, because the requests to slow nodes may still be
+                // on their way. When the hold ends, the service layer therefore retries its release until all nodes are
+                // clean.
                 let token_count = 1;
                 return Ok(Acquired::granted(*state.token.get_or_init(|| token), token_count));
             }
             state.was_busy.store(true, Ordering::Release);
             // Report the time until a majority could be free. The nodes that have granted count as free, and the busy
-            // ones follow in the order in which their holds expire.
+            // ones follow in the order in which their holds expire. With five nodes and one grant, two more nodes are
+            // needed, so the second busy reply gives that time.
             let mut busy = busy_replies[quorum.majority - grants.count() - 1];
+            // Competing clients may each get a minority, which is a *split*. They then release their records without a
+            // signal. So the waiter must retry on a timer, after a random pause (`backoff.rs`).
             let is_split = grants.count() > 0;
             busy.retry_after = Some(quorum.backoff.next_pause_ms(&step.target.name, is_split, call.sent));
             Ok(Acquired::Busy(busy))
@@ -75,8 +88,9 @@ pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquire
     };
     if state.is_clean() {
         in_flight.answered();
-        // If the client stopped waiting for an earlier attempt, `requests` is still open, and the services will revoke
-        // this owner id. That revocation needs the state, to see that all nodes are clean. Otherwise the state can go.
+        // `requests` is still open if an earlier step of this owner id was never marked as answered. The service layer
+        // will then revoke the owner id, and that revocation needs `state` to see that all nodes are clean. Otherwise
+        // no release follows, and the state can go.
         if !step.requests.is_open() {
             quorum.owners.remove(&step.owner);
         }
@@ -141,15 +155,16 @@ async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>)
 /// - The node restarts during the request.
 async fn vote(call: QuorumCall, node: usize, step: Acquire, state: Arc<OwnerState>) -> Result<Reply, StepError> {
     let quorum = &call.quorum;
-    // Nothing has been sent yet. So if the owner id is revoked, stop at once instead of waiting for an unreachable
-    // node.
-    // `run` numbers the node's server process, and changes with each restart.
+    // `check_uptime` may have to connect first. No acquire has been sent to this node yet, so if the owner id is
+    // revoked meanwhile, stop at once instead of waiting for an unreachable node.
+    //
+    // The result, `run`, is a number that changes with each restart of the node. It is compared after the grant.
     let run = tokio::select! {
         biased;
         run = quorum.nodes[node].check_uptime(&call) => run?,
         () = state.wait_until(OwnerState::is_revoked) => return Err(StepError::none(Cause::Revoked)),
     };
-    // `Engine::ready` checks for duplicates too, but misses the nodes that connect later.
+    // The keeper also checks for duplicates when it connects (`Engine::ready`), but misses nodes that are down then.
     if quorum.is_duplicate(node) {
         let cause = Cause::Refused(Refusal::Other, DUPLICATE_NODE.to_owned());
         return Err(StepError::none(cause));
@@ -173,10 +188,10 @@ pub(super) async fn acquire_on_node(
     if state.is_revoked() {
         return Err(StepError::none(Cause::Revoked));
     }
-    // The write-back covers a single token, so no block of tokens is reserved.
+    // The second round writes back a single token, so the acquire must not reserve further ones for local hand-offs.
     step.block = 1;
-    // A caller that says that it polls makes releases yield. The nodes would yield at different times, and reply busy
-    // meanwhile, so holds would get only a bare majority.
+    // A nonzero `polls_for` asks the node for yields. Each node would start its yields at other times, and reply busy
+    // during them. Holds would then get only a bare majority, so yields are turned off.
     step.polls_for = 0;
     // Use-bys are on each node's own clock, so the unanswered requests are tracked for each node.
     step.requests = Arc::clone(&state.nodes[node].requests);
@@ -189,10 +204,12 @@ pub(super) async fn acquire_on_node(
     Ok(answer.reply)
 }
 
-/// The second round: makes a majority adopt the hold's token. `granted_at` is the time of the node that chose it.
+/// The second round: makes a majority adopt the hold's token.
 ///
-/// Only the nodes on which the owner holds the lock count. Any other node may already have granted a lower token to the
-/// next holder, and raising its token now would be too late.
+/// `granted_at` is the server time of the grant from which that token was taken.
+///
+/// Only the nodes on which the owner holds the lock count, and the script checks that. Any other node may already have
+/// granted a lower token to the next holder, so raising its token would come too late.
 async fn write_back_token(
     call: &QuorumCall,
     step: &Acquire,

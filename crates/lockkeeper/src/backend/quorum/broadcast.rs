@@ -20,11 +20,12 @@ use crate::engine::StepError;
 /// The index of a node, and the result of its request.
 type NodeResult<T> = (usize, Result<T, StepError>);
 
-/// At most one request for each node, with the results in the order of their arrival.
+/// The requests of one step, at most one for each node. It returns their results in the order of arrival.
 ///
-/// If this value is dropped, the pending requests finish in the background, and their results are discarded. So each
-/// request must itself note what it has done on its node, in the `OwnerState` from which a later release learns where
-/// to clean up.
+/// If this value is dropped, the pending requests finish in the background, and their results are discarded. A slow
+/// node may thus grant a lock without the step ever seeing that reply. A later release must still clean up on that
+/// node. So each request must itself note its effect in the `OwnerState`, the client's record of what an owner id has
+/// on each node.
 pub(super) struct Broadcast<T: Send + 'static> {
     pending: FuturesUnordered<BoxFuture<'static, NodeResult<T>>>,
     began: Instant,
@@ -51,10 +52,11 @@ impl<T: Send + 'static> Broadcast<T> {
         self.pending.len()
     }
 
-    /// Sets a timeout for the remaining nodes. Call it once enough nodes have replied.
+    /// Starts the grace of the remaining nodes, after which `next` stops waiting for them.
     ///
-    /// They get twice the time that has passed since the broadcast began, and at least `grace`. Only the first call has
-    /// an effect.
+    /// Call it once enough nodes have replied. The others then get twice as long as the broadcast has taken so far, so
+    /// that the wait adapts to the network, but at least `grace`. For example, if a majority has replied after 40 ms,
+    /// the rest get 80 ms more. Only the first call has an effect.
     pub(super) fn limit_wait(&mut self, grace: Duration) {
         let now = Instant::now();
         self.cutoff.get_or_insert(now + ((now - self.began) * 2).max(grace));
@@ -85,7 +87,8 @@ impl<T: Send + 'static> Broadcast<T> {
 
     /// Finishes the pending requests in the background, and passes their results to `on_result`.
     ///
-    /// Without a running runtime the requests are dropped, and count as unanswered.
+    /// If the caller is not on a tokio runtime, no task can be spawned. `on_result` is then never called, and the
+    /// requests are cancelled when the broadcast is dropped.
     pub(super) fn detach(&mut self, on_result: impl Fn(NodeResult<T>) + Send + 'static) {
         if !self.pending.is_empty()
             && let Ok(runtime) = Handle::try_current()

@@ -4,14 +4,15 @@
 //! its *record*: the ordinary key of a mutex, with its owner id. Any two majorities share a node, so there cannot be
 //! two holders, and a minority of the nodes may fail.
 //!
-//! A node that restarts may have lost its records. So its grants do not count during a *quarantine*, which lasts until
-//! those locks would have expired anyway.
+//! A node that restarts may have lost its records, and could grant a held mutex to a second caller. So its grants do
+//! not count during a *quarantine*, which lasts until the lost records would have expired anyway.
 //!
 //! - Each [`node`] has its own Redis engine.
 //! - [`acquire`], [`renewal`], [`release`] and [`inspect`] perform the steps. They send requests to all nodes with a
 //!   [`broadcast`], and count the replies in a [`tally`].
 //! - [`grants`] chooses one fencing token from those that the nodes have granted.
-//! - [`owner_state`] tracks on which nodes an owner id may still have a record. The other nodes are *clean*.
+//! - [`owner_state`] tracks on which nodes an owner id may still have a record. A node is *clean* for that owner id if
+//!   it has no such record, and no delayed request can create one.
 //! - [`signals`] subscribes on all nodes, and [`backoff`] spreads the retries of competing clients.
 
 mod acquire;
@@ -55,16 +56,18 @@ use crate::engine::{
 };
 use crate::error::Error;
 
-/// The shortest wait for the remaining nodes once a majority is connected.
+/// Once a majority is connected, `connect` waits at least this long for the remaining nodes.
 ///
-/// A node reveals its identity when it connects. So this wait lets `ready` notice if two nodes are the same server.
+/// `ready` rejects a URL in which two nodes are the same server. It can compare only the nodes that have connected,
+/// because only those have reported their `run_id`.
 const CONNECT_GRACE: Duration = Duration::from_millis(50);
 
 const DUPLICATE_NODE: &str = "two nodes of the quorum are the same server";
 
-/// The reason why a quorum supports only ordinary mutexes.
+/// The reason in the error for any object other than an ordinary mutex.
 ///
-/// Other objects have a queue, a count or a term, and a node that was unreachable would come back with an old one.
+/// Those objects have a queue, a count or an election's term. A node that was unreachable would miss changes to that
+/// state, and then disagree with the other nodes.
 const ONLY_MUTEXES: &str = "its state would have to be the same on all nodes; use an ordinary mutex, or one server";
 
 /// The engine that stores mutexes on several independent masters.
@@ -79,12 +82,14 @@ struct Quorum {
     /// The smallest number of nodes that is more than half.
     majority: usize,
     clock: Arc<dyn Clock>,
+    /// The runtime of the keeper's thread.
     keeper: Handle,
     owners: OwnerStates,
     backoff: ContentionBackoff,
     /// The configured quarantine of a restarted node.
     min_quarantine: Duration,
-    /// The longest lease that this keeper has requested so far. The quarantine lasts at least as long.
+    /// The longest lease that this keeper has requested so far. The quarantine lasts at least as long. The leases of
+    /// other keepers are unknown here, so `min_quarantine` must cover them.
     longest_lease_ms: AtomicU64,
     /// Whether `connect` has run before. Only its first run logs the unreachable nodes.
     has_tried_connecting: AtomicBool,
@@ -157,7 +162,7 @@ impl Quorum {
         self.longest_lease_ms.fetch_max(lease_ms, Ordering::AcqRel);
     }
 
-    /// How long a node must be up before its grants count. By then, every lock that it lost in a restart has expired.
+    /// How long a node must be up before its grants count, so that the records it lost in a restart would have expired.
     fn quarantine(&self) -> Duration {
         let longest_lease = Duration::from_millis(self.longest_lease_ms.load(Ordering::Acquire));
         self.min_quarantine.max(longest_lease)
@@ -185,7 +190,10 @@ impl QuorumCall {
             .await
     }
 
-    /// Performs the same step on all nodes, and returns their replies as [`Broadcast::majority`] does.
+    /// Performs the same step on all nodes, and fails unless a majority succeeds.
+    ///
+    /// After that majority, the slower nodes get a short time, at least `grace`. The result has one element for each
+    /// node, with `None` for a node that failed or was too slow.
     async fn on_all_nodes(&self, step: Step, grace: Duration) -> Result<Vec<Option<Reply>>, StepError> {
         let mut broadcast = Broadcast::new();
         for node in 0..self.quorum.nodes.len() {
@@ -211,17 +219,20 @@ fn perform(
             quorum,
             connection_kind,
         };
-        // For a release: how much longer an unanswered request may still create a record. `None` makes it final.
+        // For a release: how much longer an earlier, unanswered request of the owner id may still create a record. The
+        // services retry the release until this is `None`.
         let mut open_for = None;
-        // For a release: whether a majority certainly has no record of the owner, so that others can acquire the lock.
+        // For a release: whether a majority of the nodes certainly has no record of the owner id. Others can then
+        // acquire the lock, whatever records are left over on the remaining nodes.
         let mut outvotes_leftovers = false;
         let reply = match step {
             Step::Acquire(step) => Reply::Acquired(acquire::acquire(&call, &step).await?),
             Step::Renew(entries) => Reply::Renewed(renewal::renew(&call, entries).await),
             Step::Release(step) => {
                 let (released, is_final) = release::release(&call, &step).await?;
-                // The use-by of an unanswered request is on its node's own clock, so there is no common time at which
-                // the release becomes final. `Duration::MAX` makes the services retry it until all nodes are clean.
+                // `step.unanswered` is set if an earlier request of this owner id may still be on its way. Each node
+                // judges that request's use-by on its own clock, so no single duration says when it is too late on all
+                // of them. `Duration::MAX` makes the services retry the release until all nodes are clean.
                 open_for = (step.unanswered.is_some() && !is_final).then_some(Duration::MAX);
                 let state = call.quorum.owners.get(&step.owner);
                 outvotes_leftovers = state.is_some_and(|state| state.vacated_nodes() >= call.quorum.majority);
@@ -264,7 +275,10 @@ impl Engine for QuorumEngine {
         Box::pin(on_any_runtime(&self.quorum.keeper, work))
     }
 
-    /// Scans the nodes one after another. An unreachable minority is skipped, because each held lock is on a majority.
+    /// Scans the nodes one after another.
+    ///
+    /// Unreachable nodes are skipped as long as they are fewer than a majority. A held lock is on a majority, so at
+    /// least one of the scanned nodes still lists it.
     fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, timeout: Duration) -> Listing<'a> {
         let mut at: ScanPosition = cursor.position();
         Box::pin(async move {

@@ -2,13 +2,15 @@
 //!
 //! The *nodes* are the Redis masters of a quorum, and a *record* is the mutex's key with this owner id on one of them.
 //!
-//! A step on a quorum returns once a majority has replied. The requests to the other nodes may then still be on their
-//! way, and can create a record after the release has passed there. Such a leftover would block that node until its
-//! lease expires. So the client keeps releasing until every node is *clean*. A node is clean if it never got a record
-//! of this owner id, or has run a release later than every request that could create one.
+//! A step on a quorum returns once a majority has replied. An acquire may then still be on its way to another node, and
+//! arrive there after the release. Its record would block that node until the lease expires. So the client keeps
+//! releasing until every node is *clean*, which means one of two things:
 //!
-//! That is decided by comparing the time of the release with the use-bys of those requests. These times are on the
-//! node's own clock, so each node has its own [`InFlightRequests`].
+//! - The node never had a record of this owner id, and no request that could create one is still on its way.
+//! - The node has run a release later than every request that has created a record, or could still create one.
+//!
+//! An unanswered request can run until its use-by, so the release must be later than that. A use-by is a time on the
+//! node's own clock. Each node therefore has its own [`InFlightRequests`], which tracks the use-bys of its requests.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -20,29 +22,33 @@ use crate::base::owner::Owner;
 use crate::base::random::HashMap;
 use crate::engine::InFlightRequests;
 
-/// Abandoned owner ids are removed from the table only once it has this many entries.
+/// The smallest size at which the table is searched for *abandoned* owner ids, which no further step will use.
 const MIN_SWEEP_SIZE: usize = 256;
 
 /// The state of one owner id on all nodes.
 #[derive(Default)]
 pub(super) struct OwnerState {
     pub(super) nodes: Vec<NodeState>,
-    /// The token of the hold, once a majority has granted it. A retry gets the same token.
+    /// The fencing token of the hold, once a majority has granted it. A retried acquire returns this token again.
     pub(super) token: OnceLock<u64>,
-    /// Whether the last attempt found the lock busy. Its records on a minority of the nodes were then never part of a
-    /// hold.
+    /// Whether the last attempt found the lock busy.
+    ///
+    /// That attempt may have left records on a minority of the nodes, but it never held the lock. So the release that
+    /// removes those records wakes no waiters.
     pub(super) was_busy: AtomicBool,
-    /// Whether a release has begun, after which no further acquire may be sent.
+    /// Whether a release has begun, after which no further acquire may be sent. Acquires that were already sent may
+    /// still run, so this does not mean that the release is final.
     revoked: AtomicBool,
     /// Notified when the owner id is revoked and when a request ends.
     changed: Notify,
-    /// The services' own summary of this owner id's requests. Once they have dropped it, the owner id is *abandoned*:
-    /// no further step will use it.
+    /// Shows whether the service layer still uses this owner id. That layer keeps an `InFlightRequests` for each owner
+    /// id, apart from those of the nodes. Once it has dropped that value, the owner id is abandoned.
     in_use: Weak<InFlightRequests>,
 }
 
 /// The state of one owner id on one node. Times are microseconds on the node's clock.
 pub(super) struct NodeState {
+    /// The requests that were sent to this node, with their use-bys.
     pub(super) requests: Arc<InFlightRequests>,
     /// The latest time at which the node is known to have had a record of the owner. 0 if it never had one.
     held_at: AtomicU64,
@@ -104,8 +110,11 @@ impl OwnerState {
 
     /// The number of nodes that have shown by a reply that they have no record of the owner.
     ///
-    /// If they are a majority, another client can acquire the lock. For that, being clean is not enough. A dead node is
-    /// clean if no request was sent to it, but no other client can acquire there.
+    /// Such a node has either run a release, or has replied busy and is clean. If these nodes are a majority, the next
+    /// acquire can succeed on them, and need not wait until the other nodes are clean too.
+    ///
+    /// Counting the clean nodes would not show that. A dead node is clean if no request was sent to it, but it cannot
+    /// grant the lock.
     pub(super) fn vacated_nodes(&self) -> usize {
         let has_vacated = |node: &&NodeState| {
             node.released_at.load(Ordering::Acquire) > 0
@@ -116,8 +125,9 @@ impl OwnerState {
 
     /// Stops all acquires of this owner id that have not been sent yet.
     ///
-    /// An acquire may start on another thread at the same time. It counts itself before it checks this flag. So either
-    /// it sees the flag and is not sent, or the release sees that its node is not clean.
+    /// A release calls this, and then checks which nodes are clean. An acquire may start on another thread at the same
+    /// time, and does the reverse: it calls `acquiring`, and then checks `revoked`. So at least one sees the other.
+    /// Either the acquire is not sent, or the release finds that node not clean.
     pub(super) fn revoke(&self) {
         self.revoked.store(true, Ordering::SeqCst);
         self.changed.notify_waiters();
@@ -152,6 +162,9 @@ impl NodeState {
     }
 
     /// Like [`held_at`](Self::held_at), but `None` while any request to the node may still run.
+    ///
+    /// This serves the cheap release of an uncontended mutex, whose reply has no server time. If no other request can
+    /// still run, that release is known to come after `held_at`, and can be recorded with a time just after it.
     pub(super) fn held_at_if_settled(&self) -> Option<u64> {
         // `open_until` is the latest use-by of the requests, or 0 if all were answered.
         let is_settled = self.acquiring.load(Ordering::SeqCst) == 0 && self.requests.open_until() == 0;
@@ -174,8 +187,8 @@ impl NodeState {
 
     /// Whether the node has no record of the owner, and no earlier request can still create one.
     pub(super) fn is_clean(&self) -> bool {
-        // The order of the loads matters. A request notes its result before it stops being counted, so one that ends
-        // meanwhile shows in at least one of them.
+        // `acquiring` must be read first. An acquire stores its result in `requests` and `held_at` before it lowers
+        // that counter. In the opposite order, an acquire that ends between the reads would be missed by all of them.
         if self.acquiring.load(Ordering::SeqCst) > 0 {
             return false;
         }
@@ -208,14 +221,16 @@ pub(super) struct OwnerStates(Mutex<OwnerTable>);
 #[derive(Default)]
 struct OwnerTable {
     states: HashMap<Owner, Arc<OwnerState>>,
-    /// The size at which abandoned owner ids are removed next.
+    /// The size at which abandoned owner ids are removed next. It is twice the size after the previous removal, so that
+    /// only few insertions pay for a pass over the table.
     sweep_at: usize,
 }
 
 impl OwnerStates {
     /// Returns the state of an owner id, and creates it if necessary.
     ///
-    /// The state is not removed as abandoned while `requests` is alive.
+    /// `requests` is the service layer's value for this owner id. While it is alive, the owner id is not abandoned, and
+    /// so its state is not removed for that reason.
     pub(super) fn track(&self, owner: &Owner, requests: &Arc<InFlightRequests>, nodes: usize) -> Arc<OwnerState> {
         let mut table = lock(&self.0);
         if let Some(state) = table.states.get(owner) {

@@ -1,15 +1,21 @@
 //! Releases a mutex on the nodes of a quorum, which are independent Redis masters.
 //!
-//! A *record* is the mutex's key with the owner id on one node. A node is *clean* if it has no record, and no request
-//! on its way can still create one. An owner id is *tracked* if the engine has an [`OwnerState`] for it, which says
-//! which nodes are clean.
+//! A release has two jobs:
 //!
-//! A release has two jobs. It must tell the caller quickly whether the hold was released, for which a majority is
-//! enough. And it must remove the owner's record from every node, because a leftover would block that node until it
-//! expires. So a release returns early, and reports whether it is *final*, which means that no node needs another
-//! release. The services retry it until it is.
+//! - It must tell the caller quickly whether the hold was released. A majority of the nodes is enough for that.
+//! - It must remove the lock from every node, because a leftover would block that node until it expires.
 //!
-//! The same step also cleans up after an attempt that got only a minority of the nodes.
+//! So a release may return before all nodes have replied. It reports whether it is *final*, which means that no node
+//! needs another release. The services retry it until it is. They also send a release after an acquire that got only a
+//! minority of the nodes, to free those nodes.
+//!
+//! This file uses three more terms:
+//!
+//! - A *record* is the mutex's key on one node, while that key has the owner id that is being released.
+//! - A node is *clean* if it has no record, and no delayed acquire or renewal can still create one.
+//! - An owner id is *tracked* while the engine keeps an [`OwnerState`] for it, which says which nodes are clean.
+//!   Tracking starts with the first acquire or renewal that this engine sends for the id, and ends when all nodes are
+//!   clean. About an untracked id the engine knows nothing, so any node may have a record.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -26,7 +32,9 @@ use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::engine::{ForceRelease, Release, Released, Reply, StepError, TypedStep};
 use crate::error::NodeOutcome;
 
-/// How long a release waits for unfinished earlier releases of the same owner id, whose results may save it requests.
+/// How long a release waits for the unanswered requests of an earlier release of the same owner id.
+///
+/// Each reply may show that its node is clean, and that node then needs no further request.
 const EARLIER_RELEASE_WAIT: Duration = Duration::from_millis(50);
 
 /// The shortest wait for slow nodes in a forced release, once a majority has replied.
@@ -39,9 +47,11 @@ const FORCE_RELEASE_GRACE: Duration = Duration::from_millis(50);
 /// - `Freed` if a majority has removed a record. Earlier releases of the same owner id count too.
 /// - `NotThere` if a majority had no record.
 /// - `Unclear` if a majority has replied, but with mixed results, and the other nodes do not decide it in a short time.
-///   The lock is then already free on a majority, so the next caller must not wait for a slow or dead node.
+///   The owner is then gone from a majority, so others can acquire the lock. Waiting for a slow or dead node would only
+///   delay the next caller.
 ///
-/// After an attempt that found the lock busy, there is no hold to report on. Any majority of replies is then enough.
+/// If the release cleans up after an acquire that found the lock busy, there was no hold, so the exact outcome does not
+/// matter. It then returns as soon as any majority has replied.
 pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Released, bool), StepError> {
     let quorum = &call.quorum;
     let tracked = quorum.owners.get(&step.owner);
@@ -57,11 +67,14 @@ pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Releas
 
     let was_busy = || state.was_busy.load(Ordering::Acquire);
     let mut step = Release {
+        // `is_uncontended` asks for a cheaper request, which is safe only if the state of the node is known (see
+        // `release_on_node`).
         is_uncontended: step.is_uncontended && is_tracked,
         ..Release::new(&step.target, &step.owner)
     };
     if was_busy() {
-        // The attempt never held the lock, and another owner probably does. So this clean-up must not wake the waiters.
+        // The acquire got only a minority of the nodes, so another owner probably holds the lock. A signal would wake
+        // the waiters for a lock that is still busy.
         step.target = Arc::new(step.target.without_signal());
     }
     let mut broadcast = Broadcast::new();
@@ -85,11 +98,13 @@ pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Releas
         return Ok((freed_if(tally.has_majority(), receivers), is_final));
     }
 
-    // The largest number of subscribers that any node has signalled.
+    // The outcome reports how many subscribers got the release's signal. This is the largest count of any node.
     let mut most_receivers = 0;
-    // Whether any node has replied. The nodes that were clean without a request must not decide the outcome alone.
+    // Whether any node has replied to this release. The clean nodes are in the tally without a request, and may be a
+    // majority by themselves. Even then, the loop waits for at least one reply.
     let mut has_reply = false;
-    // The number of nodes that had no record, but where an earlier request with a lost reply may have removed it.
+    // How many nodes have replied `Unclear`: they had no record, but an earlier release whose reply was lost may have
+    // removed it.
     let mut unclear = 0;
     // `None` if too few nodes have replied.
     let outcome = loop {
@@ -101,7 +116,9 @@ pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Releas
         if is_available && was_busy() {
             break Some(freed_if(freed > 0, most_receivers));
         }
-        // For an untracked owner id, only the results of all nodes make the release final.
+        // With a tracked owner id, the release can return now, because late replies still update the owner state. With
+        // an untracked one, a later release would not learn of them. So it waits on, and is final only if the requests
+        // to all nodes have ended.
         if is_certain && has_reply && is_tracked {
             break Some(freed_if(tally.has_majority(), most_receivers));
         }
@@ -151,9 +168,13 @@ async fn release_on_node(
     state: Arc<OwnerState>,
 ) -> Result<Reply, StepError> {
     let _releasing = state.releasing(node);
-    // The cheap release of an uncontended mutex reports no server time, so it cannot prove that it came after all other
-    // requests. It is allowed only if none of them can still run. It is then known to be later than `held_at`, the last
-    // time at which the node was seen to have the record, and is dated just after that.
+    // A node counts as clean once a release has run there later than any request that could create a record. That is
+    // decided by comparing times on the node's clock. But the cheaper release that `is_uncontended` asks for runs no
+    // script, and so reports no time.
+    //
+    // The cheaper release is therefore used only if all earlier requests to this node have been answered, so that it
+    // certainly runs after them. `follows` is then the last time at which the node was seen to have the record, and the
+    // release is noted as one microsecond later.
     let follows = state.nodes[node].held_at_if_settled();
     step.is_uncontended &= follows.is_some();
     let answer = call.on_node(node, step.into()).await?;

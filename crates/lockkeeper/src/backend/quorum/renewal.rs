@@ -24,10 +24,15 @@ use crate::base::timeouts::RESPONSE_TIMEOUT;
 use crate::engine::{Acquire, Acquired, Renew, Renewed, Reply, StepError};
 use crate::error::NodeOutcome;
 
-/// The shortest wait for slow nodes once some holds of a batch are decided. The services retry the undecided ones.
+/// The least time that slow nodes get once the first hold of a batch is *decided*, that is, renewed or lost.
+///
+/// Some holds of a batch may be decided while others still depend on a silent node. Waiting for that node would delay
+/// the results of all. So the step soon returns an error for the undecided holds, and the services retry them.
 const RENEWAL_GRACE: Duration = Duration::from_millis(10);
 
-/// How many holds one task restores, one after another. Restoring all at once would delay the node's next renewals.
+/// How many holds one task restores. Each task restores its holds one after another, and the tasks run concurrently.
+///
+/// A request for every missing hold at once would delay the next renewals on that node.
 const RESTORES_PER_TASK: usize = 32;
 
 /// The holds of one batch. Each comes with the state that says on which nodes its owner id may have a record.
@@ -37,9 +42,12 @@ type TrackedRenewals = Arc<[(Renew, Arc<OwnerState>)]>;
 pub(super) async fn renew(call: &QuorumCall, entries: Vec<Renew>) -> Vec<Result<Renewed, StepError>> {
     let quorum = &call.quorum;
     let track = |entry: Renew| {
-        // The grants of a restarted node are ignored for at least the longest lease, so the quorum must know this one.
+        // A restarted node may have lost its records, so its grants do not count until those would have expired. For
+        // that, the quorum must know the longest lease in use.
         quorum.note_lease(entry.lease);
-        // Dropping the request marks it as unanswered for good, because slow nodes may run it after this step.
+        // Slow nodes may still run the renewal after this step has returned. So record it as a request that is never
+        // answered, which `drop` does. The services then retry the hold's later release until no node can have a record
+        // of the owner id.
         drop(entry.requests.sending(call.sent));
         let state = quorum.owners.track(&entry.owner, &entry.requests, quorum.nodes.len());
         (entry, state)
@@ -69,8 +77,9 @@ pub(super) async fn renew(call: &QuorumCall, entries: Vec<Renew>) -> Vec<Result<
         }
     }
 
-    // Restore only the holds that a majority has just confirmed. `restore_missing` handles one node's reply. It runs
-    // for the replies so far, and through `detach` for those that arrive after this step has returned.
+    // Restore only the holds that a majority has just renewed. `restore_missing` takes one node's reply, and restores
+    // those of them that this node has reported as gone. It runs at once for the replies so far. `detach` runs it in
+    // the background for the replies that arrive after this step has returned.
     let confirmed: Vec<_> = tallies.iter().map(NodeTally::has_majority).collect();
     let call = call.clone();
     let restore_missing = move |(node, reply)| {
@@ -106,8 +115,9 @@ fn entry_result(reply: &Result<Reply, StepError>, index: usize) -> Option<Result
     }
 }
 
-/// Sends the batch to one node, and notes in the owner states which holds that node has.
+/// Sends the batch to one node. For each hold that the node renews, notes when it was seen to have the record.
 async fn renew_on_node(call: QuorumCall, node: usize, batch: TrackedRenewals) -> Result<Reply, StepError> {
+    // Each node has its own clock and so its own use-bys. The requests are therefore tracked for each node separately.
     let entries = batch.iter().map(|(entry, state)| Renew {
         requests: Arc::clone(&state.nodes[node].requests),
         ..entry.clone()
@@ -122,7 +132,7 @@ async fn renew_on_node(call: QuorumCall, node: usize, batch: TrackedRenewals) ->
     Ok(Reply::Renewed(answer.reply))
 }
 
-/// Recreates the records of confirmed holds on a node that lacks them.
+/// Acquires the holds at `indices` of the batch again, on a node that lacks their records. Failures are ignored.
 async fn restore(mut call: QuorumCall, node: usize, batch: TrackedRenewals, indices: Vec<usize>) {
     for index in indices {
         let (entry, state) = &batch[index];

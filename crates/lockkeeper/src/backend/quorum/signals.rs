@@ -1,11 +1,11 @@
 //! Merges the signals of a quorum's nodes, which are independent Redis masters, into one channel.
 //!
-//! Each node that releases a lock publishes its own signal, so one release arrives several times. One task for each
-//! channel subscribes on all nodes, and relays a single signal for each release. A signal from any one node is enough
-//! for that.
+//! Each node that releases a lock publishes its own signal, so one release arrives several times. The waiters should
+//! wake only once. So they listen on a merged `Channel`, which a `relay` task feeds. That task subscribes on all nodes,
+//! and passes on one signal for each release, even if only one node has reported it.
 //!
 //! A release runs on a majority of the nodes, and any two majorities share a node. So while the subscriptions on a
-//! majority work, the merged one misses no release. It then counts as *live*, which tells waiters to rely on it.
+//! majority work, the merged channel misses no release. It then counts as *live*, which tells waiters to rely on it.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -17,18 +17,21 @@ use tokio::time::{Instant, timeout_at};
 use super::Quorum;
 use crate::engine::{Channel, Subscription};
 
-/// How long the first signal of a release is held back, until a majority of the nodes has signalled too.
+/// How long the relay waits, after the first signal of a release, for a majority of the nodes to signal too.
 ///
-/// A waiter that tried earlier would still find the lock busy on most nodes.
+/// The release reaches the nodes at slightly different times. A waiter that retried at the first signal could still
+/// find the lock busy on most nodes. After this time, the signal is relayed even without a majority.
 const MAJORITY_SIGNAL_WAIT: Duration = Duration::from_millis(2);
 
-/// For this long after a relayed signal, one signal from each remaining node counts as the same release.
+/// How long after a relayed signal the slower nodes may still report the same release.
+///
+/// The first signal of each such node within this time is ignored, or it would wake the waiters a second time.
 const SIGNAL_DEDUP_WINDOW: Duration = Duration::from_millis(20);
 
 /// The subscription to a channel on one node.
 struct NodeSubscription {
     subscription: Subscription,
-    /// The channel's count of signals at the last `update`.
+    /// The count of signals that this node's channel had at the last `update`.
     signals_seen: u64,
     is_live: bool,
     /// Whether the node has sent a signal that is not relayed yet.
@@ -42,7 +45,8 @@ impl NodeSubscription {
     fn update(&mut self) {
         let channel = self.subscription.channel();
         let (count, is_live) = (channel.count(), channel.is_live());
-        // The count also rises when the subscription becomes live or stops being live. That is no sign of a release.
+        // The count rises with each message, but also by one when the subscription becomes live or stops being live.
+        // Only a rise beyond that one shows a release.
         if count - self.signals_seen > u64::from(is_live != self.is_live) {
             self.has_signal |= self.duplicate_until.take().is_none_or(|until| Instant::now() >= until);
         }

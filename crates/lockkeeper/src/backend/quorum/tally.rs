@@ -18,7 +18,7 @@ pub(super) struct NodeTally<'a> {
     silences: Vec<(usize, Duration)>,
     /// Whether the step may have run on any node.
     effect: Effect,
-    /// The first error that reported another kind of object under the name.
+    /// The first error in which a node reported that the name holds another kind of object, such as a semaphore.
     wrong_kind: Option<Cause>,
 }
 
@@ -33,6 +33,7 @@ impl<'a> NodeTally<'a> {
         }
     }
 
+    /// Records the outcome on one node. `Done` means that the step has succeeded there.
     pub(super) fn set(&mut self, node: usize, outcome: NodeOutcome) {
         if outcome == NodeOutcome::Done {
             self.effect = Effect::Possible;
@@ -57,10 +58,12 @@ impl<'a> NodeTally<'a> {
         self.silences.extend(error.silence().map(|silence| (node, silence)));
         self.outcomes[node] = match &error.cause {
             Cause::Unreachable(detail) => NodeOutcome::Unreachable(detail.clone()),
-            // A healthy node can be silent for this short a time, so it is not reported as unreachable.
+            // Even a healthy node can be silent for up to `NO_REPLY_AFTER`. A request with a shorter timeout therefore
+            // does not show that the node is unreachable.
             Cause::NoReply(_, silence) if *silence < NO_REPLY_AFTER => NodeOutcome::Pending,
             Cause::NoReply(_, silence) => NodeOutcome::Unreachable(no_reply("reply", *silence)),
-            // The request came after its use-by, or its owner id was revoked before it could be sent.
+            // The node made no use of the request, because it was delayed. With `Late`, its use-by had passed. With
+            // `Revoked`, the client had begun to release the owner id, and so did not send the request.
             Cause::Late | Cause::Revoked => NodeOutcome::Unreachable("too slow".to_owned()),
             Cause::ResultLost => NodeOutcome::Unreachable("the reply was lost".to_owned()),
             Cause::Refused(refusal, detail) => NodeOutcome::Refused(*refusal, detail.clone()),
@@ -74,6 +77,7 @@ impl<'a> NodeTally<'a> {
             Cause::Quarantined { left } => NodeOutcome::Restarted { counts_in: *left },
             &Cause::Unconfirmed { confirmed, wanted } => NodeOutcome::Unconfirmed { confirmed, wanted },
             Cause::Invalid(error) => NodeOutcome::Refused(Refusal::Other, error.to_string()),
+            // Only a whole quorum reports this cause, so it is not expected from one node.
             Cause::NoQuorum(_) => NodeOutcome::Unreachable("the node is not a single server".to_owned()),
         };
     }
@@ -92,12 +96,14 @@ impl<'a> NodeTally<'a> {
         self.count(&NodeOutcome::NotThere) >= self.quorum.majority
     }
 
-    /// The longest silence of a node, if the step may have failed only because nodes were slow.
+    /// Decides whether a step without a majority counts as a timeout. If so, returns the longest silence of a node.
     ///
-    /// That is the case if the nodes that replied and the silent ones together are a majority. The services then treat
-    /// the error as a timeout.
+    /// It counts as one if more time could have helped: the nodes that replied and the silent ones are together a
+    /// majority. Suppose that one of three nodes has replied. If another is silent, that is a timeout. If both others
+    /// have refused the connection, it is not.
     fn decisive_silence(&self) -> Option<Duration> {
-        // `possible` counts the nodes that have replied or still might. A pending node has a silence of zero.
+        // `possible` counts the nodes that have replied without an error, or still might. A pending node whose request
+        // has not timed out counts as silent for a time of zero.
         let (mut possible, mut longest) = (0, None);
         for (node, outcome) in self.outcomes.iter().enumerate() {
             let timed_out = self.silences.iter().find(|(silent, _)| *silent == node);
@@ -126,7 +132,10 @@ impl<'a> NodeTally<'a> {
         StepError { cause, effect }
     }
 
-    /// Like [`no_quorum`](Self::no_quorum), for a step that may have had an effect whatever the nodes replied.
+    /// Like [`no_quorum`](Self::no_quorum), but the error always has the effect `Possible`.
+    ///
+    /// This is for callers that cannot rule out an effect from this tally alone. For example, an earlier request of the
+    /// same acquire may have been granted on some node.
     pub(super) fn no_quorum_with_effect(self) -> StepError {
         StepError::possible(self.no_quorum().cause)
     }

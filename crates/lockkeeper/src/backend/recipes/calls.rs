@@ -19,8 +19,8 @@ pub(crate) struct Window {
     pub(crate) use_by: u64,
     /// The request's timeout in microseconds.
     ///
-    /// The script rejects a use-by that is more than twice this far ahead, because the client's estimate of the
-    /// server's clock must then be wrong.
+    /// The client derives the use-by from this timeout and its estimate of the server's clock. If the use-by is more
+    /// than twice the timeout ahead, that estimate must be wrong. The script then changes nothing either.
     pub(crate) timeout: u64,
 }
 
@@ -53,8 +53,12 @@ pub(crate) trait Calls: Sync {
 
     /// Builds one call that renews a batch of holds.
     ///
-    /// The script gets some values only once, so all holds must agree in them: the hash's field `mode`, the lease, and
-    /// the *longest lease*. That is the longest ever requested for the hold. The script cuts a longer TTL to it.
+    /// The call has one argument for each of these values, so all holds of the batch must agree in them:
+    ///
+    /// - The expected field `mode` of the lock's hash.
+    /// - The lease, to which the script raises a shorter TTL.
+    /// - The *longest lease* that was ever requested for the hold. A TTL can exceed it only if the server's clock has
+    ///   stepped back. The script then cuts the TTL, so that a crashed holder's lock does not stay too long.
     fn renew(&self, batch: &[&Renew], window: Window) -> ScriptCall {
         renew_locks_call(self.renewal(batch[0].target.spec), batch, window)
     }
@@ -71,7 +75,9 @@ pub(crate) trait Calls: Sync {
         Err(StepError::not_offered(&step.target))
     }
 
-    /// Parses the reply to an operation. `reply` is the part that follows the status and the server time.
+    /// Parses the reply to an operation, or returns `None` if it has an unexpected form.
+    ///
+    /// A script replies with an array that starts with a status code and the server time. `reply` is the rest.
     fn outcome(&self, action: Action, reply: &[Value]) -> Option<Outcome> {
         Some(match (action, reply) {
             (_, &[Value::Int(number)]) => Outcome::Number(number),
@@ -82,7 +88,8 @@ pub(crate) trait Calls: Sync {
                 count,
                 // -1 means that the latch has no TTL.
                 time_left: u64::try_from(left).ok(),
-                // On Redis, the server time of the reply tells the waiter's next request what it has already seen.
+                // A waiter's next request says which state of the latch it has already seen. Without a version, it uses
+                // the server time of this reply for that.
                 version: None,
             },
             _ => return None,
@@ -94,9 +101,11 @@ pub(crate) trait Calls: Sync {
 ///
 /// That function expects these first, and the script's own `keys` and `argument` follow:
 ///
-/// - Three keys: the main key, the *clock key* that keeps the fencing tokens rising, and the key in which Redisson
-///   keeps its own fencing token (the *peer token*).
-/// - Five arguments: the owner id, the lease, the number of tokens to reserve, and the two of the window.
+/// - Three keys:
+///   - The main key.
+///   - The *clock key*, which remembers the latest time used for a fencing token, in case the clock steps back.
+///   - The key of the *peer token*, Redisson's own fencing token. If it exists, a new token must exceed its value.
+/// - Five arguments: the owner id, the lease, the number of tokens to reserve, the use-by and the timeout.
 pub(super) fn grant_call(
     script: &'static Script,
     step: &Acquire,
@@ -111,8 +120,8 @@ pub(super) fn grant_call(
 
 /// Builds the call of a script that acquires an uncontended mutex through `uncontended.lua`.
 ///
-/// It has the three keys of [`grant_call`], the key that records yields and priorities, and the key of the grant record
-/// if that is separate.
+/// The keys are the three of [`grant_call`], and then the key that records yields and priorities. A plain mutex adds
+/// the key of its grant record.
 pub(super) fn uncontended_call(script: &'static Script, step: &Acquire, window: Window) -> ScriptCall {
     let target = &*step.target;
     let keys = [
@@ -154,10 +163,14 @@ pub(super) fn renewal_call(
     script.call(keys, &[&window, &lease, &longest.max(lease), arguments, &owners])
 }
 
-/// Builds the call that renews a batch of locks. Grant records that have a key of their own are renewed too.
+/// Builds the call that renews a batch of locks.
+///
+/// A plain mutex and a writer have their grant record in a helper key. Those keys follow the main keys, and are renewed
+/// too.
 pub(super) fn renew_locks_call(script: &'static Script, batch: &[&Renew], window: Window) -> ScriptCall {
     let spec = batch[0].target.spec;
-    // The expected field `mode` of the hashes. A plain mutex is a string, so `None` adds no argument for it.
+    // The script checks that each hash has this `mode`. A plain mutex is no hash, so it gets `None`, which adds no
+    // argument.
     let mode = (spec.layout == Layout::Redisson).then(|| spec.mode());
     let mut keys: Vec<_> = batch.iter().map(|entry| entry.target.key()).collect();
     keys.extend(batch.iter().filter_map(|entry| entry.target.grant_key()));

@@ -18,10 +18,14 @@ use crate::engine::{Holder, Inspection, Layout, NO_MARK, all_specs};
 
 /// Interprets the keys of one name.
 pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
+    // A mutex in Redisson's layout has its grant record in the lock's hash. A plain mutex and a writer have it in a
+    // helper key, which is `stored.grant`.
     let grant = take_grant(&mut stored.content).or(stored.grant);
-    // The latest fencing token: the last one that the hold has reserved, or the one in Redisson's own key.
+    // The latest fencing token is the higher of two: the last one that the hold has reserved, and `peer_token`, the
+    // counter from which Redisson's fenced lock takes its tokens.
     let token = grant.map(GrantRecord::last).max(stored.peer_token).map(Token::new);
     let age = grant.and_then(|grant| stored.server_time.checked_sub(grant.since));
+    // If the name belongs to a scheduled job, its mark says which period has last run successfully.
     let mark = stored.mark.unwrap_or(NO_MARK);
     let mut found = match &stored.content {
         KeyContent::Nothing => waited_for(stored),
@@ -42,8 +46,9 @@ pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
             found.unwrap_or_else(|| ObjectKind::Other("hash").into())
         }
     };
-    // Only Lockkeeper's exclusive holds have a grant record. If the holder is a reader, a permit or a client of another
-    // library, the record is left over from an earlier hold, and its age does not apply.
+    // `age` comes from the grant record, which only Lockkeeper's exclusive holds write. If the lock is held by a
+    // reader, as a semaphore's permit, or by a client of another library, any such record is left over from an earlier
+    // hold. Those holders therefore get no age.
     let is_shared = matches!(found.kind, Some(ObjectKind::RwLock | ObjectKind::Semaphore));
     for holder in &mut found.holders {
         // `process_of` recognises only Lockkeeper's owner ids.
@@ -60,7 +65,13 @@ pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
 
 /// Whether a key that looks like a lock may be application data.
 ///
-/// That is the case if its supposed holders do not look like the owner ids that a lock library writes.
+/// Any string looks like a plain mutex, and any hash of numbers like a mutex in Redisson's layout. For example, the
+/// hash `{apples: 3}` with a TTL reads as a mutex that the owner `apples` has locked three times. So a key is suspect
+/// in these cases:
+///
+/// - A supposed holder does not look like an owner id that a lock library writes.
+/// - A mutex does not have exactly one holder.
+/// - A read-write lock has neither holders nor waiters.
 pub(crate) fn may_be_data(found: &Inspection) -> bool {
     let are_owners = || found.holders.iter().all(|holder| has_owner_shape(&holder.owner));
     let is_plain = |holder: &Holder| may_be_plain(&holder.owner, holder.time_left.is_some());
@@ -72,7 +83,9 @@ pub(crate) fn may_be_data(found: &Inspection) -> bool {
     }
 }
 
-/// Removes the grant record from the fields of a hash, and returns it.
+/// Removes the grant record from the fields of a hash, and returns it. The field would otherwise be read as a holder.
+///
+/// It is the field `<owner id>:token`, where `<owner id>` is another field of the same hash.
 fn take_grant(content: &mut KeyContent) -> Option<GrantRecord> {
     let KeyContent::Fields(fields) = content else {
         return None;
@@ -96,9 +109,12 @@ fn waited_for(stored: StoredKeys) -> Inspection {
     }
 }
 
-/// The holders in a hash, with their hold counts; `None` if the hash is not a lock.
+/// Reads each field of a hash as an owner id, and its value as how often that re-entrant owner has locked it.
+///
+/// Returns `None` if the hash is not a lock.
 fn holders(fields: &BTreeMap<String, String>, time_left: Option<u64>) -> Option<Vec<Holder>> {
-    // A hash without expiry counts as a lock only if it has exactly the fields of a mutex.
+    // A hash without expiry is more likely application data. It counts as a lock only if it has exactly one field, with
+    // a positive count.
     if time_left.is_none() && is_data(fields) {
         return None;
     }
@@ -113,7 +129,8 @@ fn holders(fields: &BTreeMap<String, String>, time_left: Option<u64>) -> Option<
 
 /// Describes a held mutex with its waiters.
 fn lock(layout: Layout, holders: Vec<Holder>, stored: StoredKeys) -> Inspection {
-    // A fair mutex has the same hash as an ordinary one. Only its queue of waiters tells them apart.
+    // A fair mutex has the same hash as an ordinary one, but keeps its waiters in another helper key. So a fair mutex
+    // without waiters is reported as an ordinary one.
     let (kind, waiting) = match stored.fair_queue {
         waiting if !waiting.is_empty() => (ObjectKind::FairMutex, waiting),
         _ => (ObjectKind::Mutex, stored.queue),
@@ -128,14 +145,16 @@ fn lock(layout: Layout, holders: Vec<Holder>, stored: StoredKeys) -> Inspection 
 
 /// Inspects a string as the counter of a semaphore or latch. Returns `None` if it is not such a counter.
 ///
-/// A hand-written lock may use a number as its owner id. So a number that expires counts as a lock, unless a kind
-/// record or leased permits show that it is a counter.
+/// A number can also be a plain mutex, because an application's own `SET name 4711 NX PX ...` may use a number as the
+/// owner id. So a number with a TTL counts as a lock, unless a helper key shows that it is a counter. That key is
+/// either the kind record, or a semaphore's list of leased permits.
 fn number(text: &str, stored: &StoredKeys) -> Option<Inspection> {
     let is_known = stored.permits.is_some() || stored.number_kind.is_some();
     if text.parse::<i64>().is_err() || !is_known && stored.time_left.is_some() {
         return None;
     }
-    // Without leased permits or a kind record, as for Redisson's counters, the kind is just `Number`.
+    // Redisson's counting semaphore and latch have neither of these helper keys. They cannot be told apart, and are
+    // reported as `Number`.
     let mut kinds = all_specs().map(|spec| spec.kind);
     let kind = match &stored.permits {
         Some(_) => ObjectKind::Semaphore,

@@ -15,15 +15,18 @@ use crate::engine::{Layout, ObjectSpec, Target, Topic};
 
 /// The prefixes of the helper keys that can exist without their main key: a fair mutex's queue, and a job's mark.
 ///
-/// A listing must look for these keys too, or it would miss those objects.
+/// To list the objects on a server, the client scans its keys. A job that is not running has only its mark, so a scan
+/// for main keys alone would miss it.
 const REVEALING_PREFIXES: [&str; 2] = ["redisson_lock_queue:", "lockkeeper_mark:"];
 
-/// The start of the *clock key*, which many names share. It keeps their fencing tokens rising if the clock steps back.
+/// The start of the *clock key*, which remembers the latest time that was used for a fencing token.
 ///
-/// The keeper's prefix follows, which is the optional text that a keeper puts before all its names.
+/// Tokens come from the server's clock, and this key keeps them rising if that clock steps back. The whole key is this
+/// text followed by the keeper's *prefix*, the optional text that a keeper puts before all its names. So all names with
+/// the same prefix share one clock key.
 ///
-/// If the server requires all keys of a script to be in one slot, as a cluster does, the connection replaces the hash
-/// tag `aaaa` with one that has the slot of the lock's name.
+/// A cluster requires all keys of a script to be in one slot, and so do some proxies. There the connection replaces the
+/// hash tag `aaaa` with a tag that hashes to the slot of the lock's name. Each slot then has its own clock key.
 pub(crate) const CLOCK_KEY: &str = "lockkeeper_clock:{aaaa}:";
 
 /// The keys that the steps of a mutex need most often. They are formatted once, and cached in the target.
@@ -60,7 +63,8 @@ fn channel(spec: &ObjectSpec, name: &Name) -> String {
         ObjectKind::Semaphore | ObjectKind::CountingSemaphore => "redisson_sc",
         ObjectKind::Election => "lockkeeper_election",
         ObjectKind::Barrier => "lockkeeper_barrier_channel",
-        // Redisson adds braces even if the name has some.
+        // `prefixed` adds no braces to a name that has its own hash tag. But for this channel Redisson always adds
+        // them.
         ObjectKind::Latch => return format!("redisson_countdownlatch__channel__{{{}}}", name.stored()),
         _ => "redisson_lock__channel",
     })
@@ -73,7 +77,8 @@ impl Target {
 
     /// Returns a copy of the target whose steps publish on a channel without subscribers.
     ///
-    /// A quorum uses it to clean up after a failed attempt without waking any waiter.
+    /// A quorum uses it to undo an acquire that only a minority of its masters has granted. Another owner then probably
+    /// holds the lock, so a signal would wake the waiters in vain.
     pub(crate) fn without_signal(&self) -> Self {
         let quiet = Self::new(self.spec, self.name.clone());
         // Fill the copy's cache of keys in advance, with another channel.
@@ -84,7 +89,7 @@ impl Target {
         quiet
     }
 
-    /// The main key, which is the name with its prefix.
+    /// The main key, which is the keeper's prefix followed by the name.
     pub(in crate::backend) fn key(&self) -> &str {
         self.name.stored()
     }
@@ -112,19 +117,21 @@ impl Target {
         (self.spec.layout == Layout::Plain || self.spec.kind == ObjectKind::RwLock).then(|| self.token_key())
     }
 
-    /// The key in which Redisson keeps its fencing token. Of Lockkeeper's objects, only the fenced mutex creates it.
+    /// The counter from which Redisson's fenced lock takes its fencing tokens.
     ///
-    /// If the key exists, each new token must exceed its value, and is then written to it.
+    /// If the key exists, each new token of Lockkeeper must exceed its value, and is then written to it. So the tokens
+    /// of a name keep rising when both libraries lock it. Of Lockkeeper's objects, only the fenced mutex creates the
+    /// key.
     pub(crate) fn peer_token_key(&self) -> &str {
         &self.keys().peer_token
     }
 
-    /// The queue of the processes that wait for a mutex. This key is also the prefix of their channels.
+    /// The queue of the processes that wait for a mutex. The name of each `process_channel` starts with this key too.
     pub(crate) fn queue_key(&self) -> &str {
         &self.keys().queue
     }
 
-    /// The yield record, which says for which waiters a free object is kept during a yield or a priority.
+    /// The yield record, which stores the state of the object's yield and priority (see `turns/record.rs`).
     pub(in crate::backend) fn yield_key(&self) -> &str {
         &self.keys().yielding
     }
@@ -138,7 +145,7 @@ impl Target {
         )
     }
 
-    /// The leased permits: ids of 16 bytes, scored by expiry in milliseconds of server time.
+    /// A semaphore's leased permits: a sorted set of 16-byte ids, scored by expiry in milliseconds of server time.
     pub(in crate::backend) fn permits_key(&self) -> String {
         self.name.suffixed("timeout")
     }
@@ -153,7 +160,9 @@ impl Target {
         self.name.prefixed("lockkeeper_mark")
     }
 
-    /// The end record of a latch, which says when the latch last ended, and whether it was opened or removed.
+    /// The *end record* of a latch, which says when the latch last ended, and whether it was opened or removed.
+    ///
+    /// The main key is deleted in both cases, so a waiter that has missed the signal could not tell them apart.
     pub(in crate::backend) fn latch_record_key(&self) -> String {
         self.name.prefixed("lockkeeper_latch")
     }
@@ -194,7 +203,8 @@ impl Target {
 
     /// The key whose TTL is the lease of an owner's read hold.
     ///
-    /// Redisson numbers the re-entrant holds of one owner. An owner id of Lockkeeper only ever has the hold number 1.
+    /// Redisson gives each re-entrant hold of an owner its own key, which ends with the hold's number. In Lockkeeper an
+    /// owner id serves one hold, so that number is always 1.
     pub(in crate::backend) fn hold_key(&self, owner: &Owner) -> String {
         self.name.suffixed(&format!("{}:rwlock_timeout:1", owner.as_str()))
     }
@@ -211,14 +221,17 @@ impl Target {
         self.name.prefixed("lockkeeper_writer")
     }
 
-    /// The reader priority: while this key exists, readers that have waited long come first.
+    /// The *reader priority* of a read-write lock, which keeps writers from starving the readers.
+    ///
+    /// While this key exists, readers that have waited long go before the waiting writers.
     pub(in crate::backend) fn readers_key(&self) -> String {
         self.name.prefixed("lockkeeper_reader")
     }
 
-    /// All keys that any kind of object may have under this name. The doctor derives its ACL rules from them.
+    /// All keys that any kind of object may have under this name, except for the shared clock key.
     ///
-    /// For keys that end with an id, the list has only the part before the id. The clock key and channels are left out.
+    /// The doctor, which checks a deployment, derives its ACL rules from this list. For a key that ends with an id,
+    /// such as `result_key`, the list has only the part before the id.
     pub(crate) fn possible_keys(&self) -> Vec<String> {
         let kept = [
             self.key(),
@@ -244,9 +257,9 @@ impl Target {
     }
 }
 
-/// The name of the object that a scanned key stands for.
+/// The name of the object that a key belongs to, for a listing that has found the key with `SCAN`.
 ///
-/// Returns `None` for most helper keys, because the scan finds their object by its main key.
+/// Returns `None` for a helper key that exists only beside its main key, because the listing finds that object anyway.
 pub(crate) fn name_of(key: &str) -> Option<&str> {
     // Helper keys have reserved forms, which no object's name may have.
     name_revealed_by(key).or_else(|| check_unreserved(key).is_ok().then_some(key))
@@ -255,7 +268,8 @@ pub(crate) fn name_of(key: &str) -> Option<&str> {
 /// Extracts the object's name from a helper key that can exist without its main key. `None` for any other key.
 pub(crate) fn name_revealed_by(key: &str) -> Option<&str> {
     let name = REVEALING_PREFIXES.iter().find_map(|prefix| key.strip_prefix(prefix))?;
-    // Remove the braces that were added as a hash tag. A name with a hash tag of its own got none.
+    // The key of the name `a` ends with `{a}`, so remove those braces. A name with its own hash tag, such as
+    // `{shop}:a`, got no further braces, and stays as it is.
     let bare = name.strip_prefix('{').and_then(|name| name.strip_suffix('}'));
     Some(bare.filter(|bare| !bare.contains(['{', '}'])).unwrap_or(name))
 }

@@ -12,8 +12,9 @@ use crate::engine::{Channel, Notice, QUEUE_POLL_INTERVAL, QueueEntry, RemoteGran
 
 /// How far the token in a hand-off message may be ahead of the server's time.
 ///
-/// Tokens follow the server's time in microseconds, but each reserved block can move them slightly ahead. If a token
-/// leads by more than this, the client does not trust the message, and confirms the grant with a request.
+/// Tokens follow the server's time in microseconds. A grant can reserve many tokens at once, and the next grant starts
+/// above those, so a real token can be slightly ahead of the clock. If a token is ahead by more than this, the client
+/// does not trust the message, and confirms the grant with a request.
 const MAX_TOKEN_LEAD_MICROS: u64 = 60 * 60 * 1_000_000;
 
 /// A published message.
@@ -21,7 +22,7 @@ const MAX_TOKEN_LEAD_MICROS: u64 = 60 * 60 * 1_000_000;
 pub(crate) enum Message {
     /// An ordinary signal. The meaning of the number depends on the object.
     Number(i64),
-    /// A yield has begun: the lock is left free for clients outside its queue.
+    /// A yield has begun. It is the turn of the clients outside the queue, for which the lock is left free.
     OutsideTurn,
     /// A payload in no known format.
     Unknown,
@@ -31,8 +32,9 @@ pub(crate) enum Message {
 
 /// The payload of [`Message::OutsideTurn`].
 ///
-/// Redisson reads it as the number 0, which means a release. Lockkeeper's queued waiters can tell it from `0`, and keep
-/// sleeping.
+/// A yield must wake Redisson's waiters, but not Lockkeeper's queued ones, which would only get a busy reply. Redisson
+/// parses this payload as the number 0, its message for a release. Lockkeeper compares the text, and so can tell `00`
+/// from `0`.
 pub(crate) const OUTSIDE_TURN: &str = "00";
 
 impl Message {
@@ -47,8 +49,8 @@ impl Message {
 
     /// Delivers the message to this process's subscribers of a channel.
     pub(crate) fn deliver(self, table: &SignalTable, name: &str) {
-        // The table's lock must not be held during the delivery. Waking a task of a stopped runtime may drop that task.
-        // The task then unsubscribes, which needs the same lock.
+        // `get` unlocks the table before it returns, which avoids a deadlock. The delivery wakes tasks, and waking a
+        // task of a stopped runtime may drop that task. The dropped task unsubscribes, and locks the table to do so.
         if let Some(channel) = table.get(name) {
             self.deliver_to(&channel);
         }
@@ -74,7 +76,8 @@ impl From<i64> for Message {
 impl QueueEntry {
     /// Parses a stored entry, which has the form `<ttl> <tokens> <owner id>`.
     ///
-    /// A hand-off to this waiter gives the lock that TTL (`life`), and reserves that many fencing tokens (`block`).
+    /// The first two words are the terms of a hand-off to this waiter. `<ttl>` is the lock's TTL in milliseconds, and
+    /// becomes the field `life`. `<tokens>` is the number of fencing tokens to reserve, and becomes `block`.
     pub(in crate::backend) fn read(entry: &str) -> Option<(Owner, Self)> {
         let mut words = entry.splitn(3, ' ');
         let queue_entry = Self {
@@ -105,8 +108,9 @@ pub(crate) fn remote_grant(first_token: u64, block: u32, ends: u64, life: Durati
 
 /// Computes how long a handed-off lock lasts, counted from the waiter's last busy reply.
 ///
-/// The message may have been delayed, so the waiter cannot count from its arrival. But it knows both when it sent its
-/// last request, and the server time of the busy reply: `busy_at`, in microseconds.
+/// The message may have been delayed, so the waiter cannot count from its arrival. It counts from when it sent its last
+/// request, which found the lock busy. `busy_at` is the server time of that busy reply, in microseconds. For example,
+/// if the grant expires 3 seconds after `busy_at`, it lasts at least until 3 seconds after that request was sent.
 ///
 /// Returns `None` if the waiter must not rely on the message, and has to confirm the grant with a request.
 fn outlasts(grant: &RemoteGrant, busy_at: u64) -> Option<Duration> {
@@ -115,13 +119,15 @@ fn outlasts(grant: &RemoteGrant, busy_at: u64) -> Option<Duration> {
     // Any client can publish on the channel, so reject values that the server would not send. A real token is at or
     // slightly above the server time of its grant.
     let is_plausible = grant.first_token.checked_sub(granted_at)? <= MAX_TOKEN_LEAD_MICROS;
-    // The message is stale in two cases:
+    // The message is stale if the hand-off came too long after the busy reply, or before it:
     //
-    // - The hand-off came more than one and a half poll intervals after the busy reply (the interval is in
-    //   milliseconds, hence 1,500). The waiter must allow for clock drift over all that time, so too little of the
-    //   lease might be left for the first renewal.
-    // - The busy reply came after the hand-off. The waiter did not hold the lock then, so that grant has already ended.
-    //   The hand-off is dated in whole milliseconds, hence the 1,000 microseconds.
+    // - Too long after: more than one and a half times `QUEUE_POLL_INTERVAL`, the longest pause between a waiter's
+    //   requests. The allowance for clock drift grows with the time since the busy reply, so it might leave too little
+    //   of the lease for the first renewal.
+    // - Before: the busy reply shows that the waiter did not hold the lock, so an earlier grant had ended by then.
+    //
+    // All times here are in microseconds. The factor 1,500 is 1.5 times the conversion from milliseconds. `granted_at`
+    // was rounded down to a whole millisecond, so the second test adds 1,000.
     let is_stale = granted_at > busy_at + QUEUE_POLL_INTERVAL * 1_500 || granted_at + 1_000 <= busy_at;
     let left = Duration::from_micros(expires_at.checked_sub(busy_at)?);
     (is_plausible && !is_stale).then_some(left)

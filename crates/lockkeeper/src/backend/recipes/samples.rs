@@ -1,7 +1,9 @@
 //! Sample steps for each kind of object.
 //!
-//! Tests that must cover every object and every script take their steps from here, such as the differential test and
-//! the checks of the scripts' headers and permissions. A new operation must be added to [`operations`].
+//! Some tests must cover every object and every script, and take their steps from here. Examples are the differential
+//! test, and the test that compares each script's call with the keys and arguments that its opening comment lists.
+//!
+//! A new operation must be added to [`operations`], or those tests miss it.
 
 use std::sync::Arc;
 
@@ -21,7 +23,7 @@ use crate::engine::{
 /// The lease of the samples, in milliseconds.
 const LEASE: u64 = 5_000;
 
-/// The use-by and the timeout of the sample requests, in microseconds.
+/// The use-by and the timeout that the sample requests pass to their scripts, in microseconds.
 pub(crate) const WINDOW: Window = Window {
     use_by: 1_700_000_000_000_000,
     timeout: 2_000_000,
@@ -32,7 +34,7 @@ pub(crate) fn target(spec: &'static ObjectSpec, name: Name) -> Arc<Target> {
     Arc::new(Target::new(spec, name))
 }
 
-/// An owner id in the object's format.
+/// A sample owner id that is valid for this kind of object.
 pub(crate) fn owner(spec: &ObjectSpec) -> Owner {
     Owner::from_text(match spec {
         // One permit id, which has 32 hexadecimal digits.
@@ -41,9 +43,9 @@ pub(crate) fn owner(spec: &ObjectSpec) -> Owner {
     })
 }
 
-/// One sample of each operation of an object, ordered so that the later ones find state to work on.
+/// One sample of each operation of an object. The numbers in the samples are arbitrary valid values.
 ///
-/// The numbers in the samples are arbitrary valid values.
+/// The samples can run in this order. For example, a latch's count is set first, and the latch is removed last.
 pub(crate) fn operations(spec: &ObjectSpec) -> Vec<Action> {
     match spec.kind {
         ObjectKind::Mutex => vec![Action::RaiseToken {
@@ -100,7 +102,7 @@ pub(crate) fn operations(spec: &ObjectSpec) -> Vec<Action> {
     }
 }
 
-/// One sample of each step, ordered so that the later ones find state to work on.
+/// One sample of each step that the object supports. They can run in this order, so an acquire precedes its release.
 pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
     let calls = calls_of(target.spec);
     let asking = Acquire::new(target, owner, LEASE);
@@ -108,8 +110,9 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
     // Building the call fails for an object that cannot be acquired, such as a latch.
     if calls.acquire(&asking, WINDOW).is_ok() {
         let waiting = |waited| Waiting { waited, grace: 2_000 };
-        // Three acquires: a try, a caller that has just begun to wait, and one that has waited long. The two waiters
-        // also declare a total of 3 permits, which only a semaphore reads.
+        // Three acquires, which differ in how many milliseconds their caller has waited: a try (`None`), a caller that
+        // has just begun to wait, and one that has waited long. The two waiters also state that the semaphore has 3
+        // permits in total. Other objects ignore that number.
         steps.extend([None, Some(0), Some(LEASE)].map(|waited| {
             Step::Acquire(Acquire {
                 waiting: waited.map(waiting),
@@ -127,7 +130,8 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
             }]));
         }
         if target.spec.kind == ObjectKind::RwLock {
-            // An acquire with `from` replaces that owner's hold, so it is an upgrade or a downgrade.
+            // An acquire with `from` replaces the hold of that owner id. It is an upgrade if the target is the write
+            // lock, and otherwise a downgrade. The first sample moves the hold to `owner`, and the second away from it.
             let other = Owner::from_text("asker:2");
             for (owner, from) in [(owner, &other), (&other, owner)] {
                 steps.push(Step::Acquire(Acquire {
@@ -140,8 +144,12 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
     }
     let mut changes = 0;
     for action in operations(target.spec) {
-        // Each change needs a new idempotency key, or it would count as a retry. The first change, and actions whose
-        // result is not stored, use the owner id itself.
+        // A *change* is an action whose result is stored under its idempotency key. Two changes with the same key would
+        // count as a request and its retry, and the second would not run. So the keys are:
+        //
+        // - for the first change, the owner id;
+        // - for each later change, the owner id with a number;
+        // - for any other action, the owner id.
         let idempotency_key = match changes {
             0 => owner.clone(),
             _ if action.is_change() => Owner::from_text(&format!("{}:{changes}", owner.as_str())),
@@ -156,7 +164,8 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
     steps
 }
 
-/// The script call of a step; `None` for an inspection, which belongs to no object.
+/// The general script of a step, and the command that runs it. `None` for an inspection, which has only a name and so
+/// belongs to no particular kind of object.
 pub(crate) fn call_of(step: &Step) -> Option<(&'static Script, Cmd)> {
     let call = match step {
         Step::Acquire(step) => calls_of(step.target.spec).acquire(step, WINDOW),
@@ -169,10 +178,12 @@ pub(crate) fn call_of(step: &Step) -> Option<(&'static Script, Cmd)> {
     Some(call.expect("a sample is offered"))
 }
 
-/// The script calls that the engine may send in addition to [`call_of`].
+/// The script calls that the engine may send for a step, instead of its general script ([`call_of`]) or before it.
 ///
-/// These are the cheap scripts for an uncontended mutex, and the script that serves the waiters after a release by
-/// `HDEL`.
+/// They belong to the cheap requests for an uncontended mutex:
+///
+/// - For an acquire, and for a release in the plain layout, a small script is tried first.
+/// - In Redisson's layout, the release is an `HDEL`. If there are waiters after all, a script then serves them.
 pub(crate) fn calls_around(step: &Step) -> Vec<(&'static Script, Cmd)> {
     Vec::from_iter(match step {
         Step::Acquire(step) => calls_of(step.target.spec).acquire_uncontended(step, WINDOW),

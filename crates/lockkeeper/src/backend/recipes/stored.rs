@@ -18,13 +18,13 @@ pub(crate) const NUMBER_LIMIT: u64 = Token::LIMIT;
 pub(crate) const TOKENS_EXHAUSTED: &str = "no fencing token is left below 2^53, or a key lockkeeper_clock:* or redisson_lock_token:* has other data; \
      removing that key lets tokens fall back to the clock, so first stop all holders, and then reset your fences";
 
-/// The longest `mode` field that a script reads. A longer one cannot belong to an object.
+/// The longest `mode` field that a script reads. Every valid mode is shorter, so a longer one is unrelated data.
 pub(crate) const MAX_MODE_LEN: usize = 16;
 
-/// The longest valid kind record. That record says which kind of object a counter belongs to (see `number.rs`).
+/// The longest valid text of a kind record, such as `latch`.
 pub(crate) const MAX_KIND_LEN: usize = 32;
 
-/// The expiry that Redisson writes for a permit without a lease.
+/// The expiry time, in Unix milliseconds, that Redisson writes for a semaphore's permit that never expires.
 pub(crate) const NEVER: i64 = 922_337_203_685_477;
 
 /// The suffix that turns an owner id into the name of the hash field with its grant record.
@@ -35,7 +35,9 @@ pub(crate) fn grant_field(owner: &str) -> String {
     [owner, GRANT_SUFFIX].concat()
 }
 
-/// The record of a hold's fencing tokens and of its start. It is stored as "first size since" while the hold lasts.
+/// The record of a hold's fencing tokens and of its start.
+///
+/// While the hold lasts, the three fields are stored as one text, separated by spaces: `<first> <size> <since>`.
 ///
 /// With this record, a retried acquire gets the same tokens again, and an inspection can report the age of the hold.
 ///
@@ -73,18 +75,20 @@ impl fmt::Display for GrantRecord {
     }
 }
 
+/// Parses a number that has only digits and is below [`NUMBER_LIMIT`], such as a fencing token.
 pub(crate) fn parse_token(text: &str) -> Option<u64> {
     let is_valid = |token: &u64| is_digits(text) && *token < NUMBER_LIMIT;
     text.parse().ok().filter(is_valid)
 }
 
-/// Whether a hash without expiry is application data rather than a mutex.
+/// Whether a hash looks like application data rather than a mutex. It is used for a hash without expiry.
 ///
-/// A caller would wait forever for such data, and a forced release would destroy it. The hash of a mutex has one owner
-/// id with a *hold count*, the positive number of times that this owner has locked it. Its only other field can be that
-/// owner's grant record.
+/// If such data were taken for a held mutex, a caller would wait forever, and a forced release would destroy the data.
+///
+/// The hash of a mutex has one owner id with a *hold count*, the positive number of times that this owner has locked
+/// it. Its only other field can be that owner's grant record. Any other hash counts as data.
 pub(crate) fn is_data(fields: &BTreeMap<String, String>) -> bool {
-    // The owner id sorts before the field of its record.
+    // In a mutex, the first field is the owner id, because `<owner id>` sorts before `<owner id>:token`.
     let is_lock = |(owner, holds): (&String, &String)| {
         let own_fields = 1 + usize::from(fields.contains_key(&grant_field(owner)));
         !holds.starts_with('0') && is_digits(holds) && fields.len() == own_fields
@@ -92,7 +96,9 @@ pub(crate) fn is_data(fields: &BTreeMap<String, String>) -> bool {
     !fields.first_key_value().is_some_and(is_lock)
 }
 
-/// Whether a string looks like the counter of a semaphore or latch.
+/// Whether a string looks like the counter of a semaphore or latch: digits, perhaps after a minus sign.
+///
+/// Unlike [`parse_counter`], this does not check the range or reject leading zeros.
 pub(crate) fn is_number(text: &str) -> bool {
     is_digits(text.strip_prefix('-').unwrap_or(text))
 }
@@ -115,7 +121,7 @@ pub(crate) fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Parses the mark of a job.
+/// Parses the mark of a job: the start of the latest period whose run has succeeded, in Unix milliseconds.
 pub(crate) fn parse_mark(text: &str) -> Option<i64> {
     parse_counter(text).filter(|mark| (0..MARK_LIMIT).contains(mark))
 }
@@ -143,9 +149,11 @@ impl ObjectSpec {
     }
 }
 
-/// Converts the description of an unexpected key, as a step reports it, to the kind of object that the key holds.
+/// Finds out which kind of object a key holds, for the error about a name that is used for another kind.
 ///
-/// `found` has one of these forms:
+/// A step that meets an unexpected key describes that key with a short text, which is passed here as `found`.
+///
+/// That text has one of these forms:
 ///
 /// - a Redis type, followed by the `mode` field for a hash, such as `list` or `hash election`;
 /// - the content of a kind record, such as `latch`;
@@ -173,7 +181,7 @@ pub(crate) struct StoredKeys {
     pub(crate) time_left: Option<u64>,
     /// The grant record, if it is stored in a separate key and not in the lock's hash.
     pub(crate) grant: Option<GrantRecord>,
-    /// The value of the counter from which Redisson's fenced lock takes the tokens of this name.
+    /// The latest fencing token of Redisson's fenced lock, which keeps it in a helper key of its own.
     pub(crate) peer_token: Option<u64>,
     /// The server time at which the keys were read, in microseconds.
     pub(crate) server_time: u64,
@@ -198,7 +206,8 @@ pub(crate) struct StoredKeys {
 #[derive(Debug, Default)]
 pub(crate) struct LeasedPermits {
     pub(crate) held: i64,
-    /// The number of expired permits. They are available, although the stored counter does not include them yet.
+    /// The number of permits that have expired but are still stored. They are available again, although no step has
+    /// added them back to the semaphore's counter yet.
     pub(crate) ended: i64,
     pub(crate) holders: Vec<Holder>,
 }

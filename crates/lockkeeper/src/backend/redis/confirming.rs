@@ -1,12 +1,12 @@
 //! The connections for writes that replicas must confirm.
 //!
-//! With `replicas=` in the URL, a grant, a renewal or a job's mark is valid only once that many replicas have it. The
+//! With `replicas=N` in the URL, a write of a grant, a renewal or a job's mark counts only once N replicas have it. The
 //! client therefore sends `WAIT` after the script. `WAIT` reports how many replicas have all earlier writes *of the
 //! same connection*, and blocks that connection meanwhile. On a shared connection it would delay all other requests, so
 //! each such step gets a connection of its own from this pool.
 //!
-//! The user configures the number of replicas. Waiting only for those that are currently connected would not be safe,
-//! because a failover may promote a disconnected one, which lacks the write.
+//! N is configured, and not taken from the number of replicas that are currently connected. Waiting only for those
+//! would not be safe, because a failover may promote a disconnected replica, which lacks the write.
 
 use std::sync::Arc;
 
@@ -45,11 +45,13 @@ impl ConfirmingPool {
         })
     }
 
-    /// Returns the semaphore that limits how many such steps run at once. `None` if the step needs no confirmation.
+    /// Returns the semaphore from which `step` needs a permit (a *slot*) before it may take a connection of this pool.
+    ///
+    /// Returns `None` if replicas need not confirm the step, which then uses a shared connection.
     pub(super) const fn slots_for(&self, step: &Step) -> Option<&Semaphore> {
         match step {
             Step::Acquire(_) => Some(&self.acquires),
-            // Only the write of a job's mark needs this. It shares the limit of the acquires.
+            // The only operation that needs confirmation is the write of a job's mark. It counts as an acquire here.
             Step::Operate(step) if needs_confirmation(step) => Some(&self.acquires),
             Step::Renew(_) => Some(&self.renewals),
             _ => None,
@@ -72,17 +74,17 @@ impl ConfirmingPool {
             };
             Ok(self.wrap(connection, slot))
         };
-        // The error says what did not arrive in time.
+        // `missing` goes into the message of the timeout error, as the thing that the step has waited for.
         let missing = "free connection on which replicas could confirm";
         let timed_out = |_| StepError::none(Cause::NoReply(missing.to_owned(), began.elapsed()));
         timeout_at(until, checkout).await.map_err(timed_out)?
     }
 
-    /// Opens a new connection for a step whose first connection is silent. The step is then sent on both.
+    /// Opens a second connection for a step whose first one is silent, so that `hedging.rs` can send the step again.
     ///
-    /// The first connection has already taken the step's permit, so this one needs none.
+    /// The step already has a slot from its first checkout, so it takes no further one.
     ///
-    /// The idle connections are closed, because they may be dead too.
+    /// Whatever silenced the first connection, such as a firewall, may have hit the idle ones too. So they are closed.
     pub(super) async fn checkout_new(&self) -> Result<PoolCheckout<'_>, StepError> {
         self.pool.clear();
         Ok(self.wrap(self.pool.open().await?, None))
@@ -99,7 +101,8 @@ impl ConfirmingPool {
 
 /// A connection of the pool that is in use.
 ///
-/// Dropping this value closes the connection instead of returning it, because an unanswered `WAIT` may still block it.
+/// Only `check_in` returns the connection to the pool. If this value is just dropped, as after a timeout, the
+/// connection is closed, because an unanswered `WAIT` may still block it.
 pub(super) struct PoolCheckout<'a> {
     pub(super) connection: Connection,
     pool: &'a Pool,

@@ -1,8 +1,10 @@
 //! The address of a server, and the opening of a raw connection to it.
 //!
 //! *The driver* is the `redis` crate. For TCP, Lockkeeper opens the stream itself, including TLS, and passes it to the
-//! driver, which logs in and speaks the protocol. `connection/handshake.rs` builds a full connection on top of that,
-//! and the Sentinel client uses the raw connection directly.
+//! driver, which logs in and speaks the protocol.
+//!
+//! The result is *raw*: it is logged in, and nothing more. That is enough to query a sentinel. Before a connection
+//! carries steps, `connection/handshake.rs` also checks the server's version and reads its clock.
 
 use std::sync::Arc;
 
@@ -38,8 +40,8 @@ pub(super) type PushHandler = Box<dyn Fn(PushInfo) + Send + Sync>;
 /// A connection of the driver. Dropping it closes the socket, even if requests are unanswered or unsent.
 pub(super) struct DriverConnection {
     pub(super) multiplexed: MultiplexedConnection,
-    /// The task that drives the connection. `None` if the driver has opened the stream, and so manages that task
-    /// itself.
+    /// The background task that reads and writes the socket. `None` after `open_by_driver`, where the driver spawns and
+    /// ends that task itself.
     task: Option<AbortHandle>,
 }
 
@@ -51,9 +53,10 @@ impl Drop for DriverConnection {
 
 /// Connects to `target` on the current runtime. The caller enforces the timeout.
 ///
-/// `deployment` is the configuration as the user gave it. It differs from `target` behind sentinels, where `target` is
-/// one sentinel or the current master. Error messages name `deployment`, and leave out its credentials. The future is
-/// boxed so that it is compiled only once.
+/// `deployment` is the configuration as the user gave it, and serves for error messages. It differs from `target`
+/// behind sentinels, where `target` is one sentinel or the current master.
+///
+/// The future is boxed so that its code is compiled only once.
 pub(super) fn connect<'a>(
     target: &'a RedisConfig,
     deployment: &'a RedisConfig,
@@ -63,8 +66,8 @@ pub(super) fn connect<'a>(
         // The driver's own timeouts are off, because the callers enforce theirs.
         .set_connection_timeout(None)
         .set_response_timeout(None)
-        // The requests of many tasks should go out in one write. The default limits, 50 requests and 8 KiB, would split
-        // it.
+        // When many tasks send requests at once, these should go out in one write to the socket. The driver's default
+        // limits, 50 requests and 8 KiB, would split them into several writes.
         .set_pipeline_buffer_size(1_024)
         .set_write_backpressure_boundary(64 * 1_024)
         .set_push_sender(move |push: PushInfo| {
@@ -73,7 +76,8 @@ pub(super) fn connect<'a>(
         });
     let failed = move |error| not_connected(deployment, &error);
     Box::pin(async move {
-        // Lockkeeper opens the stream for any TCP address, unless it comes with the driver's own certificates.
+        // Lockkeeper opens the stream for a TCP address. The exception is an address with `tls_params`, the
+        // certificates from a user's `redis::Client`, which only the driver can read.
         let hosts = match target.info.addr() {
             ConnectionAddr::Tcp(host, port)
             | ConnectionAddr::TcpTls {

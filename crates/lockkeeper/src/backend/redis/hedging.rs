@@ -4,13 +4,14 @@
 //! gave up on the first request, it would never get a reply from a slow server. If it only waited, it would lose the
 //! whole timeout on a dead connection. So it does both, which is called *hedging*:
 //!
-//! 1. The client sends the step. As long as any replies arrive on that connection, it only waits.
-//! 2. Once the connection has been silent for the *hedge delay*, the client also sends the step on a new connection. It
-//!    tries a further one after each quarter of the timeout.
+//! 1. The client sends the step. Other steps may share the connection. As long as replies to any of them arrive, the
+//!    connection is alive, and the client only waits.
+//! 2. Once the connection has been silent for the *hedge delay*, the client also sends the step on a new connection. If
+//!    that is silent too, it tries a further connection about every quarter of the timeout.
 //! 3. The first reply to any of these requests is the result.
 //!
-//! It is harmless if several of the requests run, because each carries an owner id or an idempotency key. The two
-//! exceptions, a forced release and leaving a barrier, are never hedged.
+//! It is harmless if several of the requests run, because the server recognizes a duplicate by its owner id or
+//! idempotency key. That does not hold for a forced release and for leaving a barrier, so those are never hedged.
 
 use std::future::pending;
 use std::ops::Deref;
@@ -35,8 +36,8 @@ type HedgeResult = Result<Answer, StepError>;
 
 /// Performs one step within `timeout`.
 ///
-/// Most steps use the shared `reconnecting` connection. A step that replicas must confirm takes a connection of its own
-/// from the pool `confirming`.
+/// Most steps share one connection, which `reconnecting` provides and replaces when it breaks. A step that replicas
+/// must confirm takes a connection of its own from the pool `confirming`, because its `WAIT` blocks the connection.
 pub(super) async fn perform(
     reconnecting: &Arc<ReconnectingConnection>,
     confirming: Option<&ConfirmingPool>,
@@ -60,6 +61,7 @@ pub(super) async fn perform(
         sent = Instant::now();
         connection
     };
+    // If the count of replies rises later, the connection is alive, even if this step has had no reply yet.
     let before = (connection.id, connection.replies());
     let mut first = pin!(hedge.request(connection));
     if let Ok(result) = timeout_at(hedge.until.min(sent + hedge.delay), &mut first).await {
@@ -70,8 +72,9 @@ pub(super) async fn perform(
 
 /// The hedge delay of a step: how long its first connection may be silent before a second one is tried.
 ///
-/// The second request must still fit into the timeout, and an acquire also into its lease. So the delay is only a
-/// fraction of that time. Steps that must not run twice get the whole timeout, so they are never hedged.
+/// The reply to the second request must come within the timeout. For an acquire it must also come within the lease, or
+/// the grant is useless. So the delay is only a fraction of that time. For a step that must not run twice, the delay is
+/// the whole timeout, so it is never hedged.
 fn delay_of(step: &Step, timeout: Duration, is_confirmed: bool) -> Duration {
     let useful = match step {
         Step::Acquire(acquire) => timeout.min(Duration::from_millis(acquire.lease)),
@@ -81,8 +84,8 @@ fn delay_of(step: &Step, timeout: Duration, is_confirmed: bool) -> Duration {
         Step::Operate(step) if matches!(step.action, Action::Barrier(BarrierAction::Leave { .. })) => return timeout,
         _ => timeout,
     };
-    // A step that replicas must confirm has its connection to itself, and waits for them. So a longer silence is
-    // normal.
+    // `is_confirmed` means that replicas must confirm the step. The server replies only after they have, and no other
+    // step's replies arrive on that connection meanwhile. So a longer silence is normal.
     if is_confirmed {
         useful * 2 / 3
     } else {
@@ -107,8 +110,9 @@ struct HedgedStep<'a> {
 impl<'a> HedgedStep<'a> {
     /// Sends the step once.
     ///
-    /// If the request gets no reply, dropping `connection` cleans up: a shared connection is pinged, and a pooled one
-    /// is closed.
+    /// If the request gets no reply, the connection may be dead, and later steps must not keep using it. Dropping
+    /// `connection` takes care of that. A shared connection is pinged, and replaced if it stays silent. A pooled one is
+    /// closed, and does not return to the pool.
     async fn request(&self, connection: StepConnection<'a>) -> HedgeResult {
         let result = send(&connection, self.step, self.until).await;
         if let StepConnection::Pooled(checkout) = connection
@@ -132,17 +136,19 @@ impl<'a> HedgedStep<'a> {
             retry_after: self.delay.max(timeout / 4),
             timeout,
         };
-        // The id of the latest connection that got the request. While it is that of the first, nothing was resent.
+        // The id of the connection on which the step was last sent. It equals `before.0` until the step is sent again.
         let latest_id = AtomicU64::new(before.0);
-        // Candidate 0 is the first request, and candidate 1 is the resending. The race restarts each candidate after
-        // `retry_after`. The first request exists only once, so its restarts just stay pending.
+        // `Race` runs numbered candidates concurrently, and starts a silent one once more after each `retry_after`.
+        //
+        // - Candidate 0 waits for the first request. That future exists only once, so further starts do nothing.
+        // - Candidate 1 sends the step on a new connection each time.
         let mut first = Some(first.map(Ok).boxed());
         let attempt = |candidate| match candidate {
             0 => first.take().unwrap_or_else(|| pending().boxed()),
             _ => self.resend(before, &latest_id).boxed(),
         };
-        // The error reports the silence up to the end of the timeout. Measuring it afterwards would overstate it,
-        // because an overloaded client notices the timeout late.
+        // The error for a timeout says how long the server was silent: from `sent` to the end of the timeout. Reading
+        // the clock after the race would overstate that time, because an overloaded client notices the timeout late.
         let silence = Cause::no_reply("reply", self.reconnecting.server.description(), self.until - sent);
         match race.run(2, attempt).await {
             Ok(result) if latest_id.load(Ordering::Relaxed) == before.0 => result,
@@ -154,8 +160,10 @@ impl<'a> HedgedStep<'a> {
 
     /// Waits until the first connection is silent, and then sends the step on a new one.
     ///
-    /// An outer error means that this attempt has no result, so the race continues. The inner result ends the race.
+    /// The outer `Err` means that no reply was obtained here, so the race continues. The outer `Ok` ends the race with
+    /// the step's result, which may itself be an error reply.
     async fn resend(&self, (id, mut replies): ReplyCount, latest_id: &AtomicU64) -> Result<HedgeResult, StepError> {
+        // Keep waiting while the first connection is still the shared one, and has had a reply since the last check.
         while let Some(first) = self.reconnecting.current()
             && first.id == id
             && first.replies() != replies
@@ -164,7 +172,8 @@ impl<'a> HedgedStep<'a> {
             sleep(self.delay).await;
         }
         let connection = self.connect(Some(latest_id.load(Ordering::Relaxed))).await?;
-        // The silent connection has replied after all, so `connect` has returned it again.
+        // `connect` returns the silent connection if that has replied to some request after all. The step was already
+        // sent on it, so there is nothing to send.
         if latest_id.swap(connection.id, Ordering::Relaxed) == connection.id {
             return Err(StepError::not_sent("this connection has the request already"));
         }
@@ -176,8 +185,9 @@ impl<'a> HedgedStep<'a> {
 
     /// Waits for a connection.
     ///
-    /// `silent` is the id of a connection that has not replied. That one is returned only if it has replied in the
-    /// meantime.
+    /// `silent` is `None` for the step's first request. Otherwise it is the id of the connection that has not replied,
+    /// and the caller wants a different one. It gets the same shared connection only if that replies before a new one
+    /// is open.
     async fn connect(&self, silent: Option<u64>) -> Result<StepConnection<'a>, StepError> {
         if let Some((pool, slots)) = self.confirming {
             return Ok(StepConnection::Pooled(Box::new(match silent {
@@ -188,8 +198,9 @@ impl<'a> HedgedStep<'a> {
         let pace = ConnectPace {
             // After this time, a further attempt to connect starts beside one that has not finished.
             stalled_after: self.delay.min(NO_REPLY_AFTER),
-            // Only a renewal may shorten the backoff between attempts to connect. Otherwise many calls with short
-            // timeouts would cause a flood of connections.
+            // After a failed attempt to connect, the client pauses for a growing time (the backoff). A renewal caps
+            // that pause, because its lease would run out meanwhile. Other steps accept any pause. If they capped it
+            // too, many calls with short timeouts would cause a flood of connections.
             max_pause: match self.step {
                 Step::Renew(_) => self.delay,
                 _ => Duration::MAX,

@@ -26,7 +26,8 @@ pub(super) async fn inspect(connection: &Connection, name: &Name) -> Result<Answ
     let call = inspect_call(name.clone());
     let sent = connection.server.now();
     run(connection, &call, sent, &|reply| {
-        // The parser returns `None` for a malformed reply, and any other status counts as one.
+        // This closure returns `None` for a malformed reply. The script always replies `Done`, so any other status is
+        // malformed too.
         (reply.status == Status::Done).then_some(())?;
         let stored = read(reply.rest, reply.server_time)?;
         Some(Reply::Inspected(Box::new(recipes::inspect(stored))))
@@ -34,8 +35,9 @@ pub(super) async fn inspect(connection: &Connection, name: &Name) -> Result<Answ
     .await
 }
 
-/// Builds the script call. The keys of a name are the same for every kind of object, so any spec will do for the
-/// target.
+/// Builds the script call, with all keys that any kind of object may have under this name.
+///
+/// The kind is still unknown, but a `Target` needs a spec. The keys are named alike for all kinds, so `MUTEX` will do.
 pub(super) fn inspect_call(name: Name) -> ScriptCall {
     let target = Target::new(&MUTEX, name);
     let keys = [
@@ -58,9 +60,17 @@ pub(super) fn inspect_call(name: Name) -> ScriptCall {
 /// Parses the script's reply after its status and `server_time`, which is in microseconds.
 fn read(rest: &[Value], server_time: u64) -> Option<StoredKeys> {
     let now = server_time / 1000;
-    // `kind`, `left` and `content` are the type, TTL and value of the main key. `record` is the grant record, `peer` is
-    // Redisson's fencing token, and `number_kind` is the kind record. `held` and `ended` count the live and the expired
-    // permits. `parties` are a barrier's participants, and `mark` is a job's mark.
+    // The header of `inspect.lua` has the format of each element. They are:
+    //
+    // - `kind`, `left`, `content`: the Redis type, the TTL and the value of the main key.
+    // - `record`: the grant record.
+    // - `peer`: the fencing token of Redisson's fenced lock.
+    // - `fair_queue`, `queue`: the waiters of a fair mutex, and those of an ordinary one.
+    // - `writers`, `read_holds`: a read-write lock's waiting writers, and the TTLs of its readers.
+    // - `number_kind`: the kind record.
+    // - `held`, `ended`, `permits`: a semaphore's numbers of held and of expired permits, and the held ones' ids.
+    // - `parties`: a barrier's participants.
+    // - `mark`: a job's mark.
     let [
         kind,
         left,
@@ -113,7 +123,7 @@ fn content_of(kind: &str, content: &Value) -> KeyContent {
             let as_text = |(field, value)| (any_text(field), any_text(value));
             KeyContent::Fields(fields.map(as_text).collect())
         }
-        // A hash that is too large for a lock comes without its fields.
+        // The script leaves out the fields of a hash that is too large to be a lock.
         ("hash", None) => KeyContent::Other("hash"),
         (kind, _) => {
             let known = ["list", "set", "zset", "stream"]
@@ -124,9 +134,11 @@ fn content_of(kind: &str, content: &Value) -> KeyContent {
     }
 }
 
-/// Pairs each holder of a read-write lock with the longest TTL of its read holds.
+/// Pairs each holder of a read-write lock with the TTL of its read hold.
 ///
-/// `left` has one number for each field of the hash `fields`, in the same order.
+/// A re-entrant reader has several read holds, each with a key of its own, and the script reports the longest TTL.
+/// `fields` is the lock's hash, whose field names are the owner ids. `left` has one TTL for each field, in the same
+/// order.
 fn read_holds_of(fields: &Value, left: &Value) -> Option<HashMap<String, Option<u64>>> {
     let left = left.as_sequence()?.iter().map(time_left);
     let fields = fields.as_map_iter().into_iter().flatten();
@@ -135,17 +147,17 @@ fn read_holds_of(fields: &Value, left: &Value) -> Option<HashMap<String, Option<
 
 /// Parses a flat list of members and their expiries into holders, each with the time that it has left.
 ///
-/// An expiry is the score of a sorted set, so Redis may write it with an exponent. The time left is `None` if the
-/// member never expires or has no score.
+/// `member` formats a member as an owner id. The time left is `None` if the member never expires or has no expiry.
 fn timed(pairs: &Value, now: u64, member: fn(&Value) -> String) -> Option<Vec<Holder>> {
     let pairs = pairs.as_sequence()?.chunks(2);
     pairs
         .map(|pair| {
             let [name, moment] = pair else { return None };
+            // An expiry is the score of a sorted set, so Redis may write it as a float with an exponent.
             let moment = text(moment).and_then(|moment| moment.parse::<f64>().ok());
             // Formatting and parsing turns the float into an integer, and fails for one that is too large.
             let moment = moment.and_then(|moment| format!("{:.0}", moment.max(0.0)).parse::<u64>().ok());
-            // Redisson writes the expiry `NEVER` for a permit without a lease.
+            // Redisson can acquire a permit that never expires, and gives it the score `NEVER`.
             let moment = moment.filter(|moment| *moment < NEVER.unsigned_abs());
             let left = moment.map(|moment| moment.saturating_sub(now));
             Some(Holder::new(member(name), left))

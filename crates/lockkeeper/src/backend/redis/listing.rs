@@ -1,9 +1,13 @@
 //! Lists the names of the objects on one server, one page of `SCAN` at a time.
 //!
-//! Redis keeps no index of the objects, so a listing scans the keys in two passes. The first pass finds the main keys
-//! that match the caller's pattern. The second finds the helper keys of objects that currently have no main key: the
-//! queue of a free fair mutex, and the mark of a job. The cluster and the quorum do this on each of their servers in
-//! turn.
+//! Redis keeps no index of the objects, so a listing scans the keys, in two passes:
+//!
+//! - The first pass finds the main keys that match the caller's pattern.
+//! - The second finds objects that currently have only a helper key. A free fair mutex may have only its queue, and a
+//!   job that is not running has only its mark. Helper keys start with a prefix, so a pattern such as `lock:*` misses
+//!   them in the first pass.
+//!
+//! A cluster or a quorum is listed one server after another.
 
 use std::sync::Arc;
 
@@ -25,8 +29,8 @@ const KEYS_PER_STEP: u32 = 100;
 
 /// The pattern of the second pass. It matches helper keys such as `lockkeeper_mark:{name}`.
 ///
-/// Only the prefixes of fair queues and of marks matter, but a pattern cannot list alternatives. So the client filters
-/// the keys itself.
+/// The pass needs only two kinds of helper key, the queues of fair mutexes and the marks of jobs. But a `MATCH` pattern
+/// cannot list alternatives, so this one matches more, and the client discards the rest.
 const HELPER_KEYS: &str = "*:*{*";
 
 /// The position of a listing, which the caller passes back as an opaque cursor.
@@ -36,13 +40,16 @@ pub(crate) struct ScanPosition {
     pub(crate) server: usize,
     /// Host and port of a cluster's masters when the scan began.
     pub(super) masters: Vec<(String, u16)>,
-    /// How many unreachable nodes of a quorum were skipped.
+    /// How many nodes of a quorum were skipped because they did not reply. The listing fails before it would skip a
+    /// majority, which could hide a held lock.
     pub(crate) skipped: usize,
     /// Whether the scan of the current server is in its second pass.
     is_in_helper_keys: bool,
     /// The current server's own `SCAN` cursor.
     cursor: u64,
-    /// The count of failovers when the scan began. After a further failover, `cursor` is meaningless on the new master.
+    /// With Sentinel, how many failovers the client had seen when the scan began. `None` before the first page.
+    ///
+    /// A `SCAN` cursor is valid only on the server that returned it, so the listing fails if this count changes.
     failovers: Option<u64>,
 }
 
@@ -68,7 +75,8 @@ pub(super) fn list<'a>(
 ) -> BoxFuture<'a, Result<Page, StepError>> {
     Box::pin(async move {
         let connection = reconnecting.checkout(until).await?;
-        // This count is `None` without sentinels. `at.failovers` is also `None` on the first page.
+        // The current count of failovers, which is `None` without Sentinel. The first page has no earlier count to
+        // compare it with.
         let failovers = connection.server.failovers().map(|failovers| *failovers.borrow());
         if at.failovers.is_some() && at.failovers != failovers {
             return Err(master_replaced());
@@ -82,6 +90,7 @@ pub(super) fn list<'a>(
         scan.arg((at.cursor, "MATCH", glob, "COUNT", KEYS_PER_STEP));
         let reply = connection.request(&scan, until).await?;
         let (cursor, mut keys) = parse_page(&reply).ok_or_else(not_understood)?;
+        // In the second pass, keep only the queues of fair mutexes and the marks of jobs.
         keys.retain(|key| !at.is_in_helper_keys || name_revealed_by(key).is_some());
         let keys = possible_objects(&connection, keys, pattern.includes_foreign, until).await?;
         // The cursor 0 ends a pass. A pattern that matches everything has already found the helper keys, so it needs no
@@ -97,10 +106,10 @@ pub(super) fn list<'a>(
 
 /// Filters out the keys whose type or value rules out an object.
 ///
-/// Most keys on a server are application data, and these checks cost about a twentieth of a full inspection. If the
-/// server refuses the check of a key, that key is kept.
+/// Most keys on a server are application data. Each name that is listed may later be inspected, and these checks cost
+/// about a twentieth of such an inspection. If the server refuses the check of a key, that key is kept.
 ///
-/// `includes_foreign` also keeps the strings that could be plain locks of other libraries.
+/// With `includes_foreign`, the strings that could be locks of other libraries (`SET NX PX`) are kept too.
 async fn possible_objects(
     connection: &Connection,
     keys: Vec<&str>,
@@ -119,10 +128,12 @@ async fn possible_objects(
         match text(&key_type) {
             Some("string") => {
                 values.cmd("PTTL").arg(key);
+                // Read only the start of the value, since an application's string may be huge and a lock's is short.
                 values.cmd("GETRANGE").arg(key).arg(0).arg(MAX_PLAIN_BYTES);
                 strings.push(key);
             }
-            // A list may be the queue of a fair mutex. `None` means that the server has refused `TYPE`.
+            // Most objects are hashes, and a list may be the queue of a fair mutex. `None` means that the server has
+            // refused `TYPE`.
             Some("hash" | "list") | None => kept.push(key.to_owned()),
             Some(_) => {}
         }
@@ -131,7 +142,8 @@ async fn possible_objects(
     for (key, replies) in strings.into_iter().zip(values.chunks(2)) {
         if let [ttl, value @ Value::BulkString(_)] = replies {
             let value = any_text(value);
-            // Lockkeeper stores a string as a counter, as a job's mark, or as the owner id of a plain mutex.
+            // Lockkeeper's own strings are either integers (a semaphore, a latch or a job's mark), or the owner id of a
+            // mutex in the plain layout.
             let may_be_own = value.parse::<i64>().is_ok() || is_own_id(&value);
             if !(may_be_own || includes_foreign && may_be_plain(&value, time_left(ttl).is_some())) {
                 continue;

@@ -1,7 +1,7 @@
 //! Lists all Lua scripts, and loads them into the servers in advance.
 //!
-//! A keeper normally loads a script when the server reports it missing. Some deployments do not allow that to clients.
-//! An administrator then loads the scripts with the CLI, or with `KeeperBuilder::load_scripts`.
+//! A keeper normally loads a script when the server reports it missing. But some deployments forbid their clients to
+//! load scripts. An administrator then loads them with the CLI, or with `KeeperBuilder::load_scripts`.
 
 use std::fmt;
 
@@ -21,6 +21,8 @@ use crate::error::Error;
 
 /// All scripts, without duplicates.
 pub(super) fn all() -> Vec<&'static Script> {
+    // Start with the scripts that belong to no single object: the inspection, the test for a sharding proxy, and the
+    // renewal that several kinds of lock share.
     let mut scripts = vec![&INSPECT, &PROBE, &RENEW];
     for script in all_specs().flat_map(|spec| calls_of(spec).scripts()) {
         if scripts.iter().all(|known| known.name() != script.name()) {
@@ -34,7 +36,9 @@ pub(super) fn all() -> Vec<&'static Script> {
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LuaScript {
-    /// Object and step, such as `mutex/acquire`. The suffix `sharded` marks the variant for sharded pub/sub.
+    /// The object and the step, such as `mutex/acquire`.
+    ///
+    /// A script that uses pub/sub has a second variant for sharded pub/sub, with a name like `mutex/release sharded`.
     pub name: String,
     /// The SHA-1 hash of the source, as passed to `EVALSHA`.
     pub hash: String,
@@ -69,7 +73,8 @@ pub fn scripts() -> Vec<LuaScript> {
     };
     let mut scripts = Vec::new();
     for script in all() {
-        // The argument selects sharded pub/sub. A script that uses no pub/sub has the same source in both variants.
+        // `variant(true)` is the source and the hash for sharded pub/sub. A script that uses no pub/sub is the same in
+        // both variants, and is listed only once.
         let (plain, sharded) = (script.variant(false), script.variant(true));
         scripts.push(describe(script.name().to_owned(), plain));
         if sharded != plain {
@@ -85,13 +90,15 @@ type LoadResults = Vec<(String, Result<(), Error>)>;
 /// Loads all [`scripts`] into each master and its connected replicas.
 ///
 /// The replicas get them too, because a failover may promote one. A server that fails is reported in the results, and
-/// does not stop the others.
+/// does not stop the others. The call as a whole fails only if it cannot find the masters of a cluster, or cannot reach
+/// the master behind sentinels.
 #[inline]
 pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Result<LoadResults, Error>> {
     Box::pin(async move {
         let masters = match &deployment {
             Deployment::Cluster(seeds) => {
-                // The URL lists only some nodes, the seeds. The first of them that replies names all masters.
+                // The URL lists only some nodes, the seeds. Ask them all for the map of slots, which has the addresses
+                // of all masters, and use the first reply. `masters_like` gives each master the seed's settings.
                 let masters = |seed| async move { Ok(SlotMap::read(seed).await?.masters_like(seed)) }.boxed();
                 select_ok::<Vec<BoxFuture<'_, Result<_, Error>>>>(seeds.iter().map(masters).collect())
                     .await?
@@ -112,7 +119,8 @@ pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Res
                         ));
                     }
                 }
-                // Behind sentinels there is only this one master, and without it no server's address is known.
+                // Behind sentinels, the URL has no address of a server. So there is none under which the results could
+                // list this error, and no other master to continue with.
                 Err(error) if node.has_sentinels() => return Err(error),
                 Err(error) => results.push((node.server(), Err(error))),
             }

@@ -88,7 +88,7 @@ pub(crate) struct RedisEngine {
     foreground: RwLock<Vec<Arc<ReconnectingConnection>>>,
     /// Set if replicas must confirm grants.
     confirming: Option<Arc<ConfirmingPool>>,
-    /// Whether the engine must still rule out a sharding proxy (`check_not_sharded`) before it sends an acquire.
+    /// Whether `check_not_sharded` must still succeed before the engine may send an acquire.
     needs_sharding_check: AtomicBool,
     signals: Arc<SignalTable>,
     updates: optimistic::Updates,
@@ -107,7 +107,8 @@ impl RedisEngine {
             background: ReconnectingConnection::new(&server, keeper.clone()),
             foreground: RwLock::default(),
             confirming: ConfirmingPool::new(&server, &keeper).map(Arc::new),
-            // Only `WAIT` is affected by a sharding proxy, and a cluster or sentinels always name real servers.
+            // A proxy that spreads the keys over several servers matters only with `replicas=`, which uses `WAIT`. And
+            // the addresses that a cluster or sentinels report are never those of such a proxy.
             needs_sharding_check: AtomicBool::new(
                 server.config.replicas > 0 && !server.config.of_cluster && !server.config.has_sentinels(),
             ),
@@ -144,6 +145,7 @@ impl RedisEngine {
     /// Starts opening the background connection, if there is none. The caller needs no tokio runtime.
     pub(crate) fn reach(&self) -> BoxFuture<'static, Result<(), StepError>> {
         let background = Arc::clone(&self.background);
+        // Twice `connect_timeout`, because a user's credentials function may take that long before connecting starts.
         let timeout = self.server.config.options.connect_timeout;
         self.on_keeper(async move { background.connection(Instant::now() + timeout * 2).await.map(drop) })
     }
@@ -176,11 +178,10 @@ impl RedisEngine {
         find(&all)
     }
 
-    /// Connects if necessary, and returns the current *run* of the server process, which lasts from one restart to the
-    /// next.
+    /// Connects if necessary, and returns which *run* of the server it has reached. A run is the life of one server
+    /// process, from its start to its exit.
     ///
-    /// A quorum uses it to notice that a node has restarted, and may have lost locks. `None` if restarts are not
-    /// tracked.
+    /// A quorum uses this to notice that a node has restarted, and may have lost locks. See `known_run` for the result.
     pub(crate) async fn run(
         &self,
         connection_kind: ConnectionKind,
@@ -191,18 +192,22 @@ impl RedisEngine {
         self.known_run()
     }
 
-    /// Returns the run of the server process that the latest connection has found.
+    /// Returns the run of the server that the latest connection has read from `INFO server`.
     ///
-    /// The result is `None` if there was no connection yet, or if restarts are not tracked.
+    /// The result is `None` if no connection has asked yet. A connection asks only if the server is a quorum's node
+    /// that is not configured as durable. The result is an error if the server refused `INFO`, or if the reply was
+    /// incomplete.
     pub(crate) fn known_run(&self) -> Result<Option<ServerRun>, StepError> {
         self.server.uptime.run().transpose()
     }
 
-    /// Rejects `replicas=` if a proxy spreads the keys over several servers, because `WAIT` would reach only one of
-    /// them.
+    /// Rejects `replicas=` if the address is a *sharding proxy*, which spreads the keys over several servers.
     ///
-    /// The check is a *probe*, which writes a key and looks for it with requests that a proxy would route to different
-    /// servers. A probe that fails proves nothing, so the next acquire tries it again.
+    /// `WAIT` would reach only one of those servers, perhaps not the one with the lock. It could then confirm a grant
+    /// that no replica has.
+    ///
+    /// To find out, a *probe* writes a key, and looks for it with requests that a proxy would route to different
+    /// servers. If the probe ends with an error, the question stays open, and the next acquire probes again.
     async fn check_not_sharded(&self, timeout: Duration) -> Result<(), StepError> {
         if !self.needs_sharding_check.load(Ordering::Relaxed) {
             return Ok(());
@@ -227,7 +232,10 @@ impl RedisEngine {
         Err(StepError::refused(Refusal::Unsupported, detail))
     }
 
-    /// Logs a warning if the master would keep granting locks while it is cut off and a replica has replaced it.
+    /// Logs a warning if a network partition could leave two masters that both grant locks.
+    ///
+    /// The sentinels promote a replica, while some clients still reach the old master. That master keeps granting
+    /// locks, unless its `min-replicas-*` settings make it refuse writes without its replicas.
     fn warn_of_split_brain(&self) {
         let (server, background) = (Arc::clone(&self.server), Arc::clone(&self.background));
         spawn(&self.background.runtime, async move {
@@ -257,7 +265,7 @@ impl RedisEngine {
         self.signals.subscribe(channel)
     }
 
-    /// Optimistic updates on this server.
+    /// The state for optimistic updates, a public alternative to locks that is built on `WATCH` and `MULTI`.
     pub(crate) fn updates(&self) -> &optimistic::Updates {
         &self.updates
     }
@@ -286,13 +294,17 @@ impl Engine for RedisEngine {
         Box::pin(async move {
             self.reach().await.map_err(connecting_error)?;
             let timeout = self.server.config.options.response_timeout;
-            // The probe writes a key. If the server only refuses that, connecting still succeeds, because the caller
-            // may just want to inspect. A sharding proxy or a missing reply is an error.
+            // The check can fail in three ways:
+            // - It has found a sharding proxy (`is_spread`). Connecting fails.
+            // - It got no reply. Connecting fails too.
+            // - The server refused the probe, which writes a key. Connecting succeeds, because a read-only user may
+            //   just want to inspect.
             if let Err(error) = self.check_not_sharded(timeout).await
                 && (self.server.is_spread() || !matches!(error.cause, Cause::Refused(..)))
             {
                 return Err(connecting_error(error));
             }
+            // If replicas must confirm each grant, a master that is cut off from them cannot complete one.
             if self.confirming.is_none() && self.server.config.has_sentinels() {
                 self.warn_of_split_brain();
             }
@@ -302,8 +314,8 @@ impl Engine for RedisEngine {
 
     fn perform(&self, connection_kind: ConnectionKind, step: Step, mut timeout: Duration) -> StepFuture<'_> {
         Box::pin(async move {
-            // A keeper from `connect_lazy` sends steps before `ready` has succeeded, and even if it never does. So an
-            // acquire must make the check too.
+            // A keeper from `connect_lazy` sends steps without waiting for `ready`, which may never succeed. So an
+            // acquire must rule out a sharding proxy itself.
             if matches!(step, Step::Acquire(_)) && self.needs_sharding_check.load(Ordering::Relaxed) {
                 let began = Instant::now();
                 Box::pin(self.check_not_sharded(timeout)).await?;
@@ -319,8 +331,8 @@ impl Engine for RedisEngine {
                     .await
             }?;
             if let Step::Release(release) = &step {
-                // An earlier acquire of this owner id may be unanswered. The reply says for how much longer that
-                // request could still run, so that the caller knows whether this release is final.
+                // An earlier acquire of this owner id may be unanswered, and could run until its use-by. Compare that
+                // with the server time of the release (`stamp`), so that the caller knows whether the release is final.
                 answer.open_for = steps::open_for(release, answer.stamp);
             }
             Ok(answer)
@@ -359,8 +371,9 @@ impl Engine for RedisEngine {
     }
 
     fn processes(&self, request: ProcessRequest, timeout: Duration) -> ProcessFuture<'_> {
-        // Prefer the foreground connection. Such a request usually follows an inspection, which has just shown that
-        // this connection is alive, and a long reply to `CLIENT LIST` delays no renewal there.
+        // Prefer the foreground connection, for two reasons. This request usually follows an inspection, which has just
+        // shown that connection to work. And the reply to `CLIENT LIST` can be long, so it would delay renewals on the
+        // background connection.
         if let Some(connection) = self.choose(ConnectionKind::Foreground) {
             return Box::pin(async move { process::perform(&connection, request, Instant::now() + timeout).await });
         }

@@ -26,29 +26,33 @@ use crate::engine::{Cause, StepError};
 
 type ConnectResult = Result<Arc<Connection>, StepError>;
 
-/// A connection that reconnects. One runtime drives it.
+/// A connection that reconnects. Its background tasks all run on `runtime`.
 ///
-/// During an outage, the pauses between the attempts to connect grow. This type does not time a step's request.
-/// [`hedging`](super::hedging) does that, and calls `reconnect` when it finds the connection silent.
+/// During an outage, the pauses between the attempts to connect grow. This type does not notice by itself that a
+/// request goes unanswered. [`hedging`](super::hedging) times the requests of steps, and calls `reconnect` when it
+/// finds the connection silent.
 pub(super) struct ReconnectingConnection {
     pub(super) server: Arc<Server>,
     pub(super) runtime: Handle,
     state: RwLock<ReconnectState>,
     /// The error of the last attempt, if that failed.
     ///
-    /// It is set at the end of each attempt and after a failover, which wakes the callers that wait for a connection.
+    /// The channel also wakes the callers that wait for a connection. So a value is sent at the end of each attempt,
+    /// and after a failover, even if that value is `None` again.
     last_error: watch::Sender<Option<StepError>>,
 }
 
 struct ReconnectState {
     connection: Option<Arc<Connection>>,
-    /// When the latest attempt began. Its task owns the `Arc`, so this can be upgraded only while the attempt runs.
+    /// When the latest attempt began. The attempt's task owns the `Arc`, so `upgrade` succeeds only while it runs.
     attempt: Weak<Instant>,
-    /// Can be upgraded while a task pings the connection after an unanswered request. It prevents a second such task.
+    /// Shows whether a `probe` task is pinging the connection, so that no second one starts. That task owns the `Arc`.
     probe: Weak<()>,
     /// Yields the growing pauses between the attempts to connect.
     backoff: Backoff,
-    /// When the last attempt began or failed, and the pause before the next one.
+    /// The current pause between two attempts, as its start and its length. `None` if an attempt may start at once.
+    ///
+    /// The pause starts when an attempt begins, and starts again when that attempt fails.
     pause: Option<(Instant, Duration)>,
 }
 
@@ -116,8 +120,8 @@ impl ReconnectingConnection {
         self.reconnect(None, ConnectPace::unhurried(until))
     }
 
-    /// Like [`connection`](Self::connection), but the connection is checked afterwards if the caller's request gets no
-    /// reply.
+    /// Like [`connection`](Self::connection), but returns a [`Checkout`], which has the connection pinged and perhaps
+    /// replaced if the caller's request gets no reply.
     pub(super) async fn checkout(self: &Arc<Self>, until: Instant) -> Result<Checkout<'_>, StepError> {
         Ok(Checkout::new(self, self.connection(until).await?))
     }
@@ -138,10 +142,12 @@ impl ReconnectingConnection {
                 if let Some(connection) = self.current().filter(|connection| Some(connection.id) != silent) {
                     return Ok(connection);
                 }
-                // `due` is the end of the backoff, if that delays the next attempt. Otherwise an attempt is running,
-                // and the caller may wait for it until its timeout.
+                // `due` is when to look again. If the backoff delays the next attempt, that is the end of the backoff.
+                // Otherwise an attempt is running or has just succeeded, and it is the end of the caller's timeout.
                 let due = self.start_connecting(silent, pace).unwrap_or(pace.until);
                 let now = Instant::now();
+                // Give up at the timeout. Give up at once if the last attempt has failed, and the next one would start
+                // too late for this caller.
                 if now >= pace.until || (due > pace.until && last_error.borrow().is_some()) {
                     // The error of the last attempt says more than a timeout.
                     let silence = Cause::no_reply("connection", self.server.description(), pace.until - began);
@@ -149,8 +155,9 @@ impl ReconnectingConnection {
                 }
                 let pause = pace.stalled_after.min(due.min(pace.until) - now);
                 if timeout(pause, last_error.changed()).await.is_ok() {
-                    // An attempt has ended, or a failover has reset the state. A failure is returned. After a success
-                    // the caller takes the current connection, even the formerly silent one, which has then replied.
+                    // An attempt has ended, or a failover has reset the state. If the attempt has failed, return its
+                    // error. Otherwise accept any open connection from here on. An attempt keeps the silent connection
+                    // only if that has replied after all.
                     last_error.borrow().clone().map_or(Ok(()), Err)?;
                     silent = None;
                 }
@@ -174,9 +181,14 @@ impl ReconnectingConnection {
         self.last_error.send_replace(None);
     }
 
-    /// Starts an attempt to connect, unless one has just succeeded, or is running and has not stalled yet.
+    /// Starts an attempt to connect, if one is needed and allowed.
     ///
-    /// If the backoff does not allow an attempt yet and none is running, returns the time at which the backoff ends.
+    /// - If there is an open connection other than `silent`, no attempt is needed.
+    /// - If an attempt began less than `pace.stalled_after` ago and is still running, no second one starts.
+    /// - If the pause after the previous attempt has not ended, none starts either.
+    ///
+    /// Returns the end of that pause if the caller has nothing else to wait for, because no attempt is running. In all
+    /// other cases it returns `None`.
     fn start_connecting(self: &Arc<Self>, silent: Option<u64>, pace: ConnectPace) -> Option<Instant> {
         let mut state = self.write();
         let now = Instant::now();
@@ -250,11 +262,14 @@ impl ReconnectingConnection {
 /// So a server that is only slow keeps its connection.
 async fn connect_beside(silent: Option<Arc<Connection>>, server: &Arc<Server>) -> ConnectResult {
     let replies = silent.as_ref().map(|silent| silent.replies());
-    // Candidate 0 is the silent connection, if there is one, and the last candidate is the new connection. The outer
-    // `Ok` ends the race, so a failure to connect ends it too.
+    // The race numbers its candidates, and starts them all at once. Candidate 0 is the silent connection, if there is
+    // one, and the last candidate is the new connection.
+    //
+    // The race ends with the first `Ok`. A failure to connect must end it too, because the ping may never return. So
+    // each result is wrapped in another `Ok`.
     let attempt = |candidate| match &silent {
-        // The ping is needed because the late reply to an abandoned request is not counted in `replies`, and so would
-        // go unnoticed.
+        // The request that went unanswered cannot serve as the sign of life. If its caller has given up, its late reply
+        // is discarded without being counted in `replies`. So a ping is sent.
         Some(silent) if candidate == 0 => silent.ping().map(|()| Ok(Ok(Arc::clone(silent)))).boxed(),
         _ => Connection::open(server).map(|opened| Ok(opened.map(Arc::new))).boxed(),
     };
@@ -262,7 +277,8 @@ async fn connect_beside(silent: Option<Arc<Connection>>, server: &Arc<Server>) -
     let result = race.await.expect("the last candidate always has a result");
     let server = server.config.server();
     match silent {
-        // Other replies have arrived, so the old connection works. The reply to the ping may be queued behind them.
+        // The old connection has received a reply meanwhile, so it works, and is kept even if the new one has won the
+        // race. The reply to the ping may merely be queued behind the replies to other requests.
         Some(slow) if Some(slow.replies()) != replies => Ok(slow),
         Some(_) if result.is_ok() => result.inspect(|_| tracing::debug!(%server, "a silent connection is replaced")),
         _ => result.inspect_err(|error| tracing::debug!(%server, ?error, "no connection")),

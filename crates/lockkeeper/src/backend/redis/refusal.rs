@@ -1,9 +1,11 @@
 //! Converts the errors of Redis, and of the `redis` crate (*the driver*), into a [`StepError`].
 //!
-//! The services need two facts about each error. The first is its class. For an error reply that is a [`Refusal`],
-//! which decides whether a retry can succeed. The second is its [`Effect`]: whether the request may have changed
-//! something, in which case the caller may have to undo that. This module also adds advice to the messages, and keeps
-//! credentials out of them.
+//! The services need two facts about each error:
+//!
+//! - Its *class*, which decides whether a retry can succeed. The class of an error reply is a [`Refusal`].
+//! - Its [`Effect`]: whether the request may have changed something, which the caller may then have to undo.
+//!
+//! This module also adds advice to the messages, and keeps credentials out of them with `scrub`.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -39,7 +41,8 @@ const CODES: [(&str, Refusal); 21] = [
     ("NOPROTO", Refusal::Unsupported),
     // From Lockkeeper's scripts: no fencing token is left.
     ("TOKENEXHAUSTED", Refusal::TokenExhausted),
-    // From Lockkeeper's scripts, before any write: the count would exceed the range of exact integers.
+    // From Lockkeeper's scripts: a semaphore's count would exceed the range of exact integers. The class `Other` is
+    // also that of unknown errors, but being listed here shows that the script has written nothing.
     ("PERMITSRANGE", Refusal::Other),
 ];
 
@@ -67,7 +70,7 @@ const PHRASES: [(&str, Refusal); 12] = [
 /// The start of the driver's error message if the login has succeeded and `SELECT` fails.
 const SELECT_FAILED: &str = "Redis server refused to switch database";
 
-/// Finds the code or phrase that identifies an error.
+/// Finds the row of `CODES` or `PHRASES` that identifies an error. `code` is its first word, and `detail` the rest.
 fn recognise(code: &str, detail: &str) -> Option<&'static (&'static str, Refusal)> {
     let by_code = |code: &str| CODES.iter().find(|(known, _)| *known == code);
     // This finds a code inside a script's error, such as:
@@ -82,15 +85,16 @@ fn classify(code: &str, detail: &str) -> (Refusal, Effect) {
     let Some(&(_, refusal)) = recognise(code, detail) else {
         return (Refusal::Other, Effect::Possible);
     };
-    // In an error about a forbidden or unknown command, the first quoted word is that command. Later ones may be its
-    // arguments.
+    // An error about a forbidden or unknown command quotes that command first, as in "unknown command 'EVAL', with args
+    // beginning with: ..". Only the first quoted word counts, because later ones may be arguments.
     let is_about_eval = (detail.split(['\'', '`']).nth(1)).is_some_and(|command| command.eq_ignore_ascii_case("eval"));
     match refusal {
-        // The client uses `EVAL` only as the last way to run a script that the server lacks. So the real problem is the
-        // missing script.
+        // The client runs scripts with `EVALSHA`. It falls back on `EVAL` only if the server lacks a script and loading
+        // it has not helped. So if `EVAL` is not available either, the real problem is the missing script.
         Refusal::Permission | Refusal::Unsupported if is_about_eval => (Refusal::ScriptMissing, Effect::None),
-        // A forbidden or unknown command can fail in the middle of a script, after a write. All other known errors
-        // occur before a script's first write.
+        // If the message mentions a script, the forbidden or unknown command was called from inside it. The script may
+        // have written something before, and Redis does not undo that. All other known errors occur before a script's
+        // first write.
         Refusal::Permission | Refusal::Unsupported if detail.contains("script") => (refusal, Effect::Possible),
         _ => (refusal, Effect::None),
     }
@@ -136,12 +140,14 @@ pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepErr
         ErrorKind::Server(_) | ErrorKind::Extension => {
             let code = error.code().unwrap_or_default();
             match classify(code, detail).0 {
-                // While connecting, an unknown command or protocol means that the server lacks `HELLO 3`.
+                // The driver opens a connection with `HELLO 3`, which selects RESP3. So an unknown command or protocol
+                // here means that the server lacks RESP3.
                 Refusal::Unsupported => without_resp3(config),
-                // Before a login, Valkey 9 replies like this to any command that it does not know, here to `HELLO`.
+                // Before a login, Valkey 9 replies "Authentication required" to any command that it does not know.
+                // `HELLO` itself carries the password here, so this reply means that `HELLO` is unknown.
                 _ if config.sends_password() && detail.starts_with("Authentication required") => without_resp3(config),
-                // The reply to a login may quote the password, so it is not shown. A failed `SELECT` comes after the
-                // login, and its reply is safe to show.
+                // With a password, any error but a failed `SELECT` may be the reply to the login. That reply may quote
+                // the password, so it is not shown. `SELECT` is a later command, and its reply is safe to show.
                 refusal if config.sends_password() && !error.to_string().starts_with(SELECT_FAILED) => {
                     Cause::Refused(refusal, format!("{}: {}", config.server(), login_refused(code, detail)))
                 }

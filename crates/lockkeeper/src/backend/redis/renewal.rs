@@ -32,15 +32,16 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
     let send = async |batch: &Vec<usize>| {
         let holds = Vec::from_iter(batch.iter().map(|index| &entries[*index]));
         let answer = renew_batch(connection, &holds, until).await;
-        // Whether the hold at this index of the batch must be renewed again, alone. The batch is routed by its first
-        // key, so a result for that key is reliable.
+        // Whether the batch's result for the hold at this index is unreliable, so that the hold must be renewed again,
+        // alone. A proxy routes the batch by its first key, so "lost" is reliable only for that key.
         let is_doubtful = |place: &usize| match &answer {
             // The batch was already split by slot or by name, so its results are reliable.
             _ if scope != BatchScope::Together => false,
             Ok(answer) => {
                 answer.reply[*place] == Ok(Renewed::Gone) && holds[*place].target.key() != holds[0].target.key()
             }
-            // The server may have refused the batch because of one name, or because of their combination.
+            // The server has refused the batch. The cause may be a single name, or only the combination of names.
+            // Neither must cost the other holds their renewal.
             Err(error) => holds.len() > 1 && !error.is_transient(),
         };
         let send_alone = async |place: usize| {
@@ -60,7 +61,8 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
     // A deadline counts from when its request was sent. The earliest of these times is safe for all holds.
     let now = connection.server.now();
     let sent = answers.iter().flatten().map(|answer| answer.sent).fold(now, Ord::min);
-    // A stamp is the server's time in a reply. If no batch got a reply, it is estimated below.
+    // A *stamp* is the server's time in a reply. The step reports the earliest one. If no batch got a reply, it reports
+    // the client's estimate of the server's time instead (below).
     let stamp = answers.iter().flatten().map(|answer| answer.stamp).min();
     let mut results = vec![Ok(Renewed::Gone); entries.len()];
     for (batch, answer) in batches.into_iter().zip(answers) {
@@ -98,9 +100,14 @@ impl BatchScope {
 
 /// The key by which holds are sorted into batches.
 ///
-/// Holds can share a batch if the `scope` allows it, and if the script's arguments fit them all. So they need the same
-/// script, `mode` field, lease and longest lease. The *longest lease* is the longest that was ever requested for a
-/// hold, and the script cuts any TTL above it.
+/// A script call has only one set of arguments for all of its holds. So two holds can share a batch only if the `scope`
+/// allows it, and if they agree in all of these:
+///
+/// - The renewal script.
+/// - The `mode` field that the object's hash must have.
+/// - The lease.
+/// - The longest lease ever requested for the hold. A key can have a higher TTL only if the server's clock has stepped
+///   back, and the script then cuts the TTL to this value.
 fn batch_key(entry: &Renew, scope: BatchScope) -> impl Ord {
     let (spec, key) = (entry.target.spec, entry.target.key());
     let group = match scope {
@@ -132,7 +139,8 @@ async fn renew_batch(
     until: Instant,
 ) -> Result<Answer<RenewalResults>, StepError> {
     match renew_once(connection, batch, until).await {
-        // That reply has corrected the estimate of the server's clock, so the retry gets a valid use-by.
+        // The client computes a use-by from its estimate of the server's clock, which may have been wrong. The reply
+        // had the server's time and has corrected the estimate, so the retry gets a valid use-by.
         Err(StepError { cause: Cause::Late, .. }) => renew_once(connection, batch, until).await,
         result => result,
     }
@@ -148,7 +156,8 @@ fn renew_once<'a>(
         let sent = connection.server.now();
         let window = Window::of(connection, sent, until);
         let call = calls_of(batch[0].target.spec).renew(batch, window);
-        // Each hold records this request before it is sent, so that a revocation knows until when it can still run.
+        // Record the request and its use-by with each hold before sending it. If the reply is lost, a revocation of the
+        // hold must know until when this renewal can still run.
         let requests: Vec<_> = batch
             .iter()
             .map(|entry| entry.requests.sending_until(sent, window.use_by))
@@ -164,12 +173,14 @@ fn renew_once<'a>(
             (reply.status == Status::Done).then_some(Reply::Renewed(results))
         };
         let result = run_with(connection, &call, &wait, sent, &parse).await;
-        // A request that was answered, or never sent, cannot run later. Any other stays on record as unanswered.
+        // A request that was answered, or never sent, cannot run later, so a revocation need not wait for its use-by.
+        // Any other request stays recorded as unanswered.
         if result.as_ref().err().is_none_or(StepError::is_final) {
             requests.into_iter().for_each(|request| request.answered());
         }
         let (answer, confirmed) = result?;
-        // This narrows the general reply to that of a renewal: one result for each hold.
+        // Unwrap the `Reply` enum. The type argument names the step, a list of renewals, whose reply is one result for
+        // each hold.
         let mut answer = answer.of::<Vec<Renew>>()?;
         if let Err(cause) = check_confirmed(&connection.server.config, confirmed.first()) {
             for result in answer.reply.iter_mut().filter(|result| **result == Ok(Renewed::Held)) {

@@ -14,13 +14,15 @@ use crate::error::Refusal;
 pub(crate) enum Status {
     /// The step succeeded.
     Done,
-    /// The step did not apply, which is not an error: another owner holds the object, or this owner does not.
+    /// The step did not succeed, for an ordinary reason that is not an error. For example, an acquire has found the
+    /// lock busy, or a release has found that its owner id does not hold the lock.
     Not,
     /// The request arrived after its use-by time and changed nothing.
     Late,
     /// A key holds another kind of object, and nothing changed. The reply names that kind.
     WrongKind,
-    /// The step needs a hold that does not exist, such as the read hold of an upgrade. Nothing changed.
+    /// The step builds on a hold that does not exist, such as the read hold that an upgrade replaces. Nothing changed.
+    /// Unlike `Not`, this is an error.
     NotHeld,
 }
 
@@ -62,8 +64,10 @@ impl<'a> ScriptReply<'a> {
     }
 }
 
-/// The error for a malformed reply. The request may have had an effect. But the server has replied to it, so unlike an
-/// unanswered request, it cannot still run in the future.
+/// The error for a malformed reply.
+///
+/// The request may have run, so the effect is `Possible`. The cause is `Refused`, which marks the request as answered.
+/// The client thus knows that the request is not still on its way, and cannot run later.
 pub(super) fn not_understood() -> StepError {
     let message = "the server's reply was not understood".to_owned();
     StepError::possible(Cause::Refused(Refusal::Other, message))
@@ -100,6 +104,7 @@ pub(crate) fn is_master(reply: &Value) -> bool {
     reply.as_sequence().and_then(|fields| text(fields.first()?)) == Some("master")
 }
 
+/// Reads an integer that is not negative.
 pub(crate) fn number(value: &Value) -> Option<u64> {
     match value {
         Value::Int(number) => u64::try_from(*number).ok(),
@@ -107,13 +112,15 @@ pub(crate) fn number(value: &Value) -> Option<u64> {
     }
 }
 
-/// Converts a one-based Lua index to a zero-based one.
+/// Reads an index that a script has returned, and converts it from Lua's one-based counting to zero-based.
 pub(crate) fn place(value: &Value) -> Option<usize> {
     usize::try_from(number(value)?).ok()?.checked_sub(1)
 }
 
-/// Parses the reply to `PTTL`, in milliseconds. Returns `None` for a key without expiry, for which Redis replies -1.
-/// Returns 0 for a key that has just expired, for which Redis replies -2.
+/// Parses the reply to `PTTL`: a key's remaining time in milliseconds.
+///
+/// - For a key without expiry, Redis replies -1, and this returns `None`.
+/// - For a missing key, such as one that has just expired, Redis replies -2, and this returns 0.
 pub(crate) fn time_left(value: &Value) -> Option<u64> {
     match value {
         Value::Int(-1) => None,

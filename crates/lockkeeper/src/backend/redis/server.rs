@@ -26,16 +26,21 @@ pub(super) struct Server {
     pub(super) uptime: Uptime,
     /// The mutexes that were recently contended. Their steps skip the cheap requests for an uncontended mutex.
     pub(super) contention: Contention,
-    /// How long the last attempt to connect took, which decides the timeout of the next one.
+    /// How long the last attempt to connect took. After a slow attempt, the next one gets a longer timeout.
     pub(super) connect_pace: ReplyPace,
-    /// Notified when a connection for requests breaks. The server may have restarted, so the keeper then checks its
-    /// holds. The masters of a cluster share this one `Notify`.
+    /// Notified when a connection breaks that carries steps, as opposed to subscriptions.
+    ///
+    /// The server may have restarted without its data. So the keeper then renews its holds at once, to learn early of a
+    /// lost lock. The masters of a cluster share this one `Notify`.
     pub(super) disconnections: Arc<Notify>,
     sentinels: Option<Arc<Sentinels>>,
     /// Whether the address is known to be a sharding proxy, which spreads the keys over several servers.
+    ///
+    /// One script cannot reach keys on different servers, so the holds of different names are then renewed separately.
     is_spread: AtomicBool,
+    /// The number of requests sent so far.
     round_trips: AtomicU64,
-    /// Counts the error replies that have shown the server to be a replica, and so no longer the master.
+    /// Counts the error replies that have shown the server to be a replica, as an old master is after a failover.
     demotions: AtomicU64,
 }
 
@@ -88,7 +93,9 @@ impl Server {
 
     /// Records that the server has replied as a replica.
     ///
-    /// The signal connection notices this and reconnects, because a new connection may reach the master.
+    /// The signal connection compares this count with the one from when it connected, and reconnects if it has risen.
+    /// Otherwise it would stay subscribed on the replica. The new master would not see that subscription, and would
+    /// skip this process in remote hand-offs.
     pub(super) fn note_demotion(&self) {
         self.demotions.fetch_add(1, Ordering::Release);
     }
@@ -103,8 +110,8 @@ impl Server {
 
     /// Records that a proxy spreads the keys.
     ///
-    /// This is never undone. The client tests for such a proxy by sending scripts with random keys, and a later test
-    /// could by chance reach only one of the servers.
+    /// This is never undone, because the client can prove only that there is such a proxy, and not that there is none.
+    /// Its test (`connection/sharding.rs`) sends scripts with random keys, which may all reach one server by chance.
     pub(super) fn note_spread(&self) {
         self.is_spread.store(true, Ordering::Relaxed);
     }
@@ -121,8 +128,11 @@ impl Server {
 /// One connection's estimate of the server's clock minus the local clock, in microseconds.
 ///
 /// A reply contains the server's time. The server has read that time after the request was sent and before the reply
-/// arrived, so each reply gives a lower and an upper bound for the offset. The estimate changes only if it lies outside
-/// these bounds. A slow reply has wide bounds, so it never spoils a good estimate.
+/// arrived, so each reply gives a lower and an upper bound for the offset. For example, if a request is sent at local
+/// time 10, and the reply arrives at 14 with the server time 112, the offset is between 98 and 102.
+///
+/// The estimate changes only if it lies outside these bounds. A slow reply has wide bounds, so it never spoils a good
+/// estimate.
 pub(super) struct ServerOffset(AtomicI64);
 
 impl ServerOffset {
@@ -154,7 +164,7 @@ impl ServerOffset {
 /// The lowest and the highest offset that agree with one reply.
 fn bounds(server_time: u64, sent: Moment, received: Moment) -> (i64, i64) {
     let server_time = i64::try_from(server_time).unwrap_or(i64::MAX);
-    // The extra microsecond allows for truncated clock readings.
+    // `microseconds` rounds down, so the reply may have arrived up to one microsecond later than it says.
     let lowest = server_time.saturating_sub(microseconds(received).saturating_add(1));
     let highest = server_time.saturating_sub(microseconds(sent));
     (lowest, highest.max(lowest))

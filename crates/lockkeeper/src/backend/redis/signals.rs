@@ -1,14 +1,19 @@
 //! The pub/sub connection, which receives the signals for all waiters of one engine.
 //!
-//! Waiters subscribe and unsubscribe in a [`SignalTable`], without any request. A task on the keeper's runtime then
-//! compares the channels in use with the subscriptions that the server has confirmed, and sends the differences in one
-//! pipeline. After a lost connection, it reconnects and subscribes to all channels again.
+//! Waiters subscribe and unsubscribe in a [`SignalTable`] in memory, without any request. Two tasks do the rest:
 //!
-//! A channel is *live* while the server has confirmed its subscription, so that waiters can expect its signals. Only
-//! this subscriber task sets that state. Messages do not pass through it. The `redis` crate has a task of its own that
-//! reads the connection, the *driver*, which delivers them directly to their `Channel` in the table.
+//! - The *subscriber task* in this file runs on the keeper's runtime. It compares the channels in use with the
+//!   subscriptions that the server has confirmed, and sends the differences in one pipeline. After a lost connection,
+//!   it reconnects and subscribes to all channels again.
+//! - The *driver* is the `redis` crate's task that reads the connection. It calls `PushState::handle` for each *push*,
+//!   which is RESP3's word for a pub/sub message or a confirmation. Messages thus go straight to their `Channel` in the
+//!   table, without passing through the subscriber task.
 //!
-//! The connection carries nothing but subscriptions and pings.
+//! The subscriber task marks a channel as *live* while its subscription is confirmed. That tells the waiters that they
+//! can expect its signals.
+//!
+//! The connection carries nothing but subscriptions and pings. While any channel is in use, a periodic check, the
+//! *heartbeat*, sends a `PING` if the connection has been silent.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
@@ -37,8 +42,8 @@ const MAX_BATCH: usize = 500;
 /// The task connects when the first channel is used, and ends when the table is dropped.
 pub(super) fn start(server: &Arc<Server>, keeper: &Handle) -> Arc<SignalTable> {
     let (sender, changes) = mpsc::unbounded_channel();
-    // The table reports its changes to the task. That fails only after the keeper's runtime has shut down, and the
-    // pub/sub channel then never becomes live.
+    // The table reports its changes to the task. Sending fails only after the keeper's runtime has shut down. That
+    // error can be ignored: the affected subscription just never becomes live.
     let table = Arc::new(SignalTable::new(move |change| drop(sender.send(change))));
     let subscriber = Subscriber {
         server: Arc::clone(server),
@@ -59,7 +64,7 @@ struct Subscriber {
     server: Arc<Server>,
     changes: UnboundedReceiver<SignalChange>,
     backoff: Backoff,
-    /// The channels in use.
+    /// The channels in use, which are those with at least one subscription in the table.
     wanted: HashMap<Arc<str>, Arc<Channel>>,
     /// The channels for which `wanted` and `subscribed` may differ.
     dirty: HashSet<Arc<str>>,
@@ -76,8 +81,8 @@ impl Subscriber {
     async fn run(mut self, table: Weak<SignalTable>) {
         loop {
             self.apply_pending_changes();
-            // If the table is dropped, this loop notices it and ends the task. No channel can be wanted then, because
-            // each subscription keeps the table alive.
+            // Wait until a channel is in use. `recv` returns `None` once the table is dropped, which ends the task.
+            // `wanted` is always empty by then, because each subscription keeps the table alive.
             while self.wanted.is_empty() {
                 let Some(change) = self.changes.recv().await else {
                     return;
@@ -128,8 +133,8 @@ impl Subscriber {
     ///
     /// The result is always `None`. It is an `Option` only so that the body can use `?`.
     ///
-    /// `Server::demotions` counts the error replies that have shown the server to be a replica. `demotions` is that
-    /// count from before the connection was opened.
+    /// `demotions` is the value of `Server::demotions` from before this connection was opened. That counter rises
+    /// whenever an error reply on another connection shows that the server has become a replica.
     async fn serve(&mut self, connection: &Connection, pushes: &PushState, demotions: u64) -> Option<()> {
         let mut next_heartbeat = Instant::now() + PING_INTERVAL;
         self.subscribed.clear();
@@ -148,9 +153,10 @@ impl Subscriber {
                 change = self.changes.recv() => self.apply(change?),
                 () = sleep_until(next_heartbeat), if !self.wanted.is_empty() => {
                     next_heartbeat = Instant::now() + PING_INTERVAL;
-                    // Another connection has found that the server is now a replica. A replica still replies and relays
-                    // most messages. But the new master does not see the replica's subscribers, so it would take this
-                    // process for crashed, and skip it in remote hand-offs. So reconnect.
+                    // If the counter has risen, this connection may lead to a former master that has become a replica.
+                    // It still works, and relays most messages. But the new master does not see a replica's
+                    // subscribers. It would take this process for crashed, and skip it in remote hand-offs. So
+                    // reconnect.
                     if demotions != self.server.demotions() {
                         return None;
                     }
@@ -176,7 +182,8 @@ impl Subscriber {
                 return true;
             }
             match (self.wanted.get(name), self.subscribed.contains(name)) {
-                // The channel is in use again, and the client has not unsubscribed from it yet.
+                // The last waiter left and a new one came before any `UNSUBSCRIBE` was sent. The old subscription
+                // serves the new waiter.
                 (Some(channel), true) => channel.set_live(true),
                 // The server has refused this subscription, and its retry is not due yet.
                 (Some(_), false) if self.refused.get(name).is_some_and(|(retry, _)| *retry > now) => {}
@@ -191,7 +198,8 @@ impl Subscriber {
     /// Sends one command for each channel and records the replies. Returns `None` if the connection is unusable.
     async fn send_batch(&mut self, connection: &Connection, pushes: &PushState, batch: Vec<Arc<str>>) -> Option<()> {
         let config = &self.server.config;
-        // The command for a channel, and the kind of push that confirms it. `sharded` selects sharded pub/sub.
+        // The command for a channel, and the kind of push that confirms it. On a cluster, `config.sharded` may select
+        // the commands of sharded pub/sub.
         let command_for = |name: &str| match (self.wanted.contains_key(name), config.sharded) {
             (true, false) => ("SUBSCRIBE", PushKind::Subscribe),
             (true, true) => ("SSUBSCRIBE", PushKind::SSubscribe),
@@ -262,8 +270,9 @@ impl PushState {
                     Message::parse(part(1).unwrap_or_default()).deliver(&table, name);
                 }
             }
-            // The server has ended a subscription that the client did not ask to end. The driver takes this message for
-            // a reply, and would match all later replies to the wrong requests. So the connection must be replaced.
+            // Each such push should confirm one of the client's own requests. If none is outstanding, the server has
+            // ended a subscription by itself. The driver still takes the push for a reply, and would match all later
+            // replies to the wrong requests. So the connection must be replaced.
             PushKind::Unsubscribe | PushKind::SUnsubscribe | PushKind::PUnsubscribe
                 if self.expected_unsubscribes.fetch_sub(1, Ordering::AcqRel) <= 0 =>
             {

@@ -31,7 +31,8 @@ use crate::engine::{
 impl Window {
     /// Computes the *window* of a request that is sent at `sent`: its use-by and its timeout, both in microseconds.
     ///
-    /// Its use-by is the estimated server time at `until`, when the caller stops waiting for the reply.
+    /// The use-by is the estimated server time at `until`, when the caller stops waiting for the reply. The timeout
+    /// lets the script check that estimate: it rejects a use-by that is more than two timeouts ahead.
     pub(super) fn of(connection: &Connection, sent: Moment, until: Instant) -> Self {
         let left = until.saturating_duration_since(Instant::now());
         let timeout = u64::try_from(left.as_micros()).unwrap_or(0);
@@ -44,8 +45,8 @@ impl Window {
 
 /// Returns the current time. Fails if it is [too late](InFlightRequests::send_by) to send another request of this step.
 ///
-/// That can happen after the machine was suspended. The server may have forgotten the step's earlier request by then,
-/// so a retry could run the step twice.
+/// A retry is safe only while the server remembers the step's earlier request, for example by its idempotency key. If
+/// the client's machine is suspended between the two, that key may expire, and the retry would run the step twice.
 fn sending_time(connection: &Connection, requests: &InFlightRequests) -> Result<Moment, StepError> {
     let now = connection.server.now();
     if now > requests.send_by.get() {
@@ -54,21 +55,24 @@ fn sending_time(connection: &Connection, requests: &InFlightRequests) -> Result<
     Ok(now)
 }
 
-/// Performs an acquire. A grant that too few replicas confirm is an error, and its owner id is marked for revocation.
+/// Performs an acquire.
+///
+/// If too few replicas confirm a grant, the acquire fails although the master has stored the lock. The owner id is then
+/// marked for revocation, which removes that lock.
 pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Instant) -> Result<Answer, StepError> {
     let sent = sending_time(connection, &step.requests)?;
     let window = Window::of(connection, sent, until);
     // Record the request as in flight. This fails if the revocation of the owner id has already begun.
     let request = step.requests.acquiring(sent, window.use_by)?;
     let wait = || wait_command(&connection.server.config, until).into_iter().collect();
-    // `None` means that the cheap script was skipped or has declined. That script is never followed by `WAIT`, so its
-    // result comes with no further replies.
+    // Try the cheap script first. `None` means that it was skipped or has declined. The second element of the result
+    // has the reply to `WAIT`. It is empty for the cheap script, which is never followed by `WAIT`.
     let result = match uncontended::acquire(connection, step, window, sent).await.transpose() {
         Some(result) => result.map(|answer| (answer, Vec::new())),
         None => acquire_in_general(connection, step, window, &wait, sent).await,
     };
-    // After a *final* error, the request cannot run any more. After any other, such as a timeout, it stays on record as
-    // unanswered.
+    // An error is *final* if the server replied with it, or if the request was never sent. The request then cannot run
+    // any more. After any other error, such as a timeout, it may still run, so it stays on record as unanswered.
     match &result {
         Ok(_) => request.answered(),
         Err(error) if error.is_final() => request.refused(error.effect),
@@ -112,7 +116,8 @@ fn parse_acquired(reply: &ScriptReply<'_>) -> Option<Acquired> {
         (Status::Done, []) => Acquired::WITHOUT_TOKEN,
         // A semaphore whose number of permits is not set.
         (Status::Not, []) => Acquired::Busy(Busy::UNSET),
-        // Busy, with the milliseconds that the current hold has left, and perhaps those within which to retry.
+        // Busy. `left` is the milliseconds that the current hold has left. An optional second number tells the waiter
+        // to retry within that many milliseconds.
         (Status::Not, [left, optional @ ..]) if optional.len() <= 1 => Acquired::Busy(Busy {
             retry_after: optional.first().and_then(time_left),
             ..Busy::until(time_left(left))
@@ -123,8 +128,8 @@ fn parse_acquired(reply: &ScriptReply<'_>) -> Option<Acquired> {
 
 /// Builds the `WAIT` that follows a grant or a renewal. `None` if no replicas need to confirm.
 ///
-/// Its timeout is at most half of the response timeout. It also leaves an eighth of the time before `until` unused, so
-/// that the reply can still arrive.
+/// `WAIT` should report missing replicas before the client gives up on the reply. So its timeout is at most half of the
+/// response timeout, and at most seven eighths of the time that is left before `until`.
 pub(super) fn wait_command(config: &RedisConfig, until: Instant) -> Option<Cmd> {
     (config.replicas > 0).then(|| {
         let left = until.saturating_duration_since(Instant::now());
@@ -167,13 +172,15 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<A
     run(connection, &call, connection.server.now(), &parse).await
 }
 
-/// For how long an unanswered request of the owner id can still run, after a release that ran at `server_time`.
+/// For how much longer the lock could be granted again after a release that ran at `server_time`.
 ///
-/// Such a request can run until its use-by. `None` if there is none, or if its use-by has passed.
+/// An earlier, unanswered request of the same owner id can still run until its use-by, and could grant the lock again.
+/// This returns the time from the release to that use-by. `None` means that the release is final, because there is no
+/// such request or its use-by has passed.
 pub(super) fn open_for(step: &Release, server_time: u64) -> Option<Duration> {
     let use_by = step.unanswered.as_ref()?.open_until();
-    // `use_by` is 0 if all requests were answered, and `server_time` is 0 if the release has not reported one. `max(1)`
-    // makes the result `None` if both are 0.
+    // Both numbers use 0 for "none": `use_by` if all requests were answered, and `server_time` if the reply to the
+    // release had no time. If both are 0, no request is open, and `max(1)` makes the result `None` instead of zero.
     use_by.checked_sub(server_time.max(1)).map(Duration::from_micros)
 }
 

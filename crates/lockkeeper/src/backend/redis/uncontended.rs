@@ -8,8 +8,9 @@
 //! *declines*: it leaves the lock as it is, and the general script follows.
 //!
 //! In Redisson's layout, a release needs no script. The owner id is a field of the lock's hash, so `HDEL` checks the
-//! owner and releases in one command. The same round trip wakes the subscribers, and looks for waiters that the holder
-//! does not know of. If there are any, the general script then serves them.
+//! owner and releases in one command. In the same round trip, `PUBLISH` sends the usual signal, and `EXISTS` checks
+//! whether other processes have begun to wait since the acquire, for example in the server's queue. If so, a script
+//! follows that hands the lock off or wakes them.
 
 use redis::Value;
 
@@ -30,9 +31,11 @@ pub(super) async fn acquire(
     sent: Moment,
 ) -> Result<Option<Answer>, StepError> {
     let (contention, name) = (&connection.server.contention, &step.target.name);
-    // The small script is skipped if replicas must confirm grants. Each request is then followed by `WAIT`, so even a
-    // declined one would have to wait for them. It is also skipped after an unanswered request. That request may have
-    // acquired the lock, and the small script declines whenever the lock is held.
+    // The small script is also skipped in two cases in which the lock may well be uncontended:
+    // - Replicas must confirm grants. Each request is then followed by `WAIT`, so even a declined one would have to
+    //   wait for the replicas.
+    // - An earlier request of this owner id went unanswered, and may have acquired the lock. The small script declines
+    //   whenever the lock is held, even by this owner id.
     let replicas = connection.server.config.replicas;
     let is_worth_trying = step.is_uncontended() && replicas == 0 && !step.requests.has_unanswered();
     // The small script requires a lease of at least 1 ms.
@@ -46,13 +49,14 @@ pub(super) async fn acquire(
     let (reply, _) = connection.evaluate(script, &command, &Vec::new).await?;
     let now = connection.server.now();
     match reply {
-        // The script has declined: with 0 because of this name, and with -1 because of the server's clock, memory or
-        // permissions, which may concern all names. The affected acquires skip it for a while.
+        // The script has declined. 0 means that the reason concerns only this name, as when the lock is held. -1 means
+        // that it is the server's clock, memory or permissions. So for the next second, either the steps for this name
+        // or all acquires go straight to the general scripts.
         Value::Int(0) => contention.note(name, now),
         Value::Int(-1) => contention.note_for_all_acquires(now),
         _ => {
-            // Granted. The reply is the server's time. It corrects the client's estimate of that clock, and is also the
-            // hold's only fencing token.
+            // Granted. The reply is the server's time, which corrects the client's estimate of that clock. The same
+            // number is the hold's fencing token. The `1` says that no further tokens were reserved.
             let server_time = number(&reply).ok_or_else(not_understood)?;
             connection.offset.learn(server_time, sent, now);
             let granted = Reply::Acquired(Acquired::granted(server_time, 1));
@@ -64,20 +68,20 @@ pub(super) async fn acquire(
 
 /// Releases a hold that seems to have no waiters. Returns `None` if the general script must follow.
 ///
-/// The result has 0 in place of the server's time. Only the revocation of unanswered requests needs that time, and a
-/// revocation never takes this path.
+/// These requests do not read the server's clock, so the result has 0 in place of its time. A revocation needs that
+/// time, to compare it with the use-by of an unanswered request. So `may_skip_general_script` is false for it.
 pub(super) async fn release(connection: &Connection, step: &Release) -> Result<Option<Answer>, StepError> {
     let (server, sent) = (&connection.server, connection.server.now());
-    // `config.asking` is set while a cluster's slot migrates to this server. Then each command needs its own `ASKING`,
-    // so a pipeline of several commands would not work.
+    // `config.asking` is set while a cluster moves the lock's slot to this server. The server then accepts a command
+    // only directly after `ASKING`, so the pipeline of three commands would not work.
     if !step.may_skip_general_script()
         || server.config.asking
         || server.contention.affects_release(&step.target.name, sent)
     {
         return Ok(None);
     }
-    // How many subscribers got the release's signal. The plain layout's script declines with -1, which `number` turns
-    // into `None`.
+    // How many subscribers got the release's signal, or `None` if the general script must follow. The plain layout's
+    // script declines with -1, for which `number` returns `None`.
     let receivers = if step.target.spec == &PLAIN_MUTEX {
         let (script, command) = plain_mutex::release_uncontended_call(step);
         number(&connection.evaluate(script, &command, &Vec::new).await?.0)
@@ -87,11 +91,14 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<O
     Ok(receivers.map(|receivers| Answer::new(Reply::Released(Released::Freed { receivers }), sent, 0)))
 }
 
-/// Releases a mutex in Redisson's layout without a script. Returns the number of receivers, or `None` if no hold ended.
+/// Releases a mutex in Redisson's layout without a script.
+///
+/// Returns how many subscribers got the signal, or `None` if nothing was released and the general script must follow.
 async fn release_natively(connection: &Connection, step: &Release) -> Result<Option<u64>, StepError> {
     let commands = mutex::native_release(step, connection.server.config.sharded);
     let replies = connection.send_all(&commands).await?;
-    // The replies are those of `HDEL`, `PUBLISH` and `EXISTS`. The last counts the keys that only exist with waiters.
+    // The replies are those of `HDEL`, `PUBLISH` and `EXISTS`. `HDEL` has ended the hold if it has removed a field.
+    // `EXISTS` counts the keys that would be a sign of waiters, such as the server's queue.
     let (receivers, keys_of_waiters) = match &replies[..] {
         [Value::Int(1..), receivers, keys_of_waiters] => (number(receivers).unwrap_or(0), keys_of_waiters),
         [Value::ServerError(error), ..] if error.code() != "WRONGTYPE" => {

@@ -8,14 +8,22 @@
 //! tells the others that it is *broken*. A live participant keeps its entry until it has read how its round ended,
 //! because the entry keeps the record from being deleted.
 //!
-//! The number of a new round comes from the record's version. So rounds keep rising even after the record was deleted.
+//! A round's number must never be used twice, even if the record is deleted and created again. So it comes from the
+//! record's *version*, a number that the store raises with each write, and that does not restart after a deletion.
 //!
-//! A barrier is *vacant* if it is not broken and has no participants. If the barrier has an action, the last
-//! participant to arrive is *acting*: it runs the action, and then opens the round.
+//! This file uses these terms:
 //!
-//! A participant's id is the idempotency key of its operations. `draft.waiters.seats` has the seats of this keeper's
-//! own participants. An arrival is *in doubt* if the keeper cannot find out whether it was stored, and its seat then
-//! has no entry. An outcome of `Ok(None)` means that the operation must run again on the next draft.
+//! - A barrier is *vacant* if it is not broken and has no participants.
+//! - If the barrier has an action, the last participant to arrive is *acting*: it runs the action, and then opens the
+//!   round.
+//! - A participant sends all its operations with the same idempotency key, which therefore serves as its id.
+//! - A *seat* is a participant's round and arrival index. `draft.waiters.seats` has the seats of this keeper's own
+//!   participants, by their ids. It exists only in memory.
+//! - An arrival is *in doubt* if the keeper cannot find out whether it was stored, because both the reply and the
+//!   session were lost. Its `LocalSeat` then has `entry: None`.
+//!
+//! An outcome of `Ok(None)` means that the operation has no result yet. The record writer stores the draft, makes a new
+//! one, and applies the operation again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +43,8 @@ use crate::engine::{
 
 /// The TTL of a vacant barrier's record.
 ///
-/// It is short because that record is tied to a session, and ZooKeeper limits how many nodes a session may have.
+/// A vacant record is tied to the session that wrote it (see `vacate`), and ZooKeeper limits how much a session may
+/// own. So the TTL is short, or a keeper that uses many barriers would fill its session with their records.
 const VACANT_TTL: Duration = Duration::from_secs(60);
 
 /// The current round of a barrier.
@@ -44,8 +53,10 @@ struct CurrentRound {
     arrived: u64,
     /// Whether a participant's entry is gone, while the record does not yet say that the round is broken.
     has_lost_participant: bool,
-    /// Whether the draft has started this round, which is thus not stored yet. The round's number comes from the
-    /// record's version, so one write can start only one round. Further arrivals wait for the next draft.
+    /// Whether this draft has started the round, which is thus not stored yet.
+    ///
+    /// A new round's number comes from the version of the stored record, so one write can start only one round. Any
+    /// further arrival or reset might start another, and therefore waits for the next draft.
     is_new: bool,
 }
 
@@ -60,7 +71,8 @@ pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> 
     let outcomes = outcomes.collect();
 
     let is_vacant = round.arrived == 0 && !round.barrier.broken && !draft.has_participants();
-    // While local participants wait, the TTL is refreshed once half of it has passed.
+    // The record expires after `BARRIER_IDLE_TTL` without a write, but must not expire under participants that still
+    // wait. So while this keeper has any, it rewrites even an unchanged record once half of that time has passed.
     let is_ageing = record.time_left(draft.now) < Some(Duration::from_millis(BARRIER_IDLE_TTL / 2));
     let has_changed = before != (round.barrier.fields(), round.arrived) || is_vacant != record.has("vacant");
     if has_changed || (is_ageing && !is_vacant && !draft.waiters.seats.is_empty()) {
@@ -94,8 +106,9 @@ fn vacate(draft: &mut RecordDraft<'_>, record: &mut RecordFields) {
 fn create(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
     let (action, participant) = (action_of(operation)?, &operation.idempotency_key);
     let seats = &mut draft.waiters.seats;
-    // An arrival whose outcome is unknown must break the barrier (see `end_doubt`), and needs a record in which to
-    // store the break. So it keeps its seat until the record exists.
+    // A participant whose arrival is in doubt must break the barrier, unless it is leaving (see `end_doubt`). The break
+    // can only be stored in a record. So its seat is kept here: its retried arrival creates the record below, runs
+    // again, and then reaches `end_doubt`.
     let is_in_doubt = seats.get(participant).is_some_and(|local| local.entry.is_none());
     let must_break = is_in_doubt && !matches!(action, BarrierAction::Leave { .. });
     let had_seat = !must_break && seats.remove(participant).is_some();
@@ -109,7 +122,7 @@ fn create(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
         }
         BarrierAction::Query => Outcome::Barrier(BarrierState::default()),
         BarrierAction::Leave { .. } if !had_seat => Outcome::ParticipantState(ParticipantState::Left),
-        // The participant has arrived earlier, but the record of its round is gone.
+        // The participant has arrived earlier, but the record of its round is gone, so that round counts as broken.
         _ => Outcome::ParticipantState(ParticipantState::Broken),
     }))
 }
@@ -146,8 +159,10 @@ impl CurrentRound {
 
     fn apply(&mut self, draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
         let (action, participant) = (action_of(operation)?, &operation.idempotency_key);
-        // Store the break instead of only reporting it. Another client may not have seen the loss, and may be about to
-        // open the round. The compare-and-set lets only one of the two outcomes happen.
+        // A participant has crashed, so the round is broken. But another keeper may have read the barrier before that
+        // entry disappeared, and may be about to open the round. If the break were only reported, some participants
+        // would see the round break, and others see it open. So it is written to the record, where the compare-and-set
+        // lets only one of the two writes succeed.
         if self.has_lost_participant && action != BarrierAction::Query {
             self.break_round();
         }
@@ -167,6 +182,7 @@ impl CurrentRound {
             }
             (BarrierAction::Arrive { parties, acts, .. }, None) => self.arrive(draft, operation, parties, acts),
             (BarrierAction::Leave { .. }, None) => ParticipantState::Left,
+            // Any other operation needs a seat, and this keeper has none for the participant.
             (_, None) => ParticipantState::Broken,
             // The participant's arrival is in doubt.
             (_, Some(LocalSeat { seat, entry: None, .. })) => self.end_doubt(action, *seat),
@@ -230,13 +246,14 @@ impl CurrentRound {
         })
     }
 
-    /// Ends the wait of a participant whose arrival may or may not have been stored. It is always told that the round
-    /// broke.
+    /// Ends the wait of a participant whose arrival is in doubt. The participant is always told that the round broke.
     ///
-    /// A participant that is told so does not arrive for further rounds, and the others must not keep waiting for it.
-    /// The current round is therefore broken, even if it is a later one than the round of `seat`. There are two
-    /// exceptions. Nothing changes if its own round has already broken, and a participant that is leaving breaks only
-    /// its own round.
+    /// It will then not arrive for further rounds, and the others must not keep waiting for it. So this breaks the
+    /// current round, even if that is a later one than the round of `seat`. There are two exceptions, in which nothing
+    /// changes:
+    ///
+    /// - The barrier is broken already, or the round of `seat` has broken, so the others have learned of a break.
+    /// - The participant is leaving, and the round of `seat` is not the current one. It breaks only its own round.
     fn end_doubt(&mut self, action: BarrierAction, seat: BarrierSeat) -> ParticipantState {
         let has_broken = self.barrier.broken || self.barrier.broken_rounds.contains(&seat.round);
         if !has_broken && (seat.round == self.barrier.round || !matches!(action, BarrierAction::Leave { .. })) {
@@ -267,8 +284,8 @@ impl CurrentRound {
 
 /// Records an arrival that may or may not have been stored, because both its reply and its session were lost.
 ///
-/// `state` is the outcome that the write would have had. If that outcome has no seat, the arrival has changed nothing,
-/// and its retry simply runs it again.
+/// `state` is the outcome that the arrival has if the write was stored. An outcome without a seat, such as `Full`,
+/// means that the arrival was not counted in either case. There is no doubt then, and its retry simply runs it again.
 pub(super) fn doubt_arrival(waiters: &mut LocalWaiters, arrival: &Operation, state: ParticipantState) {
     use ParticipantState::{Acting, Opened, Waiting};
     if let Waiting { seat, .. } | Acting(seat) | Opened(seat) = state {
@@ -284,6 +301,7 @@ pub(super) const fn has_ended(state: ParticipantState) -> bool {
     matches!(state, Opened(_) | Broken | Left)
 }
 
+/// The entries of the participants that have arrived in this round.
 fn participants(snapshot: &Snapshot, round: u64) -> impl Iterator<Item = &Entry> {
     let (entries, suffix) = (snapshot.with_role(Role::Participant), format!(":{round}"));
     entries.filter(move |entry| entry.owner.as_str().ends_with(&suffix))

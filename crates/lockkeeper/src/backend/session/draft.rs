@@ -1,9 +1,15 @@
 //! A working copy of the state of a semaphore, a latch or a barrier, to which operations are applied in memory.
 //!
-//! The *record writer* (`operation/`) is the task that performs one keeper's operations on such an object. It reads a
-//! snapshot of the name and makes a *draft* from it. It applies a batch of operations to the draft, and then stores the
-//! result with one compare-and-set. If another process has changed the record in the meantime, the writer discards the
-//! draft and starts again.
+//! Each keeper has one task for each such object that it uses, the *record writer* (`operation/`). That task performs
+//! the keeper's operations in batches:
+//!
+//! 1. It reads a snapshot of the name, and makes a *draft* from it.
+//! 2. It applies the operations to the draft.
+//! 3. It stores the result with one compare-and-set. If another process has changed the record in the meantime, it
+//!    discards the draft and starts again.
+//!
+//! A *participant's entry* is an entry with `Role::Participant`. Each participant of a barrier has one. A latch uses
+//! the same role, with one entry for all of a keeper's waiters.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -15,21 +21,24 @@ use crate::base::owner::Owner;
 use crate::base::random::{HashMap, HashSet};
 use crate::engine::{BarrierSeat, InFlightRequests, Outcome, StepError};
 
-/// The result of an operation on a draft. `Ok(None)` means that the operation has no outcome yet, and must run again
-/// after the draft has been stored.
+/// The result of an operation on a draft.
+///
+/// `Ok(None)` means that the operation has no outcome yet, and must run again after the draft has been stored. For
+/// example, the reply to a latch's waiter includes the record's version, which is unknown until then.
 pub(super) type DraftOutcome = Result<Option<Outcome>, StepError>;
 
 /// The next state of a name, while a batch of operations changes it.
 pub(super) struct RecordDraft<'a> {
     /// The state on the servers from which the draft started.
     pub(super) snapshot: &'a Snapshot,
-    /// The current time, since the Unix epoch.
+    /// The time since the Unix epoch, by this client's wall clock. Records expire by this time.
     pub(super) now: Duration,
     /// The record as it is in the snapshot.
     pub(super) stored: Option<RecordFields>,
     /// The record after the operations so far. `None` means that the name is to have no record.
     pub(super) record: Option<RecordFields>,
-    /// Whether the new record ends with this keeper's session.
+    /// Whether the servers are to delete the new record when this keeper's session ends. That is set for a barrier
+    /// whose record no caller needs any more.
     pub(super) is_ephemeral: bool,
     /// The owner ids of the participants' entries that the write will add.
     pub(super) joining: Vec<Owner>,
@@ -41,11 +50,15 @@ pub(super) struct RecordDraft<'a> {
 pub(super) struct LocalWaiters {
     /// The participants of a barrier, by their idempotency keys.
     pub(super) seats: HashMap<Owner, LocalSeat>,
-    /// Whether a local caller is subscribed to the name's signals, as a caller that waits for a latch is.
+    /// Whether a local caller is subscribed to the name's signals. A caller subscribes before it waits for a latch, so
+    /// this tells whether the latch has local waiters.
     pub(super) is_watched: bool,
     /// The owner id of the one entry that all local waiters of a latch share.
     pub(super) latch_entry: Option<Owner>,
     /// How the latch last ended (`LATCH_OPENED` or `LATCH_REMOVED`), and the version that its record had just before.
+    ///
+    /// A waiter may ask only after the record has been deleted, and then learns the outcome from here. The version
+    /// shows whether this end came after the waiter last saw the latch closed.
     pub(super) latch_end: Option<(i64, u64)>,
 }
 
@@ -56,7 +69,8 @@ pub(super) struct LocalSeat {
     /// The owner id of the participant's entry. `None` if it is unknown whether the arrival was stored, because both
     /// the reply and the session were lost.
     pub(super) entry: Option<Owner>,
-    /// Detects that the caller has gone: the target of this reference lives as long as the participant can send steps.
+    /// Shows whether the caller still exists. The caller's steps own the target of this reference, so once that is
+    /// dropped, no further step can come, and the record writer forgets the seat.
     pub(super) caller: Weak<InFlightRequests>,
 }
 
@@ -93,9 +107,9 @@ impl<'a> RecordDraft<'a> {
 
     /// The change that stores the draft, or `None` if the draft does not differ from the snapshot.
     ///
-    /// Adding a participant always rewrites the record too, even with the same text. The new version makes the
-    /// compare-and-set of other clients fail, so none of them can delete the record without having seen the
-    /// participant.
+    /// Adding a participant always rewrites the record too, even with the same text, to give it a new version. Suppose
+    /// that another client has read the name earlier, has found no participants, and is about to delete the record. The
+    /// new version makes its compare-and-set fail, so it reads again and sees the participant.
     pub(super) fn change(&self) -> Option<NameChange> {
         let entry = |owner| NewEntry::new(owner, Role::Participant);
         (self.record != self.stored || !self.joining.is_empty()).then(|| NameChange {

@@ -1,8 +1,10 @@
 //! The background work of an open session: sending heartbeats, and closing the session when it is idle or lost.
 //!
 //! The session pool (`pool.rs`) keeps each session in a *slot*, and runs `maintain` for it. To *retire* a session is to
-//! take it out of the pool, so that new callers get another one. A session is *lost* when the servers report that it
-//! has ended, or when its `SessionProof` runs out because no heartbeat has succeeded in time.
+//! take it out of the pool, so that new callers get another one.
+//!
+//! A session's *proof* (`SessionProof`) says until when the servers are certain to keep the session, and successful
+//! heartbeats extend it. A session is *lost* when its proof runs out, or when the servers report that it has ended.
 
 use tokio::time::{sleep, timeout};
 
@@ -16,15 +18,17 @@ use crate::engine::SessionProof;
 
 /// How many heartbeats are sent within one session timeout.
 ///
-/// On ZooKeeper, the reply to a heartbeat proves only that the one before it has counted. So the proof can be two
-/// intervals old. With six heartbeats, that is a third of the timeout.
+/// On ZooKeeper, the reply to a heartbeat proves only that the servers have counted the previous one. So just before a
+/// reply, the proof counts from a heartbeat that was sent two intervals ago. With six heartbeats, that is a third of
+/// the timeout, and the proof of a healthy session still has about two thirds left.
 const HEARTBEATS_PER_TIMEOUT: u32 = 6;
 
 impl SessionEngine {
     /// Sends heartbeats right after a session has opened, if opening has used up half of its timeout.
     ///
-    /// The session's first proof counts from before the login, so a slow login leaves little of it. Without these
-    /// heartbeats, the first holds could then reach their deadlines before the first regular heartbeat.
+    /// The session's first proof counts from before the login. For example, with a timeout of 3 s and a login that
+    /// takes 2.6 s, only 0.4 s are left, while the first regular heartbeat is due after 0.5 s. Without these extra
+    /// heartbeats, the first holds would be lost before it.
     pub(super) async fn refresh_after_opening(&self, session: &dyn Session) {
         let proof = session.proof();
         let is_old = || proof.since().plus(proof.timeout / 2) < self.now();
@@ -46,13 +50,16 @@ impl SessionEngine {
                 self.lost_sessions.send_modify(|count| *count += 1);
                 self.session_lost.notify_waiters();
             }
-            // Removes released entries that a restored backup has brought back. It never returns.
+            // A server that is restored from a backup may bring back entries that this session has removed. This branch
+            // regularly looks for such entries, and removes them again. It never returns.
             never = self.undo_restores(session) => match never {},
         }
-        // Close even a lost session, because the servers may still have its entries, which block other callers. For
-        // example, a newly elected leader of the servers restarts the timeouts of all sessions. And on etcd, a session
-        // may briefly have several etcd leases. It counts as lost as soon as one of them has expired, while the others
-        // may still have entries.
+        // Close even a lost session. "Lost" may only mean that this client cannot be sure of it, while the servers
+        // still have its entries, which block other callers. Two examples:
+        //
+        // - The servers have elected a new leader, which restarts the timeouts of all sessions.
+        // - On etcd, a session moves its entries to a new etcd lease after such an election, and so briefly has several
+        //   leases. It is lost as soon as one of them expires, while another may still have entries.
         let mut backoff = Backoff::new();
         let give_up = self.now().plus(session.proof().timeout);
         while self.now() < give_up && session.close().await.is_err() {
@@ -66,8 +73,9 @@ impl SessionEngine {
         let first_sweep = self.now().plus(FIRST_SWEEP_DELAY);
         while !self.retire_if(slot, is_idle) {
             sleep(slot.closes_in(self.now())).await;
-            // Sweep before an idle session closes, and also in a session that stays in use for long. The call does
-            // nothing unless a sweep is due.
+            // A sweep (the deletion of expired records) needs a session. So offer one just before an idle session
+            // closes. A session in constant use never gets there, so after `FIRST_SWEEP_DELAY`, offer one in every pass
+            // of this loop. The call does nothing unless a sweep is due.
             if (is_idle() || first_sweep <= self.now()) && self.is_alive(session) {
                 self.sweep_in_background(session).await;
             }
@@ -76,8 +84,9 @@ impl SessionEngine {
 
     /// Whether the session's proof is still valid.
     ///
-    /// Once the proof has run out, this function abandons it, so that no late reply can extend it. The session must
-    /// stay lost, because its contenders stop looking after their entries.
+    /// Once the proof has run out, the tasks that own the session's entries (`Contender`) stop looking after them. If a
+    /// late reply then revived the session, its heartbeats would keep those forgotten entries alive. So this function
+    /// also abandons a proof that has run out, after which no reply can extend it.
     pub(super) fn is_alive(&self, session: &dyn Session) -> bool {
         let has_lapsed = session.proof().time_left(self.now()).is_zero();
         if has_lapsed {
@@ -98,8 +107,8 @@ impl SessionEngine {
                 return;
             }
             due = self.now().plus(interval);
-            // `proof.heartbeats` only notes how the heartbeats fare, to explain a loss. `session.heartbeat` extends the
-            // proof.
+            // `session.heartbeat()` extends the proof by itself. The calls on `proof.heartbeats` only collect what
+            // `why_lost` and the holds' errors need to explain a loss.
             proof.heartbeats.sending(self.now());
             match timeout(proof.time_left(self.now()), session.heartbeat()).await {
                 Ok(Ok(())) => {

@@ -1,8 +1,11 @@
 //! The steps for operators: inspecting a name, finding the process of a holder, and releasing a lock by force.
 //!
-//! These steps work directly on a snapshot of the name, and need no contender. This file also stores the *process
-//! record*, a description of this process (host, pid and program), which other keepers read when they inspect its
-//! locks. Despite its name, it is stored as an entry. A plain "record" is that of a semaphore, a latch or a barrier.
+//! These steps work directly on a snapshot of the name, and need no `Contender` task. They use `access`, a connection
+//! for calls that store nothing, which on most stores needs no session.
+//!
+//! This file also writes and reads the *process record*, from which an inspection learns a holder's host, pid and
+//! program. Despite its name, it is stored as an entry. Elsewhere in this file, "record" means the stored state of a
+//! semaphore, a latch or a barrier.
 
 use std::sync::Arc;
 
@@ -29,21 +32,25 @@ impl SessionEngine {
         let found = if record::has_expired(&snapshot, access.unix_time()) {
             Inspection::default()
         } else {
-            // A record that Lockkeeper cannot parse is reported as another application's data, of the kind `string`.
+            // A record that Lockkeeper cannot parse must be another application's data. It is reported as a `string`,
+            // like such a value on Redis.
             inspect_record(&snapshot).unwrap_or_else(|_| ObjectKind::Other("string").into())
         };
         Ok(found.with_mark(mark_in(&marks)))
     }
 
-    /// Removes the entries with which `owner` holds the object. Without an owner, it removes those of all holders. For
-    /// a read-write lock, that means all readers or the writer, depending on which of the two `target` describes.
-    /// Returns whether it removed any.
+    /// Removes the entries of holders, but not those of waiters. Returns whether it removed any.
+    ///
+    /// - With an `owner`, it removes the entries of that owner id. This is the release of a hold that no contender of
+    ///   this keeper knows, for example because another process has acquired it.
+    /// - Without one, it removes those of all holders. For a read-write lock, `target` describes either the read lock
+    ///   or the write lock, and only the holders of that side are removed.
     pub(super) async fn force_release(
         self: &Arc<Self>,
         target: &Target,
         owner: Option<&Owner>,
     ) -> Result<bool, StepError> {
-        // `access` is a connection for calls that store nothing. It needs no session on most stores.
+        // The role tells the read lock from the write lock, and gives the kind of object to expect.
         let (access, role) = (self.access().await?, Role::of(target.spec));
         let snapshot = access.read(&target.name).await?;
         if record::has_expired(&snapshot, access.unix_time()) {
@@ -76,10 +83,11 @@ impl SessionEngine {
     }
 }
 
-/// The busy reply that an acquire of this mutex would get. `None` if the name has no entries.
+/// Describes a busy mutex for `Engine::peek`, which reads locks without acquiring them. `None` if the mutex is free.
 pub(super) fn occupied(snapshot: &Snapshot) -> Option<Occupied> {
     let mut entries = snapshot.entries.iter().peekable();
-    // `turn` only has to change with each new holder, which the position of the first entry does.
+    // `turn` lets the caller notice that the holder has changed between two reads. Any number that changes with each
+    // new holder will do, such as the position of the first entry.
     let turn = Some(entries.peek()?.position.cast_unsigned());
     let busy = Busy::until(entries.find_map(|entry| entry.time_left).map(whole_milliseconds));
     Some(Occupied { busy, turn })
@@ -133,7 +141,7 @@ pub(super) async fn read_process(access: &dyn NameAccess, id: ProcessId) -> Resu
     let parse = |entry: &Entry| {
         let mut words = entry.text.as_ref()?.split(' ');
         let process = Process::new(words.next()?, words.next()?.parse().ok()?, words.next()?);
-        // These stores cannot list the connections of a process.
+        // On Redis, the server's list of connections can show if a process is still there. These stores give none.
         let is_listable = false;
         Some(ProcessList::of(id, process, is_listable))
     };

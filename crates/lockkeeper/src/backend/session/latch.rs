@@ -1,12 +1,17 @@
 //! The latch on a store with sessions. This module applies operations to a *draft*, a copy of the latch's state in
 //! memory. Its caller, the *record writer* task (`operation/`), then stores the draft with a compare-and-set.
 //!
-//! A latch is stored as a record with the count, and one entry for each process that has waiters. It is *closed* while
-//! its count is above 0, and opens when the count reaches 0.
+//! A latch is *closed* while its count is above 0, and opens when the count reaches 0. The count is in the name's
+//! record. Each process that has waiters also stores one entry, which shows the other processes that the record is
+//! still needed.
 //!
 //! A latch *ends* when it is opened or removed, and the waiters must learn which of the two has happened. So the record
-//! stays, with the count 0, for as long as any process still has its entry. Its field `end` says how the latch ended,
-//! and `end_after` is the version that the record had just before. The last process to leave deletes the record.
+//! stays, with the count 0, until the last process with an entry leaves and deletes it. Two of its fields describe the
+//! end:
+//!
+//! - `end` says how the latch ended.
+//! - `end_after` is the version that the record had just before. A waiter compares it with the version at which it last
+//!   saw the latch closed, to tell this end from one that happened before it began to wait.
 
 use std::time::Duration;
 
@@ -20,7 +25,8 @@ use crate::engine::{Action, Inspection, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED,
 pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> Vec<DraftOutcome> {
     remember_end(draft);
     let outcomes = operations.iter().map(|operation| apply(draft, operation)).collect();
-    // The latch has ended or does not exist. This process needs no entry, and the record can go once all entries have.
+    // The latch has ended or does not exist, so this process gives up its entry. The record is deleted once no process
+    // has an entry (`has_participants`).
     if count_of(draft.record.as_ref()) == Ok(0) {
         draft.waiters.latch_entry = None;
         if !draft.has_participants() {
@@ -54,8 +60,9 @@ fn apply(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
             1
         }
         Action::Count => count,
-        // The reply has the version of the state that the waiter has seen. A changed draft has no version until it is
-        // stored, so `Ok(None)` makes the operation run again after that.
+        // A waiter's reply includes the record's version, which the waiter sends back as its next `since`. If earlier
+        // operations have changed the draft, that version is unknown until the draft is stored. `Ok(None)` makes this
+        // operation run again after that.
         Action::AwaitLatch { .. } if draft.record != draft.stored => return Ok(None),
         Action::AwaitLatch { since } => {
             return Ok(Some(Outcome::Latch {
@@ -77,13 +84,14 @@ fn wait(draft: &mut RecordDraft<'_>, waiter: &Owner, count: i64, since: u64) -> 
         if let Some((how, _)) = draft.waiters.latch_end.filter(|(_, after)| *after >= since) {
             return Ok(how);
         }
-        // The record that the waiter saw is gone, or a newer one has replaced it, and it is unknown how it ended.
+        // The record that the waiter saw has been deleted, so it is unknown how that latch ended. Any record that
+        // exists now belongs to a later latch: its first version, `created`, is above `since`.
         if count == 0 || record(draft).get::<u64>("created")? > since {
             return Ok(LATCH_GONE);
         }
     } else if count == 0 || !draft.waiters.is_watched {
-        // The latch is open, or no local caller has subscribed to its signals. So the caller will not wait, and needs
-        // no entry.
+        // This is the caller's first step, and it needs no entry. Either the latch is already open, or the caller will
+        // not wait: one that waits is subscribed to the latch's signals, which `is_watched` reports.
         return Ok(count);
     }
     let entry = draft.waiters.latch_entry.as_ref();
@@ -100,7 +108,8 @@ fn end(draft: &mut RecordDraft<'_>, how: i64) {
     record.set("count", 0);
     record.set("end", how);
     record.set("end_after", version);
-    // The record counts as expired at once, but is not deleted while any process has an entry.
+    // The last process to leave deletes the record, but that process may crash. So the record is marked as expired,
+    // which lets a sweep delete it once no process has an entry.
     record.expire_after(Duration::ZERO, now);
     remember_end(draft);
 }

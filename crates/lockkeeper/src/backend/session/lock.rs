@@ -14,7 +14,10 @@ use super::store::{NameChange, NewEntry};
 use crate::base::owner::Owner;
 use crate::engine::{Busy, Cause, Release, StepError};
 
-/// The most transactions for one acquire step. More than three are needed only after lost races with other clients.
+/// The most transactions for one acquire step.
+///
+/// A step normally needs one, and a few more if it must first clean up under the name. More than three are needed only
+/// if other clients keep changing the name between the transactions.
 const MAX_ROUNDS: usize = 8;
 
 /// How long a waiter pauses before it retries, after a step has used up its transactions. In milliseconds.
@@ -25,8 +28,11 @@ impl Contender {
     pub(super) async fn enqueue(&mut self) -> Result<Standing, StepError> {
         let (owner, mut is_queued) = (self.step.owner.clone(), self.is_queued());
         for _ in 0..MAX_ROUNDS {
+            // Read the queue, after adding an entry if the owner id has none. `commit` also sets `self.entries` to the
+            // entries that this owner id has in the snapshot.
             let (_, snapshot) = self.commit(&self.change(!is_queued)).await?;
-            // The name still has the expired record of another kind of object. Delete that record, and start again.
+            // Locks have no record, but the name may have been used for a semaphore, say, whose record has expired
+            // since. That record would make the check of the kind fail. So delete it, and start again.
             if record::has_expired(&snapshot, self.session.unix_time()) {
                 self.leave().await?;
                 record::purge(&*self.session, snapshot).await?;
@@ -40,12 +46,13 @@ impl Contender {
             if let ([], [entry]) = (&blockers[..], &self.entries[..]) {
                 return Ok(self.holding(entry, &snapshot));
             }
-            // An owner id needs only one entry in the queue, so remove any others.
+            // `own` is the first entry of this owner id. One entry is all that it needs, so remove any others.
             let is_surplus = |entry: &&Entry| own.is_none_or(|own| own.key != entry.key);
             self.remove(self.entries.iter().filter(is_surplus).cloned().collect())
                 .await?;
             is_queued = own.is_some();
-            // Without blockers, the owner id had either no entry or too many. The next transaction decides.
+            // No blockers, and yet no grant above: the owner id had either no entry or several. Go round again, to add
+            // the missing entry or to read the queue without the surplus ones.
             let Some(&last) = blockers.last() else { continue };
             // `None`: it is unknown how much time the holder has left.
             let busy = Busy::until(None);
@@ -54,9 +61,10 @@ impl Contender {
             }
             if let Some(own) = own {
                 self.watch = Some(self.session.watch(&snapshot, vec![last.clone(), own.clone()]));
-                // `is_next` lets the removal of the only blocker grant the lock without another read. That is safe only
-                // if the blocker is a mutex or a candidate. A reader or a writer may be replaced by another entry at
-                // the same position, as in a downgrade.
+                // With `is_next`, the contender takes the removal of the watched blocker as its grant, and saves a
+                // read. That must be the only blocker, and nothing may take its place. Nothing replaces the entry of a
+                // mutex or of an election's candidate. But a writer that downgrades, for example, leaves a reader's
+                // entry at its position, which may still block this contender.
                 let is_next = blockers.len() == 1 && matches!(last.role, Role::Mutex | Role::Candidate);
                 return Ok(Standing::Waiting { busy, is_next });
             }
@@ -79,9 +87,12 @@ impl Contender {
     /// The new entry is added at the position of the old one, and only then is the old one removed. So no waiter can
     /// get the lock in between.
     ///
-    /// An upgrade finds the lock busy if there is any other reader, even one that waits. That is checked twice: before
-    /// the write entry is added, and in the snapshot of that write. So a reader that arrives concurrently either
-    /// appears in the second snapshot, or finds the write entry ahead of its own.
+    /// An upgrade finds the lock busy if there is any other reader, even one that waits. That is checked before the
+    /// write entry is added, and again in the snapshot of the transaction that adds it. A reader that arrives meanwhile
+    /// is therefore safe in either order:
+    ///
+    /// - If it comes before that transaction, the second check sees it, and the upgrade gives up.
+    /// - If it comes afterwards, it finds the write entry ahead of its own, and waits.
     pub(super) async fn convert(&mut self, from: &Owner) -> Result<Standing, StepError> {
         let (target, owner) = (Arc::clone(&self.step.target), self.step.owner.clone());
         let role = Role::of(target.spec);
@@ -94,9 +105,11 @@ impl Contender {
             if role == Role::Writer && snapshot.entries.iter().any(is_other_reader) {
                 return self.give_up(Busy::until(None)).await;
             }
+            // `self.entries` has the entries of the new owner id, so this is the pass after the new entry was added.
             if let Some(entry) = self.entries.first() {
                 let standing = self.holding(entry, &snapshot);
-                // If this release fails, the contender of the old hold keeps retrying the removal.
+                // The old hold has its own contender. If this release fails, that contender keeps retrying the removal,
+                // so the error can be ignored.
                 drop(self.engine.release(Release::new(&target, from)).await);
                 return Ok(standing);
             }
@@ -112,12 +125,14 @@ impl Contender {
     fn change(&self, needs_entry: bool) -> NameChange {
         let role = Role::of(self.step.target.spec);
         let mut change = NameChange::for_owner(&self.step.target.name, &self.step.owner);
-        // A waiter that only checks its position may read an old state. Entries ahead of it only disappear over time,
-        // so an old state never grants too early. The watch then reports the later changes.
+        // A waiter that only checks its position accepts a read that misses the latest writes (`may_lag`). Its blockers
+        // only disappear over time, so an old state shows too many of them at worst, and never grants too early. The
+        // waiter's watch then reports the changes that the read has missed.
         change.may_lag = !needs_entry;
         if needs_entry {
-            // A try adds its entry only if the name is unused, which saves removing it from a busy lock. A reader
-            // cannot do that, because it may share the lock with other readers.
+            // A try (a step without `waiting`) adds its entry only if nothing is stored under the name. Otherwise it
+            // would need a second request to remove that entry from a busy lock. A reader cannot use this condition,
+            // because it may get the lock although other readers have entries.
             change.if_empty = self.step.waiting.is_none() && role != Role::Reader;
             change.add.push(NewEntry {
                 text: self.step.candidate.clone(),
@@ -132,10 +147,12 @@ impl Contender {
     fn holding(&self, entry: &Entry, snapshot: &Snapshot) -> Standing {
         Standing::Holding(match entry.role {
             Role::Reader => TokenBlock::NONE,
-            // A writer's tokens come from the revision at its grant. An upgrade overtakes waiting writers, so tokens
-            // that were fixed when a writer joined the queue could be lower than those of the previous holder.
+            // A writer's tokens come from the name's revision (its counter of changes) at the time of the grant. They
+            // cannot be fixed when the writer joins the queue. Suppose that writer W waits, and a reader ahead of it
+            // then upgrades. W holds the lock after that upgrade, but would have the older, lower tokens.
             Role::Writer => self.session.tokens_at(snapshot.revision),
-            // Some stores fix the tokens when they add the entry.
+            // A mutex or a candidate is never overtaken. So it uses the tokens that its entry got when it was added, if
+            // the store assigns any then.
             _ => entry.token.unwrap_or_else(|| self.session.tokens_at(snapshot.revision)),
         })
     }

@@ -1,11 +1,12 @@
 //! Reads, raises and clears the mark of a scheduled job, on a store with sessions.
 //!
-//! The mark is stored as an entry that belongs to no session, and expires by the servers' clock. The entry's `position`
-//! field holds the value of the mark: the start of the latest period whose run has succeeded, as a Unix time in
-//! milliseconds.
+//! The mark is the start of the latest period whose run has succeeded, as a Unix time in milliseconds. It is stored as
+//! an entry, although it is no holder or waiter. That entry belongs to no session, and expires by the servers' clock.
+//! It is in no queue either, so its `position` field is used for the mark's value.
 //!
 //! The entry lies under a separate name: the job's name with `MARK_SUFFIX`. Under the job's own name, other libraries
-//! would take it for a holder, and wait for it. Both names start alike, so a listing by prefix finds both.
+//! that share the mutex would take the entry for a holder, and wait for it. Both names start alike, so a listing by
+//! prefix finds both.
 //!
 //! A store may have several marks of one job, and then the highest one counts. So a write can simply add an entry
 //! without a comparison, and a delayed write cannot lower the mark.
@@ -26,12 +27,14 @@ impl SessionEngine {
     pub(super) async fn operate_on_mark(&self, step: &Operation) -> Result<Outcome, StepError> {
         let name = mark_name(&step.target.name);
         Ok(Outcome::Number(match step.action {
-            // The read before locking only saves a late caller the wait, so a plain read is enough.
+            // This is the first read, before the job's mutex is locked. It only saves a late caller the wait for that
+            // mutex. The second read decides, so an outdated result does no harm here.
             Action::ReadMark { holds_lock: false } => mark_in(&self.access().await?.read(&name).await?),
             Action::ReadMark { holds_lock: true } => {
-                // This read decides whether the job runs, so it must be durable: no failover may undo what it returns.
-                // After a PostgreSQL failover, the old primary still serves plain reads, although it lacks the mark of
-                // the last run.
+                // This read decides whether the job runs, so it must not come from an outdated server. After a
+                // PostgreSQL failover, the old primary still serves plain reads, although it lacks the mark of the last
+                // run. So the read is sent as a transaction without writes that must be durable, which the old primary
+                // cannot finish.
                 let read = NameChange {
                     must_be_durable: true,
                     ..NameChange::of(&name)
@@ -50,10 +53,11 @@ impl SessionEngine {
     async fn raise_mark(&self, name: &Name, start: i64, ttl: Duration) -> Result<(), StepError> {
         let session = self.any_session().await?;
         session.add_mark(name, start, ttl).await?;
-        // The mark outlasts the session, so a sweep must delete it once it has expired. This call makes one due.
+        // The mark outlasts the session, so a sweep must delete it once it has expired. A keeper sweeps only after such
+        // writes, so count this one.
         self.note_lasting_write(name);
-        // The new mark is stored, so the rest is only clean-up. It runs as a task, which may continue after the reply.
-        // If it fails, the job's next write removes the old marks.
+        // The new mark is stored, so removing the old ones is only clean-up. It runs as a task of its own, so that it
+        // can continue after this function has returned. If it fails, the job's next write removes them.
         let name = name.clone();
         let cleaning = self.start(async move |_| {
             let Snapshot { mut entries, .. } = session.read(&name).await?;
@@ -63,8 +67,8 @@ impl SessionEngine {
             }
             Ok(())
         });
-        // Wait briefly for the clean-up. Otherwise a process that exits right after its job would leave the old marks
-        // behind.
+        // Give that task a short time to finish. Otherwise a process that exits right after its job would leave the old
+        // marks behind.
         drop(timeout(NO_REPLY_AFTER, cleaning).await);
         Ok(())
     }

@@ -97,11 +97,13 @@ pub(crate) struct SessionEngine {
     clock: Arc<dyn Clock>,
     /// The keeper's thread, on which all requests run.
     runtime: Handle,
-    /// The id under which this process stores its host and pid, for inspections. `None` if it stores no description.
+    /// The id under which this process stores its process record. `None` if it stores none.
     pub(crate) recorded_process: Option<ProcessId>,
     pub(crate) config: SessionConfig,
+    /// The open sessions, one for each lease in use.
     pool: Mutex<SessionPool>,
-    /// Counts the lost sessions. The services see each loss as a failover.
+    /// Counts the lost sessions. `Engine::failovers` returns this count, because a lost session can end holds just as a
+    /// failover on Redis can. The services then check which holds still exist.
     lost_sessions: watch::Sender<u64>,
     /// Wakes the contenders when a session is lost. They do not subscribe to `lost_sessions`, because a `watch` channel
     /// wakes its receivers in a random order, which the simulation's seed could not replay.
@@ -110,22 +112,28 @@ pub(crate) struct SessionEngine {
     closed: SetOnce<()>,
     /// Is set after `closed`, once the sessions and the connections have been closed too.
     ended: OnceCell<()>,
+    /// The state of the sweep, which deletes expired records.
     sweep_state: Mutex<SweepState>,
-    /// When the store last replied on behalf of a caller, in nanoseconds. See [`Engine::last_reply`].
+    /// When the store last replied to a request that was made for a caller, in nanoseconds of `clock`. The services use
+    /// it to tell a slow store from an unreachable one; see [`Engine::last_reply`].
     ///
-    /// Heartbeats do not count. They store nothing under a name, so they may succeed while the callers' requests fail.
+    /// Heartbeats do not count. They may succeed while the callers' requests get no reply, and a caller would then keep
+    /// waiting for a store that only seems slow.
     last_reply: AtomicU64,
     contenders: Mutex<Contenders>,
-    /// Limits how many holders read their entries at the same time, as each does to notice a forced release. A burst of
-    /// such reads would delay the heartbeats.
+    /// Limits how many holders start to watch their own entries at the same time.
+    ///
+    /// A holder watches its entries to notice a forced release. Starting that watch costs a read, and a burst of such
+    /// reads would delay the heartbeats.
     holder_checks: Semaphore,
-    /// The requests for a semaphore's permits that wait to share a transaction.
+    /// Acquires of a semaphore's permits that are waiting to be sent together, in one transaction.
     merge_queues: Mutex<MergeQueues>,
     record_writers: Mutex<RecordWriters>,
     /// The signal channel of each waiter, by owner id. A contender signals its waiter when the lock has been granted.
     /// The waiter then retries its acquire, and the contender replies with the grant.
     waiter_signals: Arc<SignalTable>,
-    /// One channel for each name that is observed, with a task that watches the name.
+    /// The signal channels for subscribers that follow every change of a name, instead of waiting for a grant. Each
+    /// channel has a task that runs `watch_name`.
     name_signals: Arc<SignalTable>,
 }
 
@@ -204,10 +212,13 @@ impl SessionEngine {
         Some(reply_of(reply))
     }
 
-    /// Sends an acquire to the contender of its owner id, and starts that task if necessary. Returns the result and its
-    /// *stamp*, a number that orders the waiters of a name like their entries in the queue.
+    /// Sends an acquire to the contender of its owner id, and starts that task if necessary.
+    ///
+    /// Returns the result and its *stamp*, a number that is higher for entries further back in the name's queue. Of a
+    /// process's waiters for one name, only the one with the lowest stamp polls in case a signal is lost.
     async fn acquire(&self, step: Acquire) -> Result<(Acquired, u64), StepError> {
-        // Record the request as in flight. `u64::MAX` means that it has no use-by.
+        // Record the request as in flight, so that the owner id is revoked if the caller gives up. These stores have no
+        // use-by, which `u64::MAX` expresses.
         let request = step.requests.acquiring(self.now(), u64::MAX)?;
         let (sender, reply) = oneshot::channel();
         let start = || {
@@ -226,7 +237,8 @@ impl SessionEngine {
                 .send(acquire),
         );
         let result = reply_of(reply).await;
-        // After a *final* error, the request cannot run any more. After any other, it stays on record as unanswered.
+        // An error is *final* if the request cannot still run later: the server has replied, or the request certainly
+        // had no effect. After any other error, `request` is only dropped, which records it as unanswered.
         match &result {
             Ok(_) => request.answered(),
             Err(error) if error.is_final() => request.refused(error.effect),
@@ -237,9 +249,13 @@ impl SessionEngine {
 
     /// Renews one hold.
     ///
-    /// A background renewal, which is the keeper's automatic one, sends no request, because the session's heartbeats
-    /// keep the entries alive. It only postpones the time at which the contender would remove them. A foreground
-    /// renewal, which is made on behalf of a caller, also checks on the servers that the entries still exist.
+    /// The servers know only the timeout of the session, whose heartbeats keep all its entries alive. The lease of a
+    /// single hold is enforced by its contender, which removes the entries at `lease_end`. There are two kinds of
+    /// renewal:
+    ///
+    /// - The keeper's automatic renewal (`Background`) only postpones `lease_end`, and sends no request.
+    /// - A renewal that a caller asks for (`Foreground`) goes to the contender, which also checks on the servers that
+    ///   the entries still exist.
     async fn renew(
         &self,
         step: Renew,
@@ -265,19 +281,22 @@ impl SessionEngine {
         if let Some(reply) = self.send(&step.target, &step.owner, ContenderStep::Release) {
             return reply;
         }
-        // No local contender has this owner id. It may belong to another process, so look for its entries on the
-        // servers.
+        // No local contender has this owner id. The user may be releasing another process's hold by its owner id, so
+        // look for the entries on the servers.
         self.start(async move |engine| {
             let was_held = engine.force_release(&step.target, Some(&step.owner)).await?;
-            // `Some(0)` reports a released hold with no pub/sub receivers, and `None` that there was no hold.
+            // The 0 is the number of subscribers that got the release's signal, which these stores do not report.
+            // `None` means that there was no hold.
             Ok(Released::of(was_held.then_some(0)))
         })
     }
 
-    /// Performs one step. Only the answer to an acquire has a stamp, and the others have 0 in its place.
+    /// Performs one step. Only the answer to an acquire has a stamp (see `acquire`), and the others have 0 in its
+    /// place.
     ///
-    /// A release never has to be sent again to revoke its owner id, as it is on Redis. The contender finishes or
-    /// invalidates its earlier requests before it releases, so a release that got a reply is final.
+    /// On Redis, revoking an owner id can take several releases, because a delayed acquire may arrive after the first.
+    /// Here one answered release is enough. Before the contender releases, it waits for its earlier requests, or makes
+    /// the servers refuse them.
     async fn answer(
         &self,
         connection_kind: ConnectionKind,
@@ -298,6 +317,7 @@ impl SessionEngine {
             // the service would then retry it for a whole lease.
             Step::Release(_) if self.closed.initialized() => async { Ok(Reply::Released(Released::NotThere)) }.boxed(),
             Step::Release(step) => self.release(step).map_ok(Reply::Released).boxed(),
+            // A forced release of a job deletes its mark.
             Step::ForceRelease(step) if step.0.spec == &JOB => {
                 self.start(async move |engine| engine.clear_mark(&step.0.name).await.map(Reply::ForceReleased))
             }
@@ -313,9 +333,12 @@ impl SessionEngine {
             Step::Operate(step) => self.operate(step).map_ok(Reply::Operated).boxed(),
         };
         let reply = self.within(timeout, reply).await?;
-        // Record which replies show that the store is working. For the steps of a contender, that task calls
-        // `note_reply` itself, because it completes some of them without a request. An inspection does not count,
-        // because a store that cannot commit may still serve reads.
+        // Update `last_reply` only if this reply shows that the store is working:
+        //
+        // - An operation or a forced release does.
+        // - A release does not, because a contender may complete a step without any request. The contender calls
+        //   `note_reply` itself when it gets a reply.
+        // - An inspection does not, because a store that cannot commit may still serve reads.
         if matches!(reply, Reply::Operated(_) | Reply::ForceReleased(_)) {
             self.note_reply();
         }
@@ -335,8 +358,8 @@ impl SessionEngine {
                 let may_lag = true;
                 let seen = access.look(std::slice::from_ref(&name), may_lag).await?.remove(0);
                 this.note_reply();
-                // The signal makes the subscribers read the name, and they see a state at least as new as `seen`. The
-                // watch reports every change after `seen`, so they miss none.
+                // Mark the subscription as in effect (*live*), and wake the subscribers. They then read the name, and
+                // see a state at least as new as `seen`. The watch reports any change after `seen`, so they miss none.
                 channel.set_live(true);
                 channel.signal();
                 Arc::clone(&access.names).watch_name(&seen).await
@@ -379,11 +402,11 @@ impl Engine for SessionEngine {
         let prefix = literal_start.unwrap_or_default().to_owned();
         let page = self.start(async move |engine| {
             let (mut names, next) = engine.access().await?.list(&prefix, cursor).await?;
-            // A job's mark is stored under the job's name with a suffix. Report it as the job.
+            // A job's mark is stored as a name of its own: the job's name plus a suffix. List it under the job's name.
             for name in &mut names {
                 name.truncate(name.strip_suffix(MARK_SUFFIX).unwrap_or(name).len());
             }
-            // Hide the reserved names, under which keepers store their process descriptions and receipts.
+            // Hide the reserved names, under which keepers store their process records and receipts.
             names.retain(|name| check_unreserved(name).is_ok());
             Ok((names, next))
         });
@@ -393,7 +416,8 @@ impl Engine for SessionEngine {
     fn peek<'a>(&'a self, connection_kind: ConnectionKind, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
         peek_in_batches(names, PEEK_BATCH, move |batch| {
             let batch = batch.to_vec();
-            // A read in the background may miss the latest writes, because their signals follow.
+            // A background read may miss the latest writes, because a signal for each such write will wake the reader
+            // again.
             let may_lag = connection_kind == ConnectionKind::Background;
             let read = self.start(async move |engine| engine.access().await?.look(&batch, may_lag).await);
             (self.within(timeout, read)).map_ok(|snapshots| snapshots.iter().map(inspect::occupied).collect())
@@ -401,7 +425,8 @@ impl Engine for SessionEngine {
     }
 
     fn processes(&self, request: ProcessRequest, timeout: Duration) -> ProcessFuture<'_> {
-        // These stores can only read the description of one process, and have no result for the other requests.
+        // Only the request to read one process record is served here. Storing a record and listing the connected
+        // processes do nothing, and return an empty list.
         let ProcessRequest::Read(id) = request else {
             return Box::pin(async { Ok(ProcessList::default()) });
         };
@@ -439,6 +464,7 @@ impl Engine for SessionEngine {
             unsupported,
             server_queue: ServerQueue::Session,
             hands_off_remotely: false,
+            // Any holds may be renewed in one step, so all are in the same group.
             renewal_group: 0,
         }
     }

@@ -1,9 +1,12 @@
 //! Merges one keeper's concurrent requests for a semaphore's permits into one transaction: a [group](super::grouping).
 //!
-//! Separate transactions would be wasteful in two ways. Each would return a snapshot of all permits. Also, a caller
-//! acquires a permit by adding an entry for it, and removes that entry again if the semaphore turns out to be full. If
-//! a hundred local callers saw the same free permit, they would all add an entry, and all but one would have to remove
-//! theirs.
+//! A caller acquires a permit in two rounds. It first reads a snapshot, to see whether a permit is free. It then adds
+//! an entry for the permit, and gets a new snapshot. If that shows that others were faster and the semaphore is full,
+//! the caller removes its entry again.
+//!
+//! With a transaction for each caller, this would be wasteful in two ways. Each transaction would read the same
+//! permits. And if a hundred local callers saw the same free permit, all would add an entry, and 99 would have to
+//! remove theirs.
 //!
 //! So a keeper has only one such transaction in flight for each name and session. The changes that arrive meanwhile
 //! share the next transaction and its snapshot. That transaction adds only as many permits as the callers have seen
@@ -27,15 +30,20 @@ use crate::base::random::HashMap;
 use crate::base::{lock, task};
 use crate::engine::StepError;
 
-/// The changes that wait for a transaction. Each key has one task that sends its transactions (`send_merged`), and is
-/// in the map for as long as that task runs.
+/// The changes that wait for a transaction, in one queue for each name and session.
+///
+/// One task (`send_merged`) sends the transactions of each queue. The queue is in the map for as long as that task
+/// runs.
 pub(super) type MergeQueues = HashMap<MergeKey, Grouping<PendingChange>>;
 
-/// A name and the timeout of a session. Callers with different leases cannot share a transaction.
+/// A name, and the timeout that identifies a session. Callers with different leases have different sessions, and so
+/// cannot share a transaction.
 type MergeKey = (Name, Duration);
 
-/// Whether a change was applied, and the name's snapshot. The slice has one element, except that it may be empty for a
-/// change that only removes entries.
+/// Whether a change was applied, and the name's snapshot after the transaction.
+///
+/// The slice has that one snapshot. It is empty if the transaction only removed the entries of a single caller, because
+/// nothing is read then.
 pub(super) type MergedReply = (bool, Arc<[Snapshot]>);
 
 #[derive(Debug)]
@@ -50,8 +58,8 @@ pub(super) struct PendingChange {
 struct MergedTransaction {
     session: Arc<dyn Session>,
     change: NameChange,
-    /// The permit ids of all callers, concatenated as in an owner id. The snapshot must list the permits with these
-    /// ids.
+    /// The permit ids of all callers, concatenated so that they form one owner id. It becomes the transaction's
+    /// `excerpt_for`, which makes the snapshot list these permits.
     ids: String,
     /// The reply channel of each caller, and whether the transaction includes its writes. The others only get the
     /// snapshot.
@@ -59,11 +67,15 @@ struct MergedTransaction {
 }
 
 impl SessionEngine {
-    /// Commits a change together with those of other local callers. It must not write the record, and may add only
-    /// permits.
+    /// Commits `change` together with those of other local callers. The change must not write the record, and the only
+    /// entries that it may add are permits.
     ///
-    /// `free` is how many permits the caller has seen available. The change is left out if the transaction would then
-    /// add more than that. It is also not applied if the condition of another change in the transaction fails.
+    /// `free` is how many permits the caller has seen available. In two cases the reply says that the change was not
+    /// applied, and only brings the caller a new snapshot:
+    ///
+    /// - Together with the permits of earlier callers in the transaction, it would add more than `free`.
+    /// - A condition of any change in the transaction fails, for example because the record has a new version. The
+    ///   store then applies none of the changes.
     pub(super) fn commit_merged(
         &self,
         session: &Arc<dyn Session>,
@@ -81,7 +93,7 @@ impl SessionEngine {
             free,
             reply,
         };
-        // The 1 is the most sending tasks for this queue. `push` returns true if that task must be started.
+        // The queue may have one sending task at most. `push` returns true if it has none yet.
         if queue.push(pending, 1) {
             task::spawn(&self.runtime, self.shared().send_merged(key));
         }
@@ -91,8 +103,8 @@ impl SessionEngine {
     async fn send_merged(self: Arc<Self>, key: MergeKey) {
         while let Some(transaction) = self.next_transaction(&key) {
             transaction.send().await;
-            // The callers that have just got their snapshot will add their permits next. Let them all run first, so
-            // that they share the next transaction.
+            // Callers that have just seen a free permit in their snapshot will next ask to add it. Let them all run
+            // first, so that those changes share the next transaction.
             yield_now().await;
         }
     }
@@ -100,7 +112,7 @@ impl SessionEngine {
     fn next_transaction(&self, key: &MergeKey) -> Option<MergedTransaction> {
         let mut queues = lock(&self.merge_queues);
         let queue = queues.get_mut(key)?;
-        // The queue's only sending task ends when no change waits.
+        // `keeps_sender` is false if no change waits. The sending task then ends.
         if !queue.keeps_sender(1) {
             queues.remove(key);
             return None;
@@ -108,7 +120,7 @@ impl SessionEngine {
         let transaction = MergedTransaction {
             session: Arc::clone(&queue.waiting.front()?.session),
             change: NameChange {
-                // The read may be out of date only if every caller allows that. `add` clears this otherwise.
+                // `may_lag` allows an outdated snapshot. `add` clears it unless every caller allows that.
                 may_lag: true,
                 ..NameChange::of(&key.0)
             },
@@ -122,8 +134,12 @@ impl SessionEngine {
 impl Group for MergedTransaction {
     type Call = PendingChange;
 
-    /// A change can join if it has the same session, does not require another version of the record, and does not make
-    /// the transaction too large.
+    /// A change can join if all of this holds:
+    ///
+    /// - It has the same session.
+    /// - It does not require a different version of the record than the transaction does.
+    /// - The writes of both together fit into one commit. The size is not checked if either has no writes, so that an
+    ///   empty transaction accepts any change.
     fn has_room_for(&self, next: &PendingChange) -> bool {
         let (own, other) = (writes(&self.change), writes(&next.change));
         let versions = self.change.if_record.zip(next.change.if_record);
@@ -145,8 +161,8 @@ impl Group for MergedTransaction {
             0 => !change.remove.is_empty(),
             added => merged.add.len() + added <= free,
         };
-        // `excerpt_for` is the caller's owner id. It tells the store which permits the snapshot must list, because a
-        // store may merely count the older ones.
+        // `excerpt_for` is the caller's owner id, which consists of its permit ids. A store may only count the older
+        // permits instead of listing them, so it must be told which permits the callers need to see.
         self.ids.extend(change.excerpt_for.iter().map(Owner::as_str));
         merged.may_lag &= change.may_lag;
         if is_included {
@@ -167,7 +183,7 @@ impl MergedTransaction {
             callers,
         } = self;
         change.excerpt_for = Some(Owner::from_text(&ids));
-        // A lone release needs no snapshot, so a plain removal saves reading all the other permits.
+        // If the only caller just removes entries, it needs no snapshot. `remove` then saves reading all other permits.
         let result: Result<MergedReply, _> = if callers.len() == 1 && change.add.is_empty() && writes(&change) > 0 {
             let removed = session.remove(&change.remove).await;
             removed.map(|removed| (removed == change.remove.len(), Vec::new().into()))

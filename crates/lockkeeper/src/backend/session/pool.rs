@@ -1,4 +1,7 @@
-//! The sessions of one keeper: about one for each lease in use, because similar leases share one (`timeouts.rs`).
+//! The sessions of one keeper.
+//!
+//! The servers expire only whole sessions, so a hold needs a session whose timeout matches its lease. The pool thus has
+//! one session for each lease in use, except that similar leases share one (`timeouts.rs`).
 //!
 //! A session is opened at its first use, and closed after it has been idle for a while. The pool has a *slot* for each
 //! session, from the moment when opening begins. So concurrent callers with the same lease wait for the same attempt.
@@ -32,20 +35,22 @@ pub(super) struct SessionPool {
     slots: Vec<Arc<SessionSlot>>,
     /// Whether the last attempt to open a session failed.
     is_failing: bool,
-    /// Whether the warning about a session that is longer than its lease has been logged. It is logged only once.
+    /// Whether the keeper has warned that a session's timeout is longer than a lease that it serves. It warns only
+    /// once.
     has_warned: bool,
 }
 
 /// A session that is open, or is being opened.
 #[derive(Debug)]
 pub(super) struct SessionSlot {
-    /// The timeout that was asked for.
+    /// The session timeout that the keeper has asked for. The servers may grant another.
     timeout: Duration,
+    /// The result of the attempt to open the session. It is empty while that attempt runs.
     opened: SetOnce<Result<Arc<dyn Session>, StepError>>,
-    /// Is set after the attempt to store the process record (host, program and pid) in the session, even if that
-    /// attempt failed. Callers of `session` wait for that attempt.
+    /// Is set once the keeper has tried to store its process record (host, program and pid) in the session, with or
+    /// without success. `SessionEngine::session` returns the session only after that.
     has_record: OnceCell<()>,
-    /// The value that all current uses share. It cannot be upgraded while the slot is idle.
+    /// The value that all current uses share. Its strong count is 0 while the session is not in use.
     users: Mutex<Weak<SlotUsers>>,
     /// When the last use ended.
     idle_since: AtomicMoment,
@@ -65,7 +70,9 @@ pub(crate) struct SessionUse {
     users: Arc<SlotUsers>,
 }
 
-/// A connection for calls that store nothing, with its session if the store needs one.
+/// Access to the store for calls that add no entry, such as an inspection.
+///
+/// On ZooKeeper even such calls need a session, which this value then keeps from being closed as idle.
 pub(super) struct AccessUse {
     pub(super) names: Arc<dyn NameAccess>,
     _session: Option<SessionUse>,
@@ -74,8 +81,8 @@ pub(super) struct AccessUse {
 impl SessionPool {
     /// Returns the slot that serves a lease. If none does, `Err` has the timeout of the session to open.
     fn choose(&self, lease: Duration) -> Result<&Arc<SessionSlot>, Duration> {
-        // The servers may grant another timeout than was asked for. Until the session is open, assume that they will
-        // not.
+        // The servers may grant another timeout than was asked for. For a session that is still being opened, assume
+        // that they grant the requested one.
         let granted = |slot: &SessionSlot| slot.session().map_or(slot.timeout, |session| session.proof().timeout);
         let all = self.slots.iter().map(|slot| (slot.timeout, granted(slot)));
         timeouts::choose(all, lease).map(|index| &self.slots[index])
@@ -138,7 +145,8 @@ impl SessionEngine {
     pub(crate) async fn session(&self, lease: Duration) -> Result<SessionUse, StepError> {
         let session = self.use_slot(Some(lease))?.opened().await?;
         let timeout = session.proof().timeout;
-        // A crashed holder's lock is freed only when its session expires, which is then later than its lease says.
+        // The session's timeout can exceed the lease, for example if the servers allow no shorter one. That deserves a
+        // warning, because a crashed holder's lock is freed only when the session expires.
         if timeout > timeouts::rounded(lease) && !replace(&mut lock(&self.pool).has_warned, true) {
             tracing::warn!(?lease, ?timeout, "the session is longer than the lease");
         }
@@ -149,9 +157,9 @@ impl SessionEngine {
 
     /// Returns a session of any timeout: the oldest one, or a new one if the pool is empty.
     ///
-    /// Always choosing the oldest keeps a watch and the read that follows it in the same session. A session never reads
-    /// an older state than it has already seen, whereas another session might be connected to a server that lags
-    /// behind.
+    /// Always choosing the oldest keeps a watch and the read that follows it in the same session. That read then sees
+    /// the change that the watch has reported, because a session never goes back to an older state. Another session
+    /// might be connected to a server that does not have the change yet.
     pub(super) async fn any_session(&self) -> Result<SessionUse, StepError> {
         self.use_slot(None)?.opened().await
     }
@@ -177,10 +185,11 @@ impl SessionEngine {
         pool.slots.iter().filter_map(|slot| slot.session()).cloned().collect()
     }
 
-    /// Whether an acquire with this lease must first wait for its session to open.
+    /// Whether an acquire with this lease must first wait for its session to open. A call with a short timeout, such as
+    /// a try, then gets extra time for that (`Engine::prepare`).
     ///
-    /// It returns false if the last attempt to open a session failed, because the next attempt will probably fail too,
-    /// and is not worth waiting for.
+    /// It returns false if the last attempt to open a session failed. The next attempt will probably fail too, so the
+    /// extra time would only delay the caller's error.
     pub(super) fn expects_opening(&self, lease: Duration) -> bool {
         let pool = self.live_pool();
         !pool.is_failing && !pool.choose(lease).is_ok_and(|slot| slot.has_record.initialized())
@@ -236,9 +245,11 @@ impl SessionEngine {
         lock(&self.pool).is_failing = opened.is_err();
         match opened {
             Ok(session) => {
-                // Opening counts as a reply, so that waiting callers do not take the servers for silent.
+                // Callers give up once the servers have been silent for too long. Opening the session has shown that
+                // they reply, so restart that count.
                 self.note_reply();
-                // If the login was slow, send a heartbeat before any hold depends on the session.
+                // A slow login may have used up much of the time for which the session is known to be alive. If so,
+                // send a heartbeat before any hold depends on the session.
                 self.refresh_after_opening(&*session).await;
                 drop(slot.opened.set(Ok(Arc::clone(&session))));
                 // This sends the heartbeats, and returns when the session is idle or lost, or the keeper closes.
@@ -247,8 +258,8 @@ impl SessionEngine {
             Err(error) => {
                 // Remove the slot unconditionally, so that the next caller makes a new attempt.
                 self.retire_if(&slot, || true);
-                // The request for the session may have had an effect. But the caller's step was never sent, so its
-                // error reports none.
+                // The waiting callers get this error for their own steps, such as an acquire. Those steps were never
+                // sent, so the effect is `None`, even if the request for the session has reached the servers.
                 drop(slot.opened.set(Err(StepError::none(error.cause))));
             }
         }
@@ -267,6 +278,7 @@ impl SessionEngine {
     /// themselves.
     pub(super) async fn end_sessions(&self) {
         let end = || async {
+            // A short-lived process may never reach a background sweep, so delete some expired records here.
             self.sweep_before_exit().await;
             let _ = self.closed.set(());
             let slots = take(&mut lock(&self.pool).slots);

@@ -1,12 +1,13 @@
 //! Parses, writes and expires the *record*: the text that stores the state of a semaphore, a latch or a barrier.
 //!
-//! A record has the object's kind and a list of fields, as in `latch count=3, created=17`. The store gives the record a
-//! *version*, a number that rises with every write. The field `created` is the version of the first write. It lets a
-//! waiter notice that the object was deleted and created again.
+//! A record has the object's kind and a list of fields, as in `latch count=3, created=17`. Beside that text, the store
+//! keeps the record's *version*, a number that rises with every write. The field `created` is the version of the first
+//! write. If a waiter finds a different `created` than before, it knows that the object was deleted and created again.
 //!
 //! The servers do not expire records, so the clients do. A record with a TTL has the field `expires`, a Unix time in
-//! milliseconds by the clock of the client that wrote it. A call that only reads treats an expired record as missing,
-//! and any other call deletes it. In this file, `now` is always the time since the Unix epoch.
+//! milliseconds by the clock of the client that wrote it. A call that only reads, such as an inspection, treats an
+//! expired record as missing. Any other call deletes it with `purge`. In this file, `now` is always the time since the
+//! Unix epoch.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +21,7 @@ use crate::engine::StepError;
 
 const KINDS: [ObjectKind; 3] = [ObjectKind::Semaphore, ObjectKind::Latch, ObjectKind::Barrier];
 
-/// A parsed record. Unknown fields are kept.
+/// A parsed record. It also keeps the fields that this code does not know, so that writing it back does not lose them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RecordFields {
     pub(super) kind: ObjectKind,
@@ -73,7 +74,10 @@ impl RecordFields {
         self.fields.remove(field);
     }
 
-    /// Sets the TTL. A TTL of zero is stored as the time 0, so that the record has expired by every client's clock.
+    /// Sets the TTL.
+    ///
+    /// A TTL of zero must expire the record at once. It is stored as `expires=0`, because with `expires=<now>` the
+    /// record would still look valid to a client whose clock is behind.
     pub(super) fn expire_after(&mut self, ttl: Duration, now: Duration) {
         let at = if ttl.is_zero() { ttl } else { now + ttl };
         self.set("expires", at.as_millis());
@@ -103,23 +107,24 @@ pub(super) fn time_left(snapshot: &Snapshot, now: Duration) -> Option<Duration> 
 
 /// Whether the record is due for deletion: its TTL has run out, and the name has no participants.
 ///
-/// A *participant* is the entry of a caller that waits at a barrier, or of a process that waits for a latch. It keeps
-/// the record alive, because that waiter has yet to read from the record how its wait has ended.
+/// A *participant* is the entry of a caller that waits at a barrier, or of a process that waits for a latch. Such a
+/// waiter has yet to read the outcome of its wait from the record, for example that the count has reached zero. So the
+/// record is kept until the participants have left.
 pub(super) fn has_expired(snapshot: &Snapshot, now: Duration) -> bool {
     time_left(snapshot, now) == Some(Duration::ZERO) && snapshot.with_role(Role::Participant).next().is_none()
 }
 
 /// Deletes the name's record if it has expired, and for a semaphore also its permits. Returns the state after that.
 pub(super) async fn purge(session: &dyn Session, mut snapshot: Snapshot) -> Result<Snapshot, StepError> {
-    // The permits go first, in batches, and the record goes last. The loop ends even if other clients purge too: an
-    // expired semaphore grants no new permits, so each round leaves fewer of them.
+    // A transaction can remove only so many entries. So the permits go first, in batches, and the record goes last. An
+    // expired semaphore grants no new permits, so their number only falls, and the loop ends.
     while has_expired(&snapshot, session.unix_time()) {
         // The change applies only if the record is still the same. Either way, the commit returns the new state.
         let mut change = NameChange::based_on(&snapshot);
         let permits = snapshot.with_role(Role::Permit).take(MAX_ENTRIES_PER_COMMIT);
         change.remove = permits.cloned().collect();
-        // `Some(None)` deletes the record. That is due once no permit is left, including those that the snapshot has
-        // only counted and not listed (`older_permits`).
+        // Delete the record, which is written as `Some(None)`, once no permit is left. A snapshot may list only some of
+        // the permits, and gives the number of the others in `older_permits`.
         change.record = (change.remove.is_empty() && snapshot.older_permits == 0).then_some(None);
         snapshot = session.commit_one(change).await?;
     }

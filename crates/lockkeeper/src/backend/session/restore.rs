@@ -4,13 +4,17 @@
 //! still alive, its heartbeats keep the restored entry. No task knows of that entry, so it would block its name for as
 //! long as the keeper runs.
 //!
-//! The keeper therefore compares the session's entries with the running tasks that own entries. A *contender* owns the
-//! entries of one owner id. A *record writer* owns the participants' entries at one latch or barrier. Such a task
-//! starts before the first request for an entry, and ends only after the entry's removal. So an entry without a task
-//! can safely be removed.
+//! The keeper therefore runs a regular *check* for each session, which looks for entries that no task owns. Two kinds
+//! of task own entries:
 //!
-//! Each session has a regular *check*. If the store can detect a restore, a check makes the comparison only after one.
-//! Otherwise every check makes it.
+//! - A *contender* owns the entries of one owner id.
+//! - A *record writer* runs the keeper's operations on one name. It owns the entries of that name's participants, the
+//!   callers that wait at a latch or barrier.
+//!
+//! Such a task starts before the first request for an entry, and ends only after the entry's removal. So an entry
+//! without a task can safely be removed.
+//!
+//! If the store can detect a restore, a check lists the entries only after one. Otherwise every check lists them.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -30,8 +34,9 @@ const CHECKS_PER_TIMEOUT: u32 = 3;
 
 /// The longest time between two checks, however long the session's timeout is.
 ///
-/// The cap is for PostgreSQL. Releases there do not wait for the disk, so any crash of the server can restore an entry.
-/// A session there also keeps its removals in memory until the next check, so rare checks would cost memory.
+/// The cap is for PostgreSQL. A release there does not wait for the disk, so even a crash of the server can bring its
+/// entry back. To repair that, the session remembers each release until the next check (in `Session::restores`). Rare
+/// checks would leave such an entry for long, and would cost memory.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl SessionEngine {
@@ -57,8 +62,8 @@ impl SessionEngine {
         if restores == Some(*undone) {
             return Ok(());
         }
-        // Most entries without a task were simply released after the servers listed them. Removing those again is
-        // harmless, because a removal names the entry's key, and no later entry gets the same key.
+        // An entry may also lack a task because it was released, and its task ended, just after the servers listed it.
+        // Removing it again is harmless, because a removal names the entry's key, and no later entry gets the same key.
         let entries = self.without_task(session.entries().await?);
         if !entries.is_empty()
             && let count @ 1.. = session.remove(&entries).await?
@@ -69,11 +74,13 @@ impl SessionEngine {
         Ok(())
     }
 
-    /// Returns those of the entries that should have a task, but have none. Process descriptions and receipts are
-    /// skipped.
+    /// Returns those of the entries that should have a task, but have none.
+    ///
+    /// The entry with the process record (`Role::Process`) never has a task. It stays as long as the session does.
     fn without_task(&self, mut entries: Vec<(Name, Entry)>) -> Vec<Entry> {
         let owners: Vec<_> = lock(&self.contenders).keys().map(|(_, owner)| owner.clone()).collect();
-        // An entry is stored with its owner id, or at a semaphore with one of the permit ids in that owner id.
+        // An entry is normally stored under its owner id. But a semaphore has an entry for each permit, under that
+        // permit's id, and the owner id is those ids joined together. So collect both forms.
         let ids = owners.iter().flat_map(|owner| owner.permits().chain([owner.as_str()]));
         let ids: HashSet<_> = ids.collect();
         let written: HashSet<_> = lock(&self.record_writers)

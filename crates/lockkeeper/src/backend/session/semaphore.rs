@@ -7,10 +7,13 @@
 //! owner id. The second half has the operations, such as setting the total. Another task (`operation/`) applies those
 //! to a *draft*, a copy of the record in memory, and then stores the draft with a compare-and-set.
 //!
-//! A caller first adds its permits, and then reads the name. It holds the permits only if they are all among the oldest
-//! `total`. Otherwise it removes them again. This rule alone keeps the limit: the holder of the newest permit has
-//! counted the permits of all other holders, and has found room. Curator, the Java library for ZooKeeper, follows the
-//! same rule, so both can share a semaphore.
+//! A caller first adds its permits, and then reads the name. With a total of N, it holds its permits only if they are
+//! all among the N oldest. Otherwise it removes them again. For example, if A and B both see the last free permit and
+//! add an entry, the one whose entry is second finds N older permits, and withdraws.
+//!
+//! This rule alone keeps the limit. Among the holders, take the one with the newest permit. All other held permits were
+//! stored before its read, so it has counted them, and has still found room. Curator, the Java library for ZooKeeper,
+//! follows the same rule, so both can share a semaphore.
 //!
 //! The queue of applicants only decides which waiter tries next. It plays no part in keeping the limit, so it need not
 //! be read at the same instant as the permits.
@@ -31,15 +34,18 @@ use crate::base::token::Token;
 use crate::engine::{Action, Busy, Inspection, Operation, Outcome, StepError};
 use crate::error::{Effect, Refusal};
 
-/// The most transactions for one acquire. A hold of 1,000 permits is added in ten transactions. Three times as many
-/// leave room for lost races.
+/// The most rounds of the loop in `apply_for_permits`, each of which is one transaction.
+///
+/// A transaction adds at most 100 entries, so a hold of 1,000 permits needs ten. Three times as many leave room for
+/// rounds in which another caller was faster.
 const MAX_ROUNDS: usize = 3 * 1_000 / MAX_ENTRIES_PER_COMMIT;
 
-/// A field of the record that a *drain* sets before it counts. A drain removes all available permits.
+/// A field of the record that protects a *drain*, the operation that removes all available permits.
 ///
-/// A grant usually only checks the record's version, and does not change it. But while this field is set, a grant must
-/// rewrite the record to remove the field. So the drain's compare-and-set fails if any permit was granted after its
-/// count.
+/// A drain counts the held permits, and lowers the total to that count with a compare-and-set on the record. A grant
+/// usually leaves the record unchanged, so the drain would miss a grant after its count, and report that permit as
+/// drained. So a drain first sets this field, and only then counts. A grant that finds the field must remove it, which
+/// changes the record and makes the drain's compare-and-set fail.
 const COUNTING: &str = "counting";
 
 impl Contender {
@@ -63,15 +69,18 @@ impl Contender {
         let mut change = NameChange::of(&self.step.target.name);
         // A caller may *declare* the semaphore's total along with its acquire. If it finds the semaphore busy, only its
         // first attempt overwrites a different total. If each retry did, two waiters with different totals would
-        // overwrite the record in turn, and wake each other forever.
+        // overwrite the record in turn, and wake each other forever. A caller that has no entry yet is on its first
+        // attempt.
         let mut must_declare = self.entries.is_empty();
-        // For a caller that respects the queue (it will wait, or it `yields` to waiters), the first read may be out of
-        // date. That read only decides whether to add permits. If it misses a release, a waiter's watch reports that
-        // release.
+        // A caller *respects the queue* if it will wait, or if it lets waiters go first (`yields`). The first read of
+        // such a caller may be out of date (`may_lag`). That is safe, because this read only decides whether to add
+        // permits, and a fresh one decides whether they are held. If it misses a release and the caller waits, the
+        // watch reports that release.
         change.may_lag = will_wait || self.step.yields;
         let mut free = 0;
         for _ in 0..MAX_ROUNDS {
-            // This lets the store merely count the permits that are older than the caller's, in `older_permits`.
+            // The permits that are older than the caller's matter only by their number. This lets the store leave them
+            // out of the snapshot's entries, and report their count in `snapshot.older_permits`.
             change.excerpt_for = Some(self.step.owner.clone());
             let (is_applied, snapshots) = self.commit_for_permits(&change, free).await?;
             must_declare &= !(is_applied && change.record.is_some());
@@ -82,8 +91,9 @@ impl Contender {
                 continue;
             }
             let (kind, own) = (snapshot.check_kind(ObjectKind::Semaphore), self.own_permits());
-            // An outdated read may show entries that are gone, even permits of this owner id. Read again before
-            // reporting a wrong kind or counting on such permits.
+            // An outdated read may show entries that are gone: those of another kind of object that has used the name,
+            // or permits that this owner id has already removed. So read again before reporting a wrong kind, or before
+            // relying on such permits.
             if may_be_stale && (kind.is_err() || !own.is_empty()) {
                 continue;
             }
@@ -101,8 +111,12 @@ impl Contender {
             let ahead = applicants_ahead(snapshot, applicant.as_ref(), total);
             let wanted_ahead: i64 = ahead.iter().map(|(_, wanted)| wanted).sum();
             let permits = snapshot.with_role(Role::Permit);
-            // How large the total must be for this caller to hold its permits. Once they are all stored, only they and
-            // the older permits count. A caller that respects the queue also leaves room for the applicants ahead.
+            // How large the total must be for this caller to hold its permits:
+            //
+            // - If all its permits are stored, they and the older ones must fit. Newer permits do not count.
+            // - If none is stored and the caller respects the queue, all stored permits must fit, and its own, and
+            //   those that the applicants ahead want.
+            // - Otherwise, all stored permits and its missing ones must fit.
             let needed = match own.iter().map(rank).max() {
                 Some(last) if missing == 0 => signed(permits.filter(|other| rank(other) <= last).count()),
                 None if will_wait || self.step.yields => signed(permits.count() + missing).saturating_add(wanted_ahead),
@@ -113,8 +127,10 @@ impl Contender {
             if needed <= total && missing == 0 {
                 return Ok(Standing::Holding(TokenBlock::NONE));
             } else if needed <= total {
+                // There is room, so add the missing permits, as many as fit into one transaction.
                 change = declaration(snapshot, stored.as_ref(), total);
-                // Permits are added in the order of their ids, so the missing ones usually start at `own.len()`.
+                // Permits are added in the order of their ids, so the missing ones usually start at `own.len()`. The
+                // search starts there, and goes through all ids only if that does not find enough.
                 let next = ids[own.len()..].iter().chain(&ids).filter(is_missing);
                 let next = next.take(missing.min(MAX_ENTRIES_PER_COMMIT));
                 change.add = next.map(|id| NewEntry::new(id, Role::Permit)).collect();
@@ -130,9 +146,13 @@ impl Contender {
             } else if !will_wait {
                 return self.give_up(busy).await;
             } else if let Some(applicant) = applicant {
-                // If the applicants ahead want all permits, no release can help this caller until one of them has left
-                // the queue. The caller then watches only its own entry and the nearest applicant ahead that wants no
-                // more permits than it does. Otherwise `watched` is empty, which watches the whole name.
+                // The caller is in the queue, and must wait. Usually `watched` is empty, which watches the whole name,
+                // so that any release wakes the caller.
+                //
+                // But if the applicants ahead want at least the total, no release can help until one of them has left
+                // the queue. To avoid useless wake-ups, the caller then watches only two entries: its own, and the
+                // `blocker`, which is the nearest applicant ahead that wants no more permits than the caller does. If
+                // there is no such applicant, it still watches the whole name.
                 let blocker = ahead.iter().rfind(|(_, wanted)| *wanted <= signed(missing));
                 let blocker = blocker.filter(|_| wanted_ahead >= total);
                 let watched = blocker.map_or_else(Vec::new, |(entry, _)| vec![(*entry).clone(), applicant]);
@@ -148,7 +168,9 @@ impl Contender {
         self.give_up_for_now().await
     }
 
-    /// Commits a change. `free` is how many permits the caller has seen available.
+    /// Commits a change. Returns whether it was applied, and a new snapshot.
+    ///
+    /// `free` is how many permits the caller has seen available. A shared transaction adds no more than that.
     ///
     /// The change shares a transaction with those of other local callers (`permit_group.rs`), unless it writes the
     /// record or adds an applicant.
@@ -170,14 +192,15 @@ impl Contender {
 
     /// Tries to remove the held permits in a transaction that is shared with other local callers.
     ///
-    /// Permits that may still exist stay in `entries`, and the contender's release removes them next, with a request of
-    /// its own.
+    /// If the shared transaction is not used or not applied, the permits stay in `entries`, and this still returns
+    /// `Ok`. The contender then removes them with a request of its own.
     pub(super) async fn release_permits(&mut self) -> Result<(), StepError> {
         self.set_standing(Standing::Idle);
         if self.entries.len() <= MAX_ENTRIES_PER_COMMIT {
             let mut change = NameChange::of(&self.step.target.name);
             change.remove.clone_from(&self.entries);
-            // A release adds no permits, so it reports 0 as free. The `true` in the reply means that it was applied.
+            // The 0 is `free`, which limits only added permits. The `true` in the reply means that the change was
+            // applied.
             match self.engine.commit_merged(&self.session.session, change, 0).await {
                 Ok((true, _)) => {
                     self.engine.note_reply();
@@ -197,7 +220,8 @@ impl Contender {
     }
 }
 
-/// The sort key of a permit. On etcd, the permits of one transaction have the same position, so the key breaks ties.
+/// Sorts permits from oldest to newest. On etcd, the permits of one transaction have the same position, so the name of
+/// the entry's key breaks ties.
 fn rank(permit: &Entry) -> (i64, &str) {
     (permit.position, &permit.key)
 }
@@ -216,8 +240,8 @@ fn applicants_ahead<'a>(snapshot: &'a Snapshot, own: Option<&Entry>, total: i64)
 
 /// A change that gives the semaphore this total.
 ///
-/// If the record already has that total, the change only checks the record's version. So concurrent grants do not
-/// conflict.
+/// If the record already has that total and no `COUNTING` field, the change only checks the record's version, and does
+/// not write it. So concurrent grants do not make each other's compare-and-set fail.
 fn declaration(snapshot: &Snapshot, stored: Option<&RecordFields>, total: i64) -> NameChange {
     let mut record = stored.cloned();
     let record = &*set_total(&mut record, total);
@@ -243,9 +267,12 @@ fn total_of(record: Option<&RecordFields>) -> Result<Option<i64>, StepError> {
 
 /// The permits that are really held.
 ///
-/// The first waiting Curator client adds its permit before there is room for it. That permit is left out. It is
-/// recognized by three signs: there are too many permits, and both the first applicant and the newest permit are
-/// *foreign*, which means written by another library.
+/// Curator's first waiter stores its permit before there is room for it, and keeps it while it waits. That permit is
+/// not held, so the newest permit is left out if all of this is true:
+///
+/// - There are more permits than the total.
+/// - The first applicant is *foreign*, which means written by another library.
+/// - The newest permit is foreign too.
 fn held(snapshot: &Snapshot, total: Option<i64>) -> Vec<&Entry> {
     let mut permits: Vec<_> = snapshot.with_role(Role::Permit).collect();
     let first_applicant = snapshot.entries.iter().find(|entry| entry.role != Role::Permit);
@@ -265,8 +292,9 @@ pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> 
 ///
 /// Unless the outcome is a count of permits, it is 1 if the operation took effect, and 0 if not.
 fn apply(draft: &mut RecordDraft<'_>, action: Action) -> DraftOutcome {
-    // A TTL of zero in a changed draft means that an earlier operation of this batch has removed the semaphore. Wait
-    // for the next draft, so that the old permits are deleted before a new semaphore is created.
+    // `RemovePermits` deletes a semaphore by giving its record a TTL of zero (see below). If an earlier operation has
+    // done that in this draft, wait for the next draft. Otherwise this operation could revive the record before the old
+    // permits are deleted, and the new semaphore would start with them.
     let time_left = draft.record.as_ref().and_then(|record| record.time_left(draft.now));
     if time_left == Some(Duration::ZERO) && draft.record != draft.stored {
         return Ok(None);
@@ -300,7 +328,8 @@ fn apply(draft: &mut RecordDraft<'_>, action: Action) -> DraftOutcome {
             set_total(&mut draft.record, acquired);
             return Ok(Some(Outcome::Number(available)));
         }
-        // Removing lets the record expire at once. The usual clean-up then deletes the permits and the record.
+        // This deletes the whole semaphore. The record expires at once, and is then purged together with its permits,
+        // like any expired record.
         (Action::RemovePermits, Some(record)) => record.expire_after(Duration::ZERO, draft.now),
         _ => return Ok(Some(Outcome::Number(0))),
     }

@@ -1,10 +1,10 @@
-//! What is stored under a name, in a form that is the same for all stores, and the rules for which entries hold it.
+//! What is stored under a name, in the same form for all stores, and the rules for which entries are its holders.
 //!
 //! Every read of a store returns a `Snapshot`. It has two parts:
 //!
 //! - The *entries* form a queue, with one entry for each holder and each waiter. An entry is removed when its session
-//!   ends, at the latest. A few other things are stored as entries too (see `Role`), and of those a job's mark belongs
-//!   to no session.
+//!   ends, at the latest. Process records, receipts and the marks of jobs are stored as entries too (see `Role`). Only
+//!   a mark belongs to no session.
 //! - The *record* is a short text with the state of a semaphore, a latch or a barrier. Locks have no record.
 //!
 //! An entry is *foreign* if another library has written it, such as Curator or etcd's Go client. An *upgrade* turns a
@@ -17,7 +17,7 @@ use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{Cause, Holder, ObjectSpec, READER, StepError, all_specs};
 
-/// The most entries of a queue that a keeper reads in full each time.
+/// The most entries that a *short* queue has. A keeper reads such a queue in full each time.
 ///
 /// For a longer queue on etcd or ZooKeeper, the keeper lists the entries once, and keeps that copy current with a
 /// watch.
@@ -35,10 +35,11 @@ pub(crate) struct Snapshot {
     pub(crate) revision: u64,
     /// Ordered by position.
     pub(crate) entries: Vec<Entry>,
-    /// How many permits were only counted, and are missing from `entries`.
+    /// How many permits of a semaphore the store has only counted, and left out of `entries`.
     ///
-    /// A caller that acquires permits needs only the number of the permits before its own. So if a read names that
-    /// caller's owner id (`NameChange::excerpt_for`), the store may count those older permits instead of listing them.
+    /// Each permit is an entry, so there can be many. A caller that acquires permits needs only the number of those
+    /// that are ahead of its own. So if a read is made for such a caller (`NameChange::excerpt_for`), the store may
+    /// count them instead of listing them.
     pub(crate) older_permits: usize,
     pub(crate) record: Option<ObjectRecord>,
 }
@@ -77,8 +78,9 @@ pub(crate) struct Entry {
     /// The entry's session (on etcd, its lease), as the store's own tools print it. Only an inspection reports it
     /// reliably.
     pub(crate) session: Option<String>,
-    /// The time until the entry expires, if the store has reported it. For a mark, zero means that it has certainly
-    /// expired.
+    /// The time until the entry expires, if the store has reported it.
+    ///
+    /// A job's mark has zero here only if it has certainly expired (see `has_expired`).
     pub(crate) time_left: Option<Duration>,
     /// The time since the grant, if the entry holds the name. Only an inspection on PostgreSQL reports it.
     pub(crate) held_for: Option<Duration>,
@@ -92,13 +94,13 @@ pub(crate) struct TokenBlock {
 }
 
 impl TokenBlock {
-    /// The grant of a read hold or of permits, which have no token.
+    /// The placeholder for a read hold or for permits, whose grants have no fencing token.
     pub(super) const NONE: Self = Self { first: 0, size: 1 };
 
     /// The tokens for the transaction with this number: a revision on etcd, or a transaction id (zxid) on ZooKeeper.
     ///
-    /// The size of the block is part of the stored formats. The first token is the number times the size, so a client
-    /// with a smaller size would issue lower tokens than earlier holders got.
+    /// Each transaction has 64 tokens, so transaction 10 has those from 640 to 703. That size must never shrink. With
+    /// 32, transaction 11 would start at 352, below the tokens of an earlier holder.
     #[cfg(any(feature = "etcd", feature = "zookeeper"))]
     pub(crate) const fn of_transaction(number: u64) -> Self {
         const SIZE: u32 = 64;
@@ -126,8 +128,10 @@ pub(crate) enum Role {
     Permit,
     /// A participant of a barrier, or a process that waits for a latch.
     Participant,
-    /// A keeper's process record (host, program and pid), or the receipt for one of its writes. Neither holds or awaits
-    /// anything.
+    /// An entry that neither holds nor awaits anything. It is one of these:
+    ///
+    /// - a keeper's process record, with its host, program and pid;
+    /// - a receipt, from which a keeper learns the result of its write if the reply is lost.
     Process,
 }
 
@@ -178,8 +182,10 @@ impl Role {
 }
 
 impl Entry {
-    /// Whether the entry belongs to this owner id. The owner id of a semaphore's caller is a sequence of permit ids,
-    /// and each of its entries has one of those.
+    /// Whether the entry belongs to this owner id.
+    ///
+    /// A semaphore is a special case. Its caller's owner id consists of several permit ids, and each of the caller's
+    /// entries stores just one of them as its `owner`.
     pub(super) fn belongs_to(&self, owner: &Owner) -> bool {
         match self.role {
             Role::Applicant(_) | Role::Permit if !self.is_foreign => {
@@ -214,7 +220,8 @@ impl Snapshot {
 
     /// The entries ahead of `own` that it must wait for. A reader does not wait for other readers.
     ///
-    /// Without `own`, these are all entries, because a new exclusive entry would wait for all of them.
+    /// `own` is `None` for a caller that has no entry yet. The result is then all entries, as for a new exclusive entry
+    /// at the end of the queue.
     pub(super) fn blockers<'a>(&'a self, own: Option<&'a Entry>) -> impl Iterator<Item = &'a Entry> {
         let is_reader = own.is_some_and(|own| own.role == Role::Reader);
         let is_ahead = move |other: &&Entry| own.is_none_or(|own| other.position < own.position);
@@ -222,7 +229,10 @@ impl Snapshot {
         self.entries.iter().take_while(is_ahead).filter(is_in_the_way)
     }
 
-    /// Whether an entry holds the name. Every stored permit counts, because this function does not know the total.
+    /// Whether an entry is a holder, and not a waiter.
+    ///
+    /// A semaphore may briefly have more stored permits than its total allows. This function does not know the total,
+    /// so it counts every stored permit as held.
     pub(super) fn is_holder(&self, entry: &Entry) -> bool {
         match entry.role {
             Role::Permit => true,
@@ -237,14 +247,17 @@ impl Snapshot {
         let is_exclusive = |kind| matches!(kind, ObjectKind::Mutex | ObjectKind::Election);
         let found = match (&self.record, self.entries.first()) {
             (Some(record), _) => record.text.split(' ').next().unwrap_or_default(),
-            // Other libraries store a mutex and an election alike, so a foreign entry fits both kinds. Lockkeeper's own
-            // mutexes and elections must not share a name, because their tokens are computed differently.
+            // Other libraries store a mutex and an election alike, so the kind of a foreign entry is only a guess, and
+            // it fits both. The first of Lockkeeper's own entries then decides. Its mutexes and elections must not
+            // share a name, because their fencing tokens are computed differently, and could fall from one to the
+            // other.
             (_, Some(first)) if first.is_foreign && is_exclusive(first.role.kind()) && is_exclusive(wanted) => {
                 let ours = self.entries.iter().filter(|entry| !entry.is_foreign);
                 let mut kinds = ours.map(|entry| entry.role.kind());
                 kinds.find(|kind| is_exclusive(*kind)).unwrap_or(wanted).name()
             }
-            // A participant's entry counts as a barrier's, but the waiters of a latch have the same role.
+            // The waiters of both barriers and latches have the role `Participant`. `Role::kind` calls that a barrier,
+            // but it fits a latch too.
             (_, Some(first)) if first.role == Role::Participant && wanted == ObjectKind::Latch => wanted.name(),
             (_, Some(first)) => first.role.kind().name(),
             _ => wanted.name(),
@@ -257,21 +270,23 @@ impl Snapshot {
     }
 }
 
-/// The error for a record that Lockkeeper did not write. It reports that the name holds a plain string, instead of the
-/// wanted kind of object.
+/// The error for a record that Lockkeeper did not write. It says that the name is in use for a `string`, as the error
+/// for another application's value on Redis does.
 pub(super) fn malformed() -> StepError {
     StepError::none(Cause::WrongKind(ObjectKind::Other("string")))
 }
 
 /// Picks the *excerpt* of a queue: the few entries that decide whether `owner` holds the lock, and what it waits for.
 ///
-/// Each waiter of a long queue then handles a few entries instead of all. The excerpt has:
+/// Each waiter of a long queue then handles a few entries instead of all. The excerpt has the entries of `owner`, and
+/// these others:
 ///
-/// - the entries of `owner`;
-/// - among the readers: the first two, and the last one ahead of each entry of `owner`;
-/// - the same selection among all other entries.
+/// - the first two of the queue, of which the first shows the name's kind and its holder;
+/// - the last one ahead of each entry of `owner`, which is the entry that a waiter watches.
 ///
-/// For a semaphore it has all entries, because the caller must count them.
+/// A reader does not wait for other readers. So those others are picked twice: among the readers, and among the rest.
+///
+/// For a semaphore the excerpt has all entries, because the caller must count them.
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) fn excerpt<'a>(entries: &(impl Iterator<Item = &'a Entry> + Clone), owner: &Owner) -> Vec<&'a Entry> {
     if entries.clone().any(|entry| entry.role.kind() == ObjectKind::Semaphore) {

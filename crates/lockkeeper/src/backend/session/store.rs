@@ -1,7 +1,7 @@
 //! The traits that a store with sessions implements: what the engine needs from etcd, ZooKeeper or PostgreSQL.
 //!
 //! An `Ensemble` stands for the servers, and opens sessions. A `Session` adds entries in transactions, and watches
-//! them. `NameAccess` has the calls that add nothing, and so need no session of their own.
+//! them. `NameAccess` has the calls that add no entry, and so can run without a session.
 //!
 //! Reads return a `Snapshot`: a name's entries, its record, and its *revision*, a number that rises with every change
 //! of the entries. Each entry has a *key*, a string that the store never uses for another entry.
@@ -34,7 +34,8 @@ pub(crate) type SessionFuture<'a, T> = BoxFuture<'a, Result<T, StepError>>;
 
 /// The members of one etcd cluster or ZooKeeper ensemble, or a PostgreSQL primary and its standbys.
 pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
-    /// Connects to a member and opens a new session. The servers may grant another timeout.
+    /// Connects to a member and opens a new session. The servers may give it a different timeout than the requested
+    /// one, and the session's `proof` has the actual value.
     fn open(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>>;
 
     /// Connects to a member without opening a session. Returns `None` on ZooKeeper, where every connection has a
@@ -76,11 +77,13 @@ pub(crate) trait NameAccess: fmt::Debug + Send + Sync + 'static {
     /// Reads a name. The snapshot includes every write that the servers had confirmed to any client before the call.
     fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot>;
 
-    /// Reads a name like [`read`](Self::read), and also fills in the optional fields of its entries where possible.
+    /// Reads a name like [`read`](Self::read), and also fills in the details of its entries that an ordinary read may
+    /// leave out, such as their texts and sessions.
     fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot>;
 
-    /// Reads several names, and leaves out the entries of expired sessions. With [`may_lag`](NameChange::may_lag), the
-    /// result may miss the latest writes of other clients.
+    /// Reads several names, for a caller that only observes them. The entries of expired sessions are left out.
+    ///
+    /// With [`may_lag`](NameChange::may_lag), the result may miss the latest writes of other clients.
     fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>>;
 
     /// Waits for any change under a name since the snapshot `seen`, which must come from [`look`](Self::look).
@@ -109,8 +112,10 @@ pub(crate) trait Session: NameAccess {
     /// Whether this session has added the entry, judging by the entry's key.
     fn has_added(&self, entry: &Entry) -> bool;
 
-    /// Notes that these entries have moved to another session. If a failover undoes the move and restores the old
-    /// entries, this session removes them.
+    /// Notes that these entries have moved from this session to another one.
+    ///
+    /// A PostgreSQL failover can undo the move. The old entries are then back, and this session's heartbeats would keep
+    /// them alive. With this note, the session recognises them and removes them.
     fn note_moved(&self, _entries: &[Entry]) {}
 
     /// The fencing tokens of a grant at this revision of its name. They exceed all tokens of the name's earlier grants.
@@ -120,10 +125,10 @@ pub(crate) trait Session: NameAccess {
     /// fields.
     fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>>;
 
-    /// Detects restores: the number starts at 0, and rises when a restored backup may have brought back removed
-    /// entries.
+    /// Returns a number that starts at 0, and rises whenever the servers may have been restored from a backup.
     ///
-    /// After each rise, the engine looks for such entries and removes them again (`restore.rs`). `None` if the store
+    /// A backup can bring back entries that this session has removed, and the heartbeats would keep them alive. So
+    /// after each rise, the engine looks for such entries and removes them again (`restore.rs`). `None` if the store
     /// cannot detect a restore, and the engine then looks regularly.
     fn restores(&self) -> SessionFuture<'_, Option<u64>> {
         Box::pin(async { Ok(None) })
@@ -148,17 +153,23 @@ pub(crate) trait Session: NameAccess {
     /// A read after this call therefore shows for certain whether such a commit was applied.
     fn settle(&self) -> SessionFuture<'_, ()>;
 
-    /// Adds the mark of a job, as an entry with [`Role::Mark`]. Its position is `start`, the start of the period that
-    /// has run. It outlives the session, and lasts at least `ttl`.
+    /// Stores the mark of a scheduled job: `start` is the start of the period whose run has succeeded.
     ///
-    /// The store may instead replace a mark that is not higher, and may store nothing if the name has a higher one.
+    /// The mark is an entry with [`Role::Mark`], whose `position` field holds `start`. Unlike other entries, it
+    /// outlives the session, and lasts at least `ttl`.
+    ///
+    /// Only the highest mark of a name matters. So the store may replace a mark that is not higher, and may store
+    /// nothing if the name has a higher one.
     fn add_mark<'a>(&'a self, name: &'a Name, start: i64, ttl: Duration) -> SessionFuture<'a, ()>;
 
-    /// Whether a name has more entries than a [short queue](super::snapshot::SHORT_QUEUE). The entries are only
-    /// counted.
+    /// Whether a name has more entries than a [short queue](super::snapshot::SHORT_QUEUE).
+    ///
+    /// This only counts the entries, which is cheaper than reading them. A sweep uses it to skip names that are in use.
     fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool>;
 
-    /// On a store that cannot list names in pages (ZooKeeper), how many names a listing would return. Otherwise 0.
+    /// How many names a listing would return at once, on a store that cannot list in pages (ZooKeeper). Otherwise 0.
+    ///
+    /// Such a listing is expensive if there are many names, so keepers then sweep less often.
     fn count_unpaged(&self) -> SessionFuture<'_, usize> {
         Box::pin(async { Ok(0) })
     }
@@ -187,9 +198,10 @@ pub(crate) struct NameChange {
     pub(crate) name: Name,
     /// An optional condition: nothing is stored under the name yet.
     ///
-    /// A caller that will not wait sets it, so that it need not remove its new entry again if the lock is busy. If the
-    /// condition fails, the snapshot may have only some of the entries. A store may ignore this field, and ZooKeeper
-    /// does.
+    /// A caller that will not wait sets it. Without the condition, a try on a busy lock adds an entry, and needs a
+    /// second request to remove it. If the condition fails, the snapshot may have only some of the entries.
+    ///
+    /// This is only an optimisation, so a store may ignore the field. ZooKeeper does.
     pub(crate) if_empty: bool,
     /// Allows a read to miss the latest writes of other clients. It still includes everything that this session has
     /// seen.
@@ -200,9 +212,12 @@ pub(crate) struct NameChange {
     pub(crate) must_be_durable: bool,
     /// Allows a shorter snapshot, with only the entries that matter to this owner id.
     ///
-    /// For a name without a record, the snapshot may be an [excerpt](super::snapshot::excerpt): the owner id's own
-    /// entries, those directly ahead of them, and the first few of the queue. For a semaphore, the store may
-    /// [count](Snapshot::older_permits) the permits that are older than those of the owner id, instead of listing them.
+    /// The store may shorten it in two ways:
+    ///
+    /// - For a lock, which has no record, the snapshot may be an [excerpt](super::snapshot::excerpt): the owner id's
+    ///   own entries, those directly ahead of them, and the first few of the queue.
+    /// - For a semaphore, the store may [count](Snapshot::older_permits) the permits that are older than those of the
+    ///   owner id, instead of listing them.
     pub(crate) excerpt_for: Option<Owner>,
     /// A condition: the record has this version. `Some(None)` requires that there is no record.
     pub(crate) if_record: Option<Option<u64>>,
@@ -278,7 +293,8 @@ impl NameChange {
 
     /// A change that moves entries from another session of this keeper to the session that commits it.
     ///
-    /// The entries keep their positions and their first tokens. Whether they keep their keys depends on the store.
+    /// The entries keep their positions in the queue, and the first fencing token of their grant. Whether they keep
+    /// their keys depends on the store.
     pub(super) fn moving(name: &Name, owner: &Owner, entries: &[Entry], text: Option<&Arc<str>>) -> Self {
         let replacement = |entry: &Entry| NewEntry {
             text: text.cloned(),
@@ -289,9 +305,10 @@ impl NameChange {
             add: entries.iter().map(replacement).collect(),
             remove: entries.to_vec(),
             is_move: true,
-            // Suppose that a move gives the entries new keys, and its reply is lost. The retry is then not applied,
-            // because the old entries are gone. The caller learns of the move only from the retry's snapshot, and
-            // starts its hold. So no crash may undo what that snapshot shows.
+            // The read must be durable because of this case. A move gives the entries new keys, but its reply is lost.
+            // The retry is not applied, because the old entries are gone. Its snapshot shows the new entries, so the
+            // caller starts its hold. If a crash could still undo the move, the hold would rely on entries that no
+            // longer exist.
             must_be_durable: true,
             ..Self::for_owner(name, owner)
         }
@@ -315,7 +332,7 @@ pub(crate) struct NewEntry {
     /// An owner id, or the id of a single permit.
     pub(crate) owner: Owner,
     pub(crate) role: Role,
-    /// The candidate of an election, or the description of a process.
+    /// The text to store with the entry: a candidate's description of itself in an election, or a process record.
     pub(crate) text: Option<Arc<str>>,
     /// The position to take in the queue, such as that of the reader's entry which a writer replaces in an upgrade.
     /// `None` is the queue's end.
@@ -356,12 +373,12 @@ pub(crate) struct Committed {
 pub(crate) enum WatchEvent {
     /// The first of the watched entries was removed, while the others still existed.
     ///
-    /// `revision` is the name's revision at the removal. If the removal grants the lock to the waiter, its fencing
-    /// tokens are computed from that revision. Some entries got their tokens when they were added, and for such a
-    /// waiter `revision` may be 0.
+    /// `revision` is the name's revision at the removal. If the removal grants the lock to the waiter, the waiter's
+    /// fencing tokens are computed from that revision. They are not if its entry got its tokens when it was added
+    /// (`Entry::token`), and `revision` may then be 0.
     FirstRemoved {
         revision: u64,
-        /// Whether the store knows that no entry is left ahead of the last watched one.
+        /// Whether the store knows that no entry is left ahead of the last watched one, which is the waiter's own.
         none_ahead: bool,
     },
     /// Anything else, so the name must be read again.

@@ -1,14 +1,22 @@
-//! The *sweep*: garbage collection of expired job marks, expired records, and empty parent nodes on ZooKeeper.
+//! The *sweep*: garbage collection of what stays in the store although no caller needs it.
 //!
-//! These things belong to no session, and the next caller of their name normally deletes them. If a name is never used
-//! again, they would stay forever. So keepers visit other names now and then, and remove what has expired there.
+//! There are three kinds of such *leftovers*:
+//!
+//! - the expired mark of a scheduled job;
+//! - the expired record of an object, such as a latch's count;
+//! - on ZooKeeper, the empty parent nodes that were created to hold a name's entries.
+//!
+//! They belong to no session, so the servers never delete them. The next caller of their name normally does. But if a
+//! name is never used again, they would stay forever. So keepers now and then *visit* other names: they read each one,
+//! and remove its leftovers.
 //!
 //! A keeper sweeps only after it has stored a mark or a record itself, so one that only holds locks sends no extra
 //! requests. It sweeps in the background, and briefly when it closes.
 //!
 //! Keepers do not coordinate their sweeps. Each visits names in a random order, and stops early if it finds little to
-//! remove. Each write can leave at most one name behind, and pays for visits to several names, up to a cap. So while
-//! leftovers are common, sweeps remove them faster than writes add them.
+//! remove. The more marks and records a keeper has written, the more names it visits: several for each write, up to a
+//! cap. A write can leave leftovers under only one name. So while leftovers are common, sweeps remove them faster than
+//! writes add them.
 
 use std::mem::take;
 use std::time::Duration;
@@ -24,7 +32,8 @@ use crate::base::lock;
 use crate::base::name::Name;
 use crate::engine::{Cursor, StepError};
 
-/// How long a session is in use before it first sweeps. A session that becomes idle earlier sweeps before it closes.
+/// How long after opening a session the keeper may first use it for a sweep. If the session becomes idle earlier, the
+/// keeper may sweep just before it closes that session.
 pub(super) const FIRST_SWEEP_DELAY: Duration = Duration::from_secs(30);
 /// The shortest time between two background sweeps of one keeper.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
@@ -42,16 +51,20 @@ const MAX_FRUITLESS_VISITS: usize = 100;
 /// The timeout of the sweep that runs when a keeper closes. That sweep needs about four round trips.
 const EXIT_SWEEP_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// How many names a closing keeper lists on average, on a store that cannot list in pages (ZooKeeper).
+/// Limits the cost of closing keepers on ZooKeeper, which can list names only all at once.
 ///
-/// If there are more names, only a corresponding fraction of the closing keepers sweep.
+/// With fewer names than this, every closing keeper lists them and sweeps. With ten times as many, only about one
+/// keeper in ten does. So on average, a closing keeper lists at most this many names.
 const NAMES_PER_EXIT: usize = 1_000;
 
 /// What a keeper has stored since its last sweep, and where that sweep ended.
 #[derive(Debug, Default)]
 pub(super) struct SweepState {
+    /// The number of marks and records written.
     writes: usize,
+    /// The name of the latest such write.
     last_name: Option<Name>,
+    /// The page of names at which the next background sweep starts.
     cursor: Cursor,
     last_sweep: Option<Moment>,
 }
@@ -75,8 +88,8 @@ impl SessionEngine {
             state.last_sweep = Some(now);
             take(&mut state.writes)
         };
-        // Each write since the last sweep allows one round of fruitless visits. Visits that remove something are not
-        // limited.
+        // The sweep may make `NAMES_PER_ROUND` fruitless visits for each write since the last sweep. Visits that remove
+        // something do not count, so a sweep goes on for as long as it keeps finding leftovers.
         let max_fruitless = writes.saturating_mul(NAMES_PER_ROUND).min(MAX_FRUITLESS_VISITS);
         if let Err(error) = self.sweep(session, max_fruitless).await {
             tracing::debug!(?error, "cannot remove what has ended");
@@ -121,18 +134,18 @@ impl SessionEngine {
 ///
 /// It visits one round of names for each of the keeper's `writes`, and stops early after a round that removes nothing.
 async fn sweep_around(session: &dyn Session, own: &Name, writes: usize) -> Result<(), StepError> {
-    // ZooKeeper cannot list in pages, so listing many names is expensive there. Only one in `one_in` closing keepers
-    // therefore sweeps, and makes up for the others by visiting that many times more names. On other stores the count
-    // is 0, so every keeper sweeps.
+    // ZooKeeper can list names only all at once, which is expensive if there are many. So a closing keeper sweeps only
+    // with a chance of 1 in `one_in`. If it does, it may visit `one_in` times as many names, to make up for the keepers
+    // that did not. On other stores `count_unpaged` returns 0, so every keeper sweeps.
     let one_in = 1 + session.count_unpaged().await? / NAMES_PER_EXIT;
     if fastrand::usize(..one_in) > 0 {
         return Ok(());
     }
     let (mut names, next) = session.list("", Cursor::default()).await?;
     if next.is_some() {
-        // There are several pages. A closing keeper has time for only one, and if all keepers took the first, the
-        // others would never be swept. So list the names that start with a random prefix of `own`. Earlier runs of the
-        // same application have probably left similar names.
+        // There are several pages, and a closing keeper has time for only one. If all keepers took the first, the later
+        // pages would never be swept. So list the names that start with a random prefix of `own`, such as `job:re` for
+        // `job:report:7`. Earlier runs of the same application have probably left such names.
         let length = fastrand::usize(..own.as_str().chars().count());
         let prefix = String::from_iter(own.as_str().chars().take(length));
         names = session.list(&prefix, Cursor::default()).await?.0;
@@ -142,6 +155,7 @@ async fn sweep_around(session: &dyn Session, own: &Name, writes: usize) -> Resul
         .chunks(NAMES_PER_ROUND)
         .take(writes.saturating_mul(one_in))
     {
+        // `visit` counts the fruitless visits, so this means that the round has removed nothing.
         if visit(session, round).await? == round.len() {
             break;
         }
@@ -173,18 +187,20 @@ async fn visit(session: &dyn Session, names: &[Name]) -> Result<usize, StepError
 ///
 /// It skips a name that has a holder, a waiter or a valid mark, because the callers of that name will clean it up.
 async fn remove_ended(session: &dyn Session, name: &Name) -> Result<bool, StepError> {
-    // A name with a long queue is in use. Counting its entries is cheaper than reading them.
+    // Skip a name with a long queue without reading its entries. It is in use, and `is_crowded` only counts them.
     if session.is_crowded(name).await? {
         return Ok(false);
     }
-    // The read may be out of date. An entry is removed by its key, which no later entry gets, and a record is deleted
-    // only if it still has the version that was read. So an old state cannot lead to removing something new.
+    // `may_lag` allows a read that misses the latest writes. Such an old state cannot make the sweep remove something
+    // new. An entry is removed by its key, which no later entry gets. And a record is deleted only if it still has the
+    // version that was read.
     let read = NameChange {
         may_lag: true,
         ..NameChange::of(name)
     };
     let snapshot = session.commit_one(read).await?;
-    // Only a job's mark can be an expired entry. Any other entry shows that the name is in use.
+    // A job's mark is stored as an entry, and is the only kind for which `has_expired` can be true. Any other entry, or
+    // a mark that is still valid, shows that the name is in use.
     if !snapshot.entries.iter().all(Entry::has_expired) {
         return Ok(false);
     }

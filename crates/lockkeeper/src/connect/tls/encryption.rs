@@ -1,4 +1,7 @@
 //! Encrypts a stream with rustls, and turns TLS errors into messages that say what to do.
+//!
+//! rustls takes its algorithms from a *provider*, such as `ring` or `aws-lc-rs`. The application can install one for
+//! the whole process, or enable one with a cargo feature of Lockkeeper.
 
 use std::io;
 use std::path::Path;
@@ -34,7 +37,7 @@ impl TlsSettings {
         Ok(Box::new(connector.connect(name, stream).await?))
     }
 
-    /// Whether this build or this process has the cryptography for TLS.
+    /// Whether a provider is available, without which no connection can use TLS.
     #[cfg(feature = "postgres")]
     pub(crate) fn has_provider() -> bool {
         provider().is_ok()
@@ -45,8 +48,10 @@ impl TlsSettings {
         self.config_with(|| rustls_native_certs::load_native_certs().certs)
     }
 
-    /// Builds the rustls configuration. `system_roots` is called only if certificates are checked and no `tls-ca` is
-    /// set.
+    /// Builds the rustls configuration.
+    ///
+    /// `system_roots` loads the root certificates of the operating system. It is called only if the server's
+    /// certificate is to be checked, and the settings have no file of trusted certificates (the URL's `tls-ca`).
     fn config_with(&self, system_roots: fn() -> Vec<CertificateDer<'static>>) -> Result<ClientConfig, Error> {
         let trusted = match &self.ca {
             Some(ca) => certificates(ca)?,
@@ -67,8 +72,9 @@ impl TlsSettings {
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|_| invalid("the process's rustls provider supports neither TLS 1.2 nor TLS 1.3"))?
-            // rustls requires this for any custom verifier. `ServerVerifier` also accepts a self-signed certificate
-            // that is listed as trusted, and checks less if PostgreSQL's `sslmode` asks for that.
+            // rustls requires `dangerous` for any custom verifier. Ours differs from the standard one in two ways. It
+            // accepts a self-signed certificate that is itself listed as trusted. And it skips checks if the `sslmode`
+            // of a PostgreSQL URL asks for that.
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
         let mut config = match &self.identity {
@@ -111,9 +117,9 @@ impl TlsSettings {
     }
 }
 
-/// Returns the cryptography provider that the application has installed, or else that of the cargo feature.
+/// Returns the provider that the application has installed, or else that of the cargo feature `tls-ring` or `tls`.
 ///
-/// It never installs one, because that would affect all other users of rustls in the process.
+/// It never installs a provider as the process's default, because that would affect all other users of rustls.
 fn provider() -> Result<Arc<CryptoProvider>, Error> {
     let built_in: &[fn() -> CryptoProvider] = &[
         #[cfg(feature = "tls-ring")]
@@ -143,7 +149,8 @@ fn unusable(file: &Path, problem: &str) -> Error {
 
 /// Returns advice if the error is about a certificate of X.509 version 1, which rustls does not accept.
 ///
-/// The advice is to sign it again with `extension`, because any extension makes OpenSSL write version 3.
+/// OpenSSL may write version 1 if a certificate has no extensions. So the advice is to sign it again with `extension`,
+/// a line of OpenSSL's configuration that suits this certificate. Any extension makes OpenSSL write version 3.
 fn version_advice(error: &rustls::Error, extension: &str) -> Option<String> {
     // rustls has no variant for this error.
     error.to_string().contains("UnsupportedCertVersion").then(|| {
@@ -163,11 +170,13 @@ fn classify(error: &rustls::Error) -> TlsFault {
             | CertificateError::ExpiredContext { .. }
             | CertificateError::NotValidYet
             | CertificateError::NotValidYetContext { .. } => TlsFault::OutOfDate,
-            // Usually `CaUsedAsEndEntity`, which is typical of a self-signed certificate.
+            // This is usually `CaUsedAsEndEntity`: the server presents the certificate of an authority as its own, as a
+            // self-signed certificate often is. The remedy is the same as for an unknown issuer, to list it as trusted.
             CertificateError::Other(_) => TlsFault::UnknownIssuer,
             _ => TlsFault::Other,
         },
         rustls::Error::InvalidMessage(_) => TlsFault::NotTls,
+        // The server has sent an alert that it does not accept the client's certificate, or that it needs one.
         rustls::Error::AlertReceived(
             AlertDescription::CertificateRequired
             | AlertDescription::NoCertificate
@@ -177,7 +186,8 @@ fn classify(error: &rustls::Error) -> TlsFault {
             | AlertDescription::CertificateExpired
             | AlertDescription::CertificateUnknown
             | AlertDescription::UnknownCA
-            // A signature mismatch: the certificate is from another authority with the same name.
+            // The server could not verify a signature. That happens if the client's certificate is from an authority
+            // that has the name of a trusted one, but another key.
             | AlertDescription::DecryptError
             | AlertDescription::AccessDenied,
         ) => TlsFault::ClientCertificate,

@@ -1,7 +1,8 @@
 //! The TLS settings of all engines.
 //!
 //! This file reads the settings from a URL, and is part of every build. The encryption itself needs the cargo feature
-//! `tls-no-provider`, which `tls` and `tls-ring` both enable.
+//! `tls-no-provider`, which brings in rustls without a provider of cryptography. The features `tls` and `tls-ring` both
+//! enable it, and each adds a provider.
 //!
 //! Certificates are always verified, unless a PostgreSQL URL asks for less with `sslmode`. The files with certificates
 //! and keys are read for each new connection, so a renewed certificate is used without a restart.
@@ -20,8 +21,11 @@ use crate::error::Error;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only `sslmode` asks for less"))]
 pub(crate) enum CertificateCheck {
+    /// Nothing: any certificate is accepted.
     None,
+    /// That the certificate comes from a trusted issuer.
     Issuer,
+    /// The issuer, and that the certificate has the server's name.
     IssuerAndName,
 }
 
@@ -32,13 +36,14 @@ pub(crate) enum CertificateCheck {
     allow(dead_code, reason = "nothing is encrypted in this build")
 )]
 pub(crate) struct TlsSettings {
-    /// The certificates to trust instead of the system's: those of authorities, or the servers' own.
+    /// The file with the certificates to trust instead of the system's. It may have those of certificate authorities,
+    /// or the servers' own certificates.
     pub(crate) ca: Option<PathBuf>,
-    /// The client certificate and its key.
+    /// The files with the client's certificate and with its private key.
     pub(crate) identity: Option<(PathBuf, PathBuf)>,
     /// The name in the server's certificate, if it differs from the host.
     pub(crate) server_name: Option<String>,
-    /// The application protocol to announce in the handshake.
+    /// The application protocol to announce in the handshake (ALPN), such as `h2` for etcd's gRPC.
     pub(crate) alpn: Option<&'static str>,
     pub(crate) certificate_check: CertificateCheck,
     /// The store's URL scheme without TLS, such as `redis`. Error messages use it.
@@ -46,8 +51,10 @@ pub(crate) struct TlsSettings {
 }
 
 impl TlsSettings {
-    /// Reads the parameters `tls-*`. Returns `None` for a URL in plain text, which must not have any of these
-    /// parameters.
+    /// Reads the URL's parameters `tls-*`. `is_encrypted` says whether its scheme asks for TLS, as `rediss://` does.
+    ///
+    /// Returns `None` for a URL without TLS. If such a URL has one of these parameters, it is rejected, because its
+    /// author probably expects encryption.
     pub(crate) fn read(
         parameters: &UrlParameters,
         plain_scheme: &'static str,
@@ -66,6 +73,8 @@ impl TlsSettings {
     }
 
     /// Creates the settings of an encrypted connection, which checks both the issuer and the name of the certificate.
+    ///
+    /// The array has the values of `tls-ca`, `tls-cert`, `tls-key` and `tls-server-name`.
     pub(crate) fn new(
         [ca, certificate, key, server_name]: [Option<&str>; 4],
         plain_scheme: &'static str,
@@ -98,7 +107,8 @@ impl TlsSettings {
     }
 }
 
-/// Stubs for a build without TLS. There [`TlsSettings::read`] rejects an encrypted URL, so nothing calls them.
+/// Stubs that let the callers compile in a build without TLS. They never run, because such a build rejects every
+/// encrypted URL, and so never creates a `TlsSettings`.
 #[cfg(not(feature = "tls-no-provider"))]
 impl TlsSettings {
     pub(crate) fn check(&self) -> Result<(), Error> {

@@ -1,7 +1,10 @@
 //! Verifies a server's certificate.
 //!
-//! It differs from rustls's own verifier in two ways. It accepts a certificate that is itself listed as trusted, such
-//! as a self-signed one. And it can check less than everything, as PostgreSQL's `sslmode` allows.
+//! It differs from rustls's own verifier in two ways:
+//!
+//! - It accepts a certificate that is *trusted directly*: the server presents one of the very certificates that the
+//!   client trusts. That is how a self-signed certificate is used.
+//! - It can skip the check of the host name, or of the whole certificate, if the `sslmode` of a PostgreSQL URL says so.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -18,14 +21,15 @@ use super::CertificateCheck;
 
 /// Verifies a certificate as far as `check` demands.
 ///
-/// Even with no check, the server must prove that it has the certificate's private key. PostgreSQL's *channel binding*
-/// relies on that: it ties the login to the certificate, so that a man in the middle cannot relay it.
+/// Even with `CertificateCheck::None`, the handshake signature is verified, which proves that the server has the
+/// certificate's private key. PostgreSQL's *channel binding* relies on that. It ties the login to the certificate, so
+/// that a man in the middle, who must use another certificate, cannot relay the login.
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
     pub(super) check: CertificateCheck,
-    /// The trusted certificates. The server may present one of these directly.
+    /// The trusted certificates, from the configured file or else from the operating system.
     pub(super) trusted: Vec<CertificateDer<'static>>,
-    /// The same certificates, as authorities.
+    /// The same certificates, in the form that rustls needs to check a chain that ends in one of them.
     pub(super) roots: RootCertStore,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
 }
@@ -42,11 +46,13 @@ impl ServerCertVerifier for ServerVerifier {
         if self.check == CertificateCheck::None {
             return Ok(ServerCertVerified::assertion());
         }
-        // A parse error counts only where the result is needed. Rustls cannot parse a certificate of X.509 version 1,
-        // which is still acceptable if it is trusted directly and its name is not checked.
+        // Do not fail on a parse error yet, because only the checks of the chain and of the name need the result.
+        // Rustls cannot parse a certificate of X.509 version 1. Such a certificate is still acceptable if it is trusted
+        // directly and its name is not checked.
         let parsed = ParsedCertificate::try_from(certificate);
-        // A certificate that is trusted directly needs no chain. The chain check would even reject it if it comes from
-        // `openssl req -x509`, which marks it as an authority.
+        // A certificate that is trusted directly needs no chain, only valid dates. The chain check would even reject
+        // one made by `openssl req -x509`. That command marks it as an authority, and rustls does not accept an
+        // authority's certificate as a server's own.
         if self.trusted.contains(certificate) {
             check_dates(certificate, now)?;
         } else {
@@ -87,8 +93,11 @@ impl ServerCertVerifier for ServerVerifier {
 impl ServerVerifier {
     /// Verifies a handshake signature with just the certificate's public key, as a fallback.
     ///
-    /// The commands in PostgreSQL's manual create certificates of X.509 version 1. Rustls parses those only as
-    /// authorities, and not as a server's certificate, so its usual check of the signature fails.
+    /// The commands in PostgreSQL's manual create certificates of X.509 version 1. Rustls cannot parse such a
+    /// certificate from a server, so its usual check of the signature fails. This function extracts the key with
+    /// another parser.
+    ///
+    /// Rustls can check a signature with a bare key only by the rules of TLS 1.3, so those serve for TLS 1.2 too.
     fn verify_by_key(
         &self,
         message: &[u8],

@@ -11,12 +11,14 @@
 //! to that entry directly. Such a remote hand-off starts with a short *provisional lease*, which the first renewal
 //! extends.
 //!
-//! This file uses three more terms:
+//! This file uses some more terms:
 //!
-//! - The `Terms` of a hold are its validated lease, and the time that is reserved at the lease's end. That time is the
-//!   *drift allowance* for unequal clocks, plus the *margin* in which cancelled work can stop. The rest is *trusted*.
+//! - A holder may not use the end of its lease. That *reserved* time is the *drift allowance*, for clocks that run at
+//!   different speeds, plus the *margin*, in which cancelled work can stop. The time before it is *trusted*.
+//! - The `Terms` of a hold are its validated lease and its reserved time.
 //! - A *fixed* lease is one that is never renewed.
 //! - The *stamp* of a reply says when the store ran the request. On Redis it is the server's time.
+//! - A *notice* is the signal that tells a waiter of a remote hand-off.
 
 #[cfg(test)]
 pub(super) mod tests;
@@ -47,10 +49,11 @@ const FIRST_RENEWAL_ALLOWANCE: Duration = Duration::from_millis(100);
 /// The longest provisional lease. A waiter whose machine has died blocks a free lock for this long.
 const MAX_PROVISIONAL_LEASE: Duration = DEFAULT_LEASE;
 
-/// The longest provisional lease of a fair mutex, as a multiple of `Settings::fair_grace`. That setting is how long the
-/// server keeps the queue entry of a silent waiter.
+/// The longest provisional lease of a fair mutex, as a multiple of `Settings::fair_grace`.
 ///
-/// It bounds how long a stalled waiter can block the others. A waiter that would need more gets no hand-off.
+/// That setting is how long the server keeps the queue entry of a silent waiter, and so how long a stalled waiter may
+/// block the others. After a hand-off, it would block them for its provisional lease instead. So a waiter whose
+/// provisional lease is longer than this gets no hand-off, and acquires the lock with a request of its own.
 const MAX_HANDOFF_GRACES: u32 = 3;
 
 /// The hold that a caller wants, and how the caller waits for it.
@@ -60,11 +63,11 @@ pub(crate) struct Request {
     /// Set if the caller polls on a schedule, instead of waiting for signals.
     pub(crate) polling: Option<Polling>,
     pub(crate) wait_timeout: WaitTimeout,
-    /// Whether the caller is willing to wait. Such a caller *yields*: it accepts a busy reply while the server keeps a
-    /// free object for other waiters (`Acquire::yields`).
+    /// Whether the caller is willing to wait. During a yield or a priority, the server keeps a free object for other
+    /// waiters. Only a caller that will wait gets a busy reply then (`Acquire::yields`).
     ///
-    /// It can be true although this request is only a try. A set of locks first tries its members, and waits
-    /// afterwards.
+    /// This can be true although `wait_timeout` is `Try`. A set of locks first tries all its locks, and waits for the
+    /// busy ones afterwards.
     pub(crate) will_wait: bool,
 }
 
@@ -115,18 +118,20 @@ impl Request {
 pub(super) struct Attempt {
     pub(super) step: Acquire,
     pub(super) spec: HoldSpec,
-    /// Whether the dispatcher makes another attempt if this one fails.
+    /// Whether the caller keeps waiting if this attempt fails, so that another attempt follows. False for a try.
     has_successor: bool,
     /// When the caller began to wait. It is set only if the attempt asks for an entry in the server's queue.
     waits_since: Option<Moment>,
-    /// The request for priority, if this process keeps losing the race for the object.
+    /// Set if this process keeps losing the race for the object, and so asks the server for the priority.
     ///
-    /// The dispatcher sets it before each run, because an attempt with a queue entry runs several times.
+    /// The same attempt can run several times, and the dispatcher updates this field before each run.
     pub(super) starving: Mutex<Option<Starving>>,
-    /// The time added to a fixed lease for local hand-offs.
+    /// The time added to a fixed lease for local hand-offs. `new` explains why.
     handoff_time: Duration,
-    /// The stamp of the reply to the last request, or 0 if there is none. A remote hand-off from before that stamp is
-    /// stale, because the request would have found such a grant.
+    /// The stamp of the reply to the last request, or 0 if there is none.
+    ///
+    /// It reveals a stale notice. If the lock had been handed off before that request and were still held, the reply
+    /// would have been a grant.
     replied_at: AtomicU64,
 }
 
@@ -148,7 +153,8 @@ pub(super) struct Grant {
     pub(super) first_token: u64,
     /// The number of reserved tokens. More than one allows local hand-offs.
     pub(super) block: u32,
-    /// Whether an unanswered request may still create a queue entry, which the release must then remove.
+    /// Whether an unanswered request of this attempt may still arrive, and add an entry to the server's queue. The
+    /// release of the hold must then remove that entry too.
     pub(super) may_enqueue_late: bool,
     /// On a store with sessions: the session with which the hold ends, and the terms that follow from its timeout.
     pub(super) session: Option<(Arc<SessionProof>, Terms)>,
@@ -161,9 +167,9 @@ impl Attempt {
     /// hold.
     pub(super) fn new(core: &Core, target: &Arc<Target>, request: &Request, block: u32) -> Self {
         let spec = request.spec.clone();
-        // After a local hand-off, the next holder of a fixed lease expects the full lease, but no request extends the
-        // key. The last hand-off may come at the end of the hand-off budget. So the key's TTL is longer by that budget,
-        // plus 1% for the clock drift during it.
+        // A local hand-off sends no request, and a fixed lease is never renewed. Yet each local holder expects a full
+        // lease, even one that gets the lock at the very end of the hand-off budget. So if hand-offs are possible
+        // (`block > 1`), the key's TTL is longer by that budget, plus 1% for the clock drift during it.
         let handoff_time = if block > 1 && !spec.terms.lease.is_renewed() {
             core.settings.handoff.time
         } else {
@@ -176,8 +182,9 @@ impl Attempt {
             extra_ms,
             permits: spec.permits,
             total_permits: spec.total_permits,
-            // A caller with only one attempt, such as a try or a poller with a limit of 1, does not yield, because it
-            // would fail although the object is free.
+            // `yields` accepts a busy reply while the server keeps a free object for other waiters. That suits only a
+            // caller that will ask again. A try, or a caller that polls at most once, would fail although the object is
+            // free.
             yields: request.will_wait && request.polling.is_none_or(|polling| polling.limit() != Some(1)),
             candidate: spec.candidate.clone(),
             ..Acquire::new(target, &owner, spec.terms.milliseconds.saturating_add(extra_ms))
@@ -205,8 +212,10 @@ impl Attempt {
     ///
     /// `since` is when the caller began to wait.
     pub(super) fn request_entry(&mut self, settings: &Settings, since: Moment) {
-        // `grace` is how long the server waits for this waiter if it goes silent. For that long, the server keeps the
-        // waiter's entry, or a lock that was handed off to it.
+        // `grace` is how long the server waits for this waiter if it goes silent:
+        //
+        // - With remote hand-offs, it is the TTL of a lock that is handed off to the waiter.
+        // - Otherwise it is how long the server keeps the waiter's entry, as in the queue of a fair mutex.
         let grace = if self.step.target.hands_off_remotely() {
             self.provisional_lease()
         } else {
@@ -220,7 +229,10 @@ impl Attempt {
         });
     }
 
-    /// Lets a release hand a fair mutex off to this attempt, unless the attempt's lease is fixed or too long.
+    /// Lets a release hand a fair mutex off to this attempt.
+    ///
+    /// It does nothing for a fixed lease, because no renewal would extend the provisional lease. Nor does it if the
+    /// provisional lease would exceed the limit of `MAX_HANDOFF_GRACES`.
     pub(super) fn accept_fair_handoff(&mut self, settings: &Settings) {
         let life = self.provisional_lease();
         if self.spec.terms.lease.is_renewed() && life <= settings.fair_grace * MAX_HANDOFF_GRACES {
@@ -245,8 +257,8 @@ impl Attempt {
 
     /// The shortest lease with which a new holder can start its work before its first renewal.
     ///
-    /// A hold must survive a pause of the process for a third of its lease. The drift allowance, the margin and the
-    /// time for the renewal come on top of that.
+    /// Lockkeeper promises that a renewed hold survives a pause of the process for a third of the caller's lease. That
+    /// must be true right after a hand-off too. The reserved time and the time for the first renewal come on top.
     fn shortest_usable_lease(&self) -> Duration {
         let terms = &self.spec.terms;
         terms.lease.duration() / 3 + terms.reserved + FIRST_RENEWAL_ALLOWANCE
@@ -254,8 +266,10 @@ impl Attempt {
 
     /// Whether this attempt and its queue entry can be reused for `request`.
     pub(super) fn suits(&self, request: &Request, block: u32) -> bool {
-        // An entry with too few tokens is normally replaced. In an ordered queue, the new entry would go to the end.
-        // That costs more than one hold without local hand-offs, so the old entry stays.
+        // `block` is the number of tokens that the caller wants to reserve for local hand-offs. If the entry asks for
+        // fewer, it is normally replaced. But where each waiter has its own entry (`keeps_entries`), as for a fair
+        // mutex, the waiter would lose its position. That costs more than one hold without local hand-offs, so the old
+        // entry stays.
         self.spec == request.spec && (self.step.block >= block || self.step.target.keeps_entries())
     }
 
@@ -286,15 +300,17 @@ impl Attempt {
     ) -> BoxFuture<'a, AttemptOutcome> {
         Box::pin(async move {
             let (target, settings) = (&self.step.target, &core.settings);
+            // `window` is the longest time for which this attempt retries.
             let mut window = settings.unreachable_after.min(RETRY_WINDOW);
-            // The lease counts from the first request. So the retries stop when the first renewal would be due, because
-            // a later grant would have little of its lease left. An upgrade or downgrade retries for longer, because
-            // giving up would lose the old hold.
+            // The lease counts from the first request, so a grant after many retries would have little of it left. The
+            // retries therefore stop when the first renewal would be due, after a third of the trusted time. An upgrade
+            // or a downgrade (a step with `from`) is exempt, because giving up would lose the old hold.
             if self.step.from.is_none() {
                 window = window.min((self.spec.terms.trusted() / 3).max(settings.response_timeout));
             }
-            // If the dispatcher will make another attempt, this one leaves most failures to it. A try has no further
-            // attempt, so it retries after every transient failure.
+            // A waiter retries here only if the failed request may have been granted. After other failures it ends the
+            // attempt, and the dispatcher makes a new one. A try gets no new attempt, so it retries after every
+            // transient failure.
             let is_retried = if self.has_successor {
                 may_find_own_grant
             } else {
@@ -309,8 +325,9 @@ impl Attempt {
                 }
                 step
             };
-            // `handed_off` computes a deadline from when a request was sent and when the server ran it. Both times must
-            // belong to the same request. So forget the previous reply, whose stamp would make the lease seem longer.
+            // Forget the stamp of the previous reply. `handed_off` computes a deadline from when a request was sent and
+            // when the server ran it, and both must belong to the same request. If the new request fails, its later
+            // send time with the old stamp would make the lease seem longer than it is.
             self.replied_at.store(0, Ordering::Release);
             let answer = match core
                 .ask_until(connection_kind, &target.name, retry_deadline, is_retried, step)
@@ -318,8 +335,8 @@ impl Attempt {
             {
                 Ok(answer) => answer,
                 Err(mut failures) => {
-                    // Count the outage from the start of the silence. The attempt may have waited in the client before
-                    // its first request, and the server was silent during that time too.
+                    // `failures.sent` is taken as the start of the outage. Move it back to when the server fell silent,
+                    // which can be before this attempt's first request if the attempt had to wait for a slot.
                     failures.sent = failures.sent.min(retry_deadline.since);
                     return AttemptOutcome::Failed(failures);
                 }
@@ -335,7 +352,8 @@ impl Attempt {
                     removal,
                 } => {
                     // The hold ends with its session, so the session's timeout must be valid as a lease. The servers
-                    // may have granted one that is too short for the caller's margin.
+                    // may have chosen a shorter timeout than was requested, which may leave no room for the caller's
+                    // margin.
                     let terms = match Lease::renewed(session.timeout).terms(self.spec.terms.margin) {
                         Ok(terms) => terms,
                         Err(error) => {
@@ -346,8 +364,9 @@ impl Attempt {
                         }
                     };
                     let mut grant = self.grant(since, first_token, block);
-                    // `grant` counts the lease from the oldest request. But on a store with sessions the engine times
-                    // the lease, and has reported when it began.
+                    // `self.grant` has replaced `since` by the time of the oldest request. Put it back: on a store with
+                    // sessions, the engine itself expires the lease, and counts it from the moment that it has
+                    // reported.
                     grant.since = since;
                     grant.session = Some((session, terms));
                     grant.removal = Some(removal);
@@ -363,9 +382,11 @@ impl Attempt {
     pub(super) fn grant(self: &Arc<Self>, sent: Moment, first_token: u64, block: u32) -> Grant {
         Grant {
             attempt: Arc::clone(self),
-            // The lease counts from the oldest request. That one may already have acquired the lock, and a failover may
-            // lose the extensions that its retries have made.
+            // The lease counts from the oldest request, not from the one that got the reply. Suppose that the first
+            // request was granted but its reply was lost, and a retry then restarted the lease. A failover may keep the
+            // first write and lose the second, and the lock then expires by the first request's lease.
             since: self.step.requests.first_sent().unwrap_or(sent),
+            // Only the permits of a counting semaphore have no lease. They never expire.
             trusted: if self.step.target.spec.is_leased() {
                 self.spec.terms.trusted().saturating_add(self.handoff_time)
             } else {
@@ -392,28 +413,34 @@ impl Attempt {
         let terms = &self.spec.terms;
         // The length of the provisional lease.
         let life = remote.life;
-        // The provisional lease is not enough for a fixed lease, which is never renewed. Nor is it enough for a very
-        // long lease, a third of which exceeds `MAX_PROVISIONAL_LEASE`. And a notice with more tokens than the attempt
-        // has asked for is not trusted.
+        // Three cases need a request:
+        //
+        // - The lease is fixed, so no renewal would extend the provisional lease.
+        // - The lease is so long that `MAX_PROVISIONAL_LEASE` has cut the provisional lease below a usable length.
+        // - The notice has more tokens than the attempt has asked for, so it cannot be trusted.
         let needs_full_lease = !terms.lease.is_renewed() || self.shortest_usable_lease() > MAX_PROVISIONAL_LEASE;
         if needs_full_lease || remote.block > self.step.block {
             return None;
         }
-        // If the caller has waited for longer than a provisional lease, the notice may be for an old grant that expired
-        // before the last busy reply. The server's times would normally show that, but not if its clock has stepped
-        // back. `certain_life` is the provisional lease less 1% for clock drift.
+        // `certain_life` is the provisional lease less 1% for clock drift.
+        //
+        // A caller that has waited for longer than that may have had an earlier grant, which has expired unnoticed.
+        // This notice could be the delayed one of that grant. `outlasts` below would normally see that from the
+        // server's times, but not if the server's clock has stepped back. So do not rely on the notice.
         let certain_life = life - life / 100;
         if self.waits_since.is_some_and(|since| now.since(since) >= certain_life) {
             return None;
         }
-        // `outlasts` says how long the grant lasts after the server ran the last request. Assume the worst: the server
-        // ran that request the moment it was sent, and its clock is 1% fast. `first_sent` is no later than that moment.
+        // `outlasts` says how long the grant lasts after the server ran the last request. To convert that to the local
+        // clock, assume the earliest possible expiry: the server ran the request the moment it was sent, and its clock
+        // is 1% fast. `first_sent` stands in for that moment. It is the same or earlier, which is safe.
         let left = (remote.outlasts)(&remote, self.replied_at()?)?;
         let expires = self.step.requests.first_sent()?.plus(left - left / 100);
-        // `expires` accounts for a delayed notice. `certain_life` caps the result if the server's clock has stepped.
+        // A jump of the server's clock between that request and the hand-off can make `expires` too late. In any case,
+        // the grant cannot have more than one provisional lease left.
         let left = expires.since(now).min(certain_life);
-        // Reserve the margin, and 2 ms for the server's rounding. Less than a quarter of the provisional lease then
-        // counts as too little time.
+        // Subtract the margin, and 2 ms for the server's rounding. If less than a quarter of the provisional lease
+        // remains, that is too little to start with, and the grant is confirmed by a request.
         let trusted = left.checked_sub(terms.effective_margin() + Duration::from_millis(2))?;
         (trusted >= life / 4).then(|| Grant {
             since: now,
@@ -422,7 +449,9 @@ impl Attempt {
         })
     }
 
-    /// Whether a request may still take effect, or had an effect that must be undone.
+    /// Whether the server may have, or may still make, a grant that no caller knows of.
+    ///
+    /// That is so if a request is unanswered, or if a grant turned out to be unusable.
     pub(super) fn is_unresolved(&self) -> bool {
         self.step.requests.is_open()
     }
@@ -438,7 +467,10 @@ impl Attempt {
         self.has_entry() || self.is_unresolved()
     }
 
-    /// How often a queued waiter retries, in case the lock was handed off to a process that never reacts.
+    /// How often a queued waiter retries without a signal, in milliseconds.
+    ///
+    /// The lock may have been handed off to a process that never reacts. It then expires after a provisional lease, and
+    /// no signal announces that.
     pub(super) fn retry_after_ms(&self) -> u64 {
         whole_milliseconds(self.provisional_lease()).min(QUEUE_POLL_INTERVAL)
     }

@@ -4,22 +4,28 @@
 //! acquired is *kept*. The danger is a deadlock: process A keeps `x` and waits for `y`, while B keeps `y` and waits for
 //! `x`. Two rules deal with that.
 //!
-//! **Wait in order.** All processes sort the members in the same [order](SetMember::rank). The caller tries the missing
-//! members at once. If one is busy, the caller releases the members that sort after it, and waits in the busy member's
-//! ordinary queue. In the example, B releases `y` before it waits for `x`. Callers that follow this rule cannot
-//! deadlock.
+//! **Wait in order.** All processes sort the members in the same [order](SetMember::rank). The caller *attempts* the
+//! missing members concurrently: it asks for each one without waiting for it. If one is busy, the caller releases the
+//! members that sort after it, and waits in the busy member's ordinary queue. In the example, B releases `y` before it
+//! waits for `x`. Callers that follow this rule cannot deadlock.
 //!
-//! **Give way.** Other code may lock in a different order. So while it waits, the caller keeps its members only for a
-//! random time, based on its *hold time*. Then it *gives way*: it releases all its members, but stays in the queue.
-//! Once it gets the busy member, it tries the others again. The cause may have been a slow queue and no deadlock. So
-//! the next hold time is twice as long as that whole wait, which is enough to get through such a queue.
+//! **Give way.** Other code may lock in a different order. So a waiting caller keeps its members only for a limited
+//! time, its *hold time*, to which it adds a random amount. Then it *gives way*: it releases all its members, but stays
+//! in the queue. Once it gets the busy member, it attempts the others again, which begins a new *round*.
+//!
+//! The wait may have been long because of a slow queue, and not a deadlock. A caller that gave way in every round would
+//! never finish. So its next hold time is twice as long as that whole wait, which is enough to get through such a
+//! queue.
 //!
 //! The order is not reliable for *namesakes*: members with the same name on different servers. They are sorted by their
-//! servers' addresses, which another process may spell differently. `keep_for_hold_time` handles that case.
+//! servers' addresses. One process may write a host name where another writes an IP address, and the two may then sort
+//! them differently. `keep_for_hold_time` handles that case.
 //!
 //! A kept member may have a lease that is not renewed, or a `max_hold` that limits its total time. Both run down while
 //! the caller waits for the others. So the caller *refreshes* such a member now and then, with a request that starts
 //! them again.
+//!
+//! In this file, the noun *try* means a whole call that does not wait (`WaitTimeout::Try`).
 
 use std::future::pending;
 use std::sync::Arc;
@@ -38,7 +44,8 @@ use crate::service::wait_queue::GuardInner;
 /// the same moment.
 const FIRST_HOLD_TIME: Duration = Duration::from_millis(50);
 
-/// The most members that are tried at once. If one is busy, those that were acquired after it must be released again.
+/// The most members that are attempted at once. If one is busy, the members that sort after it were acquired in vain,
+/// and this limit bounds that waste.
 const MAX_ATTEMPTS: usize = 32;
 
 /// Acquires all members, and returns their guards in the order of `members`.
@@ -101,12 +108,15 @@ impl PartialSet<'_> {
         // The member that the caller got in the previous round, if it had to give way while it waited for that member.
         let mut won = None;
         while let Some(busy) = self.try_missing().await? {
-            // Release the members that sort after the busy one, with one exception.
+            // Release the members that sort after the busy one, except for `won`.
             //
-            // Suppose that the caller gave way by releasing `x`, then got `y`, and now finds `x` busy. By the order, it
-            // should release `y`. But callers that lock `y` first could fill its queue again, and the same would happen
-            // in every round. So the caller keeps `y` once. That breaks the order, so it keeps `y` only briefly: just
-            // long enough that a rival with the first hold time gives way first.
+            // Suppose that the caller gave way by releasing `x`, then got `y`, and finds `x` busy. By the order, it
+            // should release `y`. But it would then have to get through the queue of `y` again, and the same could
+            // happen in every round. So it keeps `y` for this one round.
+            //
+            // That breaks the order, and can deadlock with a rival that keeps `x` and waits for `y`. So the caller uses
+            // a short hold time. Twice `FIRST_HOLD_TIME` is just enough that a rival in its first round gives way
+            // first.
             let exception = won.take().filter(|won| *won > busy);
             for later in (busy..self.kept.len()).filter(|later| Some(*later) != exception) {
                 self.kept[later] = None;
@@ -114,11 +124,13 @@ impl PartialSet<'_> {
             let began = self.timeout.waited();
             let has_namesake = self.has_namesake(busy);
             let allowed = exception.map_or(hold_time, |_| FIRST_HOLD_TIME * 2);
-            // `wait_for` returns true if the caller gave way. Only then does the hold time change.
+            // `wait_for` returns true if the caller gave way. The hold time changes only then, and not after a round
+            // with the exception, whose hold time was short on purpose.
             if self.wait_for(busy, allowed.mul_f64(1.0 + fastrand::f64())).await? && exception.is_none() {
                 won = Some(busy);
-                // The next hold time must normally outlast the whole queue, so it is twice this wait. For a namesake,
-                // the hold time restarts with each new holder. It has to outlast only one holder, so it just doubles.
+                // The next hold time must normally outlast the whole queue, so it is twice this wait. If the busy
+                // member is a namesake of a kept one, `keep_for_hold_time` restarts the hold time with each new holder.
+                // It then has to outlast only one holder, so it just doubles.
                 hold_time = 2 * if has_namesake {
                     hold_time
                 } else {
@@ -129,22 +141,23 @@ impl PartialSet<'_> {
         Ok(())
     }
 
-    /// Tries the missing members without waiting for them.
+    /// Attempts the missing members without waiting for them.
     ///
     /// Returns the index of the first member that the caller must wait for, or `None` once the caller has all members.
     async fn try_missing(&mut self) -> Result<Option<usize>, Error> {
         let timeout = self.timeout;
         loop {
             self.refresh().await?;
-            // If two tries each attempted all members at once, each could get some of them, and both would fail. So a
-            // try attempts the first member alone, and only the caller that gets it continues.
+            // Suppose that two callers make a try for the same set. If both attempted all members at once, each could
+            // get some, and both would fail. So a try attempts the first member alone, and only the caller that wins
+            // this contest continues.
             let is_contest = timeout.wait_timeout == WaitTimeout::Try && self.kept[0].is_none();
             let missing = (0..self.kept.len()).filter(|index| self.kept[*index].is_none());
             let missing = Vec::from_iter(missing.take(if is_contest { 1 } else { MAX_ATTEMPTS }));
             if missing.is_empty() {
                 return Ok(None);
             } else if self.members.len() == 1 && timeout.wait_timeout != WaitTimeout::Try {
-                // A single member needs no separate try. The wait begins with an attempt anyway.
+                // A set of one member can go straight to `wait_for`, which begins with an attempt anyway.
                 return Ok(Some(0));
             }
             let members = missing.iter().map(|index| self.members[*index]);
@@ -156,20 +169,23 @@ impl PartialSet<'_> {
                     Err(error) => errors.push((index, error)),
                 }
             }
-            // Find the errors that end the call. A retryable error does not, while the caller has time to wait
-            // (`outlasts`). If there are several, report a real failure rather than a busy member (`false` sorts
-            // first).
+            // Find the errors that end the call. `outlasts` is true for those that do not: the error is retryable, as a
+            // busy reply is, and the caller has time left to wait.
+            //
+            // Of several final errors, report a real failure rather than a busy member. `min_by_key` picks a failure,
+            // because `false` sorts before `true`.
             let final_errors = errors.iter().filter(|(_, error)| !timeout.outlasts(error));
             let is_no_failure = |error: &Error| error.is_busy() || matches!(error, Error::TimedOut { .. });
             if let Some((index, error)) = final_errors.min_by_key(|(_, error)| is_no_failure(error)) {
-                // The member may be busy because the caller itself holds it through another keeper. This call then
-                // fails with an error that says so.
+                // The member may be busy because the caller itself holds it through another keeper.
+                // `holders_of_namesake` then fails with a more helpful error. Its list is not needed here.
                 if error.is_busy() {
                     self.holders_of_namesake(*index).await?;
                 }
                 return Err(match error {
-                    // A caller that was willing to wait has run out of time. `is_unset` carries over whether the member
-                    // is a semaphore whose number of permits is not set.
+                    // For a caller that was willing to wait, a busy reply is final only because its time has run out,
+                    // so report a timeout. Keep the hint `is_unset`, which says that the member is a semaphore whose
+                    // number of permits was never set.
                     Error::Busy { is_unset, .. } if timeout.wait_timeout != WaitTimeout::Try => {
                         timeout.timed_out(&self.members[*index].queue).with_unset(*is_unset)
                     }
@@ -206,14 +222,16 @@ impl PartialSet<'_> {
         Ok(has_given_way)
     }
 
-    /// Refreshes the kept members as needed, and returns when the caller should give way in its wait for the member
-    /// `busy`.
+    /// Returns when the caller should give way in its wait for the member `busy`. Until then, it refreshes the kept
+    /// members as needed.
     ///
-    /// That is normally after `hold_time`. Namesakes need more. Suppose that many processes lock `x` on server 1 before
-    /// `x` on server 2, and many others do the opposite. Each group fills the queue that the other group needs second.
-    /// Every caller would give way before it reached the head of that queue, and none would ever finish. So the hold
-    /// time starts again whenever the busy namesake has a new holder. A caller thus keeps its members while that queue
-    /// moves, which lets one group win.
+    /// It normally returns after `hold_time`. But if `busy` is a namesake of a kept member, the hold time starts again
+    /// whenever `busy` has a new holder.
+    ///
+    /// The reason is that processes may sort namesakes differently. Suppose that many lock `x` on server 1 before `x`
+    /// on server 2, and many others do the opposite. Each group fills the queue that the other needs second. With a
+    /// fixed hold time, every caller would give way before it reached the head of that queue, and none would ever
+    /// finish. With the restart, a caller keeps its members as long as that queue moves, which lets one group win.
     async fn keep_for_hold_time(&mut self, busy: usize, hold_time: Duration) -> Result<(), Error> {
         let core = self.timeout.core;
         let mut holders = self.holders_of_namesake(busy).await?;
@@ -271,8 +289,9 @@ impl PartialSet<'_> {
     async fn refresh(&mut self) -> Result<(), Error> {
         let timeout = self.timeout;
         self.drop_lost()?;
-        // A lease may be so short that it expires during every refresh, and the set would never be complete. So if the
-        // last refresh lost a member, and the caller has all members again, it skips this refresh.
+        // A lease may be shorter than a refresh takes. Each refresh would then lose a member, the caller would acquire
+        // it again, and the call would never end. So if the last refresh lost a member, and the caller has all members
+        // again, it skips the refresh and finishes.
         let is_futile = self.was_refresh_too_slow && self.kept.iter().all(Option::is_some);
         if is_futile || self.fresh_for() != Some(Duration::ZERO) {
             return Ok(());

@@ -1,11 +1,12 @@
 //! Acquires any one of several mutexes. This implements the handle in `object/any.rs`.
 //!
-//! The caller first tries a random name. If that is busy, the caller waits in that name's ordinary queue, which gives
-//! it the usual hand-offs and errors. Meanwhile a background [search](super::search) watches all the names, and the
-//! caller tries each one that the search finds free. The wait and these tries run side by side. The first grant from
-//! either ends the call, and cancels the other.
+//! A call first tries one of the names, chosen at random. If that name is busy, the rest depends on the call:
 //!
-//! A try does not wait. If its random name is busy, it reads the other names once, and tries those that are free.
+//! - A call that may wait (`wait_for_any`) joins that name's ordinary wait queue, so hand-offs and errors work as for a
+//!   single mutex. Meanwhile a background [search](super::search) watches all the names, and *offers* the caller those
+//!   that it finds free. The caller tries each offer while it stays in the queue. The first grant, from the queue or
+//!   from an offer, ends the call and cancels the other.
+//! - A call that does not wait (`try_others`) reads the other names once, and tries those that are free.
 
 use std::future::pending;
 use std::pin::pin;
@@ -22,18 +23,19 @@ use crate::error::Error;
 use crate::service::attempt::Request;
 use crate::service::wait_queue::WaitQueue;
 
-/// How long a caller first stays in a queue that does not move, before it changes to one that does.
+/// How long a caller waits in its first queue before it may change to a faster one. Each change doubles this time.
 ///
-/// A queue *moves* when its mutex becomes free or gets a new holder.
+/// The caller changes only from a queue that has not moved to one that has. A queue *moves* when its mutex becomes free
+/// or gets a new holder.
 const FIRST_STAY: Duration = Duration::from_secs(1);
 
 /// Acquires one of the mutexes, and returns its guard.
 ///
 /// The queues must be those of different mutexes of one keeper, and there must be at least one.
 pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) -> GuardResult {
-    // The server sometimes keeps a free mutex for other waiters, and gives a busy reply to requests with `will_wait`.
-    // The search offers a name only once each time that it finds it free, so the caller would miss it. The tries
-    // therefore go without that flag.
+    // The server sometimes keeps a free mutex for other waiters, as during the yield, and then gives a busy reply to
+    // requests with `will_wait`. The search offers a mutex only once each time that it finds it free, so a try with
+    // that flag would waste the offer. The flag is therefore cleared.
     let (first, request) = (
         &queues[0],
         &Request {
@@ -45,7 +47,7 @@ pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) ->
     let timeout = SetTimeout::start(&first.core, request.wait_timeout);
     let chosen = &queues[fastrand::usize(..queues.len())];
     let mut result = match timeout.try_for(chosen, request).await {
-        // The caller is willing to wait, has time left, and the error is retryable.
+        // `outlasts`: the error is retryable, as a busy reply is, and the caller is willing to wait and has time left.
         Err(error) if timeout.outlasts(&error) => wait_for_any(&timeout, queues, chosen, request).await,
         Err(Error::Busy { .. }) => try_others(&timeout, queues, chosen, request).await,
         result => result,
@@ -61,13 +63,14 @@ pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) ->
     if let (Err(Error::TimedOut { held_by, .. }), 2..) = (&mut result, queues.len()) {
         *held_by = None;
     }
-    // Count the call once in the metrics and the log.
+    // The single acquires above record nothing. Record the whole call once in the metrics and the log.
     let queue = result.as_ref().map_or(first, |guard| &guard.queue);
     queue.record(request.wait_timeout, timeout.waited(), result.as_deref());
     result
 }
 
-/// Continues a try whose first name was busy. It reads the other names, and tries those that are free, one at a time.
+/// Continues a call that does not wait, after its first name was busy. Reads the other names, and tries those that are
+/// free, one at a time.
 ///
 /// Names that could not be read are tried last.
 async fn try_others(
@@ -144,9 +147,10 @@ async fn wait_for_any(
             result = &mut offered => break result,
             () = timeout.core.sleep_until(since.plus(stay)) => {}
         }
-        // The chosen name may never be released. Other names may be handed straight to their queued waiters, so that
-        // the search never finds them free. The caller therefore changes to a queue that has moved, unless its own has
-        // moved too. It stays twice as long each time, so that it finally reaches the head of a queue.
+        // Staying in one queue could starve the caller. Its name may never be released, while the other names pass
+        // straight from one queued waiter to the next, so that the search never finds them free. So if the caller's
+        // queue has not moved during this stay, it changes to one that has. There it starts at the back, and needs time
+        // to reach the front. Each stay is therefore twice as long as the one before.
         if let Some(faster) = search.faster_than(chosen, since) {
             (chosen, stay) = (faster, stay.saturating_mul(2));
             waiting.set(timeout.wait_for(chosen, request));

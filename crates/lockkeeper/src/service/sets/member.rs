@@ -1,7 +1,8 @@
 //! One *member* of a set, that is, one of the objects that `all.rs` acquires together.
 //!
-//! [`SetMember`] defines the order in which all processes acquire members. [`KeptMember`] keeps the lease of an
-//! acquired member from running out while the caller waits for the others.
+//! All processes acquire the members in the same order, so that they cannot wait for each other in a circle.
+//! [`SetMember`] defines that order. [`KeptMember`] keeps the lease of an acquired member from running out while the
+//! caller waits for the others.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use crate::error::Error;
 use crate::service::attempt::Request;
 use crate::service::wait_queue::{GuardInner, WaitQueue};
 
-/// One object of a set. The set's wait timeout replaces that of the request.
+/// One object of a set, with the request that acquires it. The set's wait timeout replaces that of the request.
 #[derive(Clone, Debug)]
 pub(crate) struct SetMember {
     pub(crate) queue: Arc<WaitQueue>,
@@ -23,24 +24,26 @@ pub(crate) struct SetMember {
 impl SetMember {
     /// The member's position in the order that all processes follow.
     ///
-    /// Members are sorted by name, then by whether their store has sessions, and last by the addresses of their
-    /// servers.
+    /// Members are sorted by name. But a set may contain locks of several keepers, so two members can have the same
+    /// name on different servers. Those are sorted by whether their store has sessions, and last by the addresses of
+    /// their servers.
     pub(super) fn rank(&self) -> impl Ord {
-        // A URL may list its hosts in any order.
+        // Two processes may list the same hosts in different orders in their URLs, and must still get the same rank.
         let mut addresses = Vec::from_iter(self.queue.core.settings.servers.split([',', ' ']));
         addresses.sort_unstable();
         (self.portable_rank(), addresses)
     }
 
-    /// Whether two members are *namesakes*: they have the same name and kind of store, and differ only in their
-    /// servers.
+    /// Whether two members are *namesakes*: only the addresses of their servers decide their order.
     ///
-    /// Another process may know those servers by other addresses, and so may sort the two the other way round.
+    /// Another process may know those servers by other addresses, and so may sort the two the other way round. The
+    /// order then does not prevent a deadlock, so `all.rs` treats namesakes specially.
     pub(super) fn is_namesake_of(&self, other: &Self) -> bool {
         self.portable_rank() == other.portable_rank()
     }
 
-    /// The part of the rank that is the same in every process: the name as stored, and whether the store has sessions.
+    /// The part of the rank that is the same in every process: the name with the keeper's prefix, and whether the store
+    /// has sessions.
     fn portable_rank(&self) -> (&str, bool) {
         (self.queue.target.name.stored(), self.queue.target.is_in_session())
     }
@@ -60,9 +63,10 @@ impl SetMember {
 
 /// A member that the caller has acquired, but cannot use until it has the others.
 ///
-/// A *fixed lease* is not renewed, and the option `max_hold` limits a hold's total time. Both keep running during that
-/// wait, and little of it might be left for the caller's work. So the set *refreshes* the member, which starts both
-/// again. A member is *fresh* until a tenth of the shorter of the two is spent.
+/// A *fixed lease* is not renewed, and the option `max_hold` caps a hold's total time. Both keep running while the
+/// caller waits, so little might be left for its work. The set therefore *refreshes* the member, which restarts both.
+///
+/// A member is *fresh*, and needs no refresh, until a tenth of the shorter of the two durations is spent.
 pub(super) struct KeptMember {
     pub(super) guard: Arc<GuardInner>,
     /// When the member's lease and `max_hold` last began, on its keeper's clock.
@@ -88,7 +92,8 @@ impl KeptMember {
     pub(super) async fn refresh(&mut self) -> Result<(), Error> {
         if self.fresh_for().is_some() {
             let (hold, now) = (&self.guard.hold, self.guard.core().now());
-            // This only lifts the cap on the deadline. The confirmed extension then moves the deadline itself.
+            // `max_hold` caps the guard's deadline, and this call only moves that cap. The deadline itself moves when
+            // the server confirms the extension.
             hold.restart_max_hold(now);
             self.guard.extend(hold.spec().terms).await?;
             self.since = now;

@@ -2,6 +2,8 @@
 //!
 //! Both kinds of call use the ordinary wait queues of their objects, so no engine knows of sets. This file has what
 //! they share: [`SetTimeout`], which applies one wait timeout to many acquires.
+//!
+//! In this file, a *call* is the user's one call for the whole set, and an *acquire* is its request for one object.
 
 mod all;
 mod any;
@@ -31,7 +33,8 @@ struct SetTimeout<'a> {
     core: &'a Core,
     wait_timeout: WaitTimeout,
     started: Moment,
-    /// When the call times out. [`Moment::MAX`] for a try, and for a call without a wait timeout.
+    /// When the call times out. [`Moment::MAX`] for a call without a wait timeout, and for a try, whose acquires each
+    /// have the usual timeout of a try.
     deadline: Moment,
 }
 
@@ -86,12 +89,14 @@ impl<'a> SetTimeout<'a> {
     async fn acquire(&self, queue: &Arc<WaitQueue>, request: &Request, wait_timeout: WaitTimeout) -> GuardResult {
         let request = Request {
             wait_timeout,
-            // With `will_wait`, the server may give a busy reply while it keeps a free object for other waiters.
+            // `will_wait` makes the acquire accept a busy reply while the server keeps a free object for other waiters.
+            // It can be set even for a try, because a set first tries its objects, and waits for them afterwards.
             will_wait: request.will_wait || wait_timeout != WaitTimeout::Try,
             ..request.clone()
         };
-        // The retry deadline says when failed requests are no longer retried. It is on the clock of the queue's keeper,
-        // so the call's deadline is converted through the time that is left.
+        // The retry deadline says when the acquire stops retrying failed requests. It must not be later than the call's
+        // deadline. But it is on the clock of the queue's keeper, which may not be the clock of `self.core`. So the cap
+        // is `since`, which is the current time on the queue's clock, plus the time that the call has left.
         let mut retry_deadline = queue.core.settings.retry_deadline(wait_timeout, queue.core.now());
         if self.deadline < Moment::MAX {
             retry_deadline = retry_deadline.at_most(retry_deadline.since.plus(self.left()));
@@ -104,8 +109,11 @@ impl<'a> SetTimeout<'a> {
         result
     }
 
-    /// Whether the call continues after `error`: the error is retryable, and the caller is willing to wait and has time
-    /// left.
+    /// Whether the call should continue after an acquire has ended with `error`. All of this must be true:
+    ///
+    /// - The error is retryable, as a busy reply is.
+    /// - The call is not a try.
+    /// - Its wait timeout has not expired.
     fn outlasts(&self, error: &Error) -> bool {
         error.is_retryable() && self.wait_timeout != WaitTimeout::Try && !self.left().is_zero()
     }

@@ -14,8 +14,9 @@
 //! A name that is found free becomes an *offer*. One caller takes the offer, and tries to acquire that mutex. An offer
 //! reserves nothing, so another process may be faster.
 //!
-//! The search also notes when each name last *moved*: when it was found free, or with a new holder. A caller whose own
-//! queue does not move uses this to choose a better one.
+//! The search also notes when each name last *moved*: when it was found free, or with a new holder. A contended mutex
+//! may pass straight from one waiter to the next, so that it is never free and never offered. A caller whose own mutex
+//! does not move can then change to the queue of one that does (`Search::faster_than`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, Weak};
@@ -39,7 +40,8 @@ use crate::service::{Core, OnDrop, lock};
 /// Limits the reads that timers cause to 200 names a second.
 ///
 /// The names whose timers are due are read together in a *round*. The pause between two rounds is this time, multiplied
-/// by the number of all names in the search.
+/// by the number of all names in the search. For example, a search of 1,000 names has at most one round in five
+/// seconds. Reads after a signal do not wait for a round.
 const TIMER_PAUSE_PER_NAME: Duration = Duration::from_millis(5);
 
 /// How many names the task subscribes to at once, before it waits for the server's confirmations.
@@ -82,7 +84,8 @@ struct Offers {
 struct WatchedName {
     index: usize,
     subscription: Option<Subscription>,
-    /// The name's signal count from just before the last read. If the count differs, the name must be read again.
+    /// How many signals the name had received just before its last read. If `signals` returns more, the name may have
+    /// changed since, and must be read again.
     seen: u64,
     /// A number that changes with each new holder, from the last read that found the name busy. If the next read gives
     /// another number, the name has moved.
@@ -221,8 +224,8 @@ impl Offers {
         self.read(names.iter_mut().collect()).await;
         // Phase 2: subscribe to them in batches, and read each batch again.
         for batch in names.chunks_mut(SUBSCRIPTION_BATCH) {
-            // Subscribe only once more callers are waiting than there are offers. The offers so far may be enough for
-            // all.
+            // The names that were found free may already be enough for all callers, and subscribing would then be
+            // wasted. So go on only once more callers are waiting than there are offers.
             let is_needed = |idle: &usize| *idle > lock(&self.free).len();
             drop(self.idle.subscribe().wait_for(is_needed).await);
             let confirmations = batch.iter_mut().map(|name| {
@@ -247,7 +250,8 @@ impl Offers {
         let timer_pause = TIMER_PAUSE_PER_NAME * u32::try_from(names.len()).unwrap_or(u32::MAX);
         let mut next_round = core.now();
         loop {
-            // Sleep until any signal, or until the first name is due. Timers must also wait for the next round.
+            // Sleep until any signal arrives, or until the next round. That round begins when the first name is due,
+            // but not before `next_round`.
             let due = names.iter().map(|name| name.due).fold(Moment::MAX, Ord::min);
             let due = due.max(next_round);
             core.timeout_at(due, signals.next()).await;
@@ -255,7 +259,8 @@ impl Offers {
             if now >= due {
                 next_round = now.plus(timer_pause);
             }
-            // Read the names that had a signal. If a round of the timer has begun, also read those that are due.
+            // Read the names that had a signal. If a round has begun (`now >= due`), also read those whose timers are
+            // due.
             let is_stale = |name: &&mut WatchedName| name.signals() != name.seen || now >= due.max(name.due);
             let stale = names.iter_mut().filter(is_stale).collect();
             self.read(stale).await;
@@ -278,16 +283,17 @@ impl Offers {
             let name = &mut *names[position];
             let now = core.clock_now();
             let (index, channel) = (name.index, name.subscription.as_ref().map(Subscription::channel));
-            // Unless the name turns out to be busy, read it again soon, as a waiter without a subscription would. A
-            // free name may cause no further signal, whether another process acquires it or no caller uses the offer.
+            // `pause` is the time until the name is read again without a signal. It is short, unless the name turns out
+            // to be busy. Signals come from releases, so none tells the search what has become of a free name: another
+            // process may have acquired it, or it may still be free.
             let mut pause = settings.recheck_unsubscribed;
             lock(&self.unread).remove(&index);
             match found {
                 // The mutex is busy, so withdraw any offer of it.
                 Ok(Some(found)) => {
                     lock(&self.free).remove(&index);
-                    // If the engine does not identify the holder, the number of release messages shows a change of
-                    // holder.
+                    // Some engines give no `turn`. The number of release messages on the name's channel then takes its
+                    // place, because it also changes with each new holder.
                     let turn = found.turn.or(channel.map(|channel| channel.messages()));
                     if std::mem::replace(&mut name.turn, turn).is_some_and(|last| Some(last) != turn) {
                         self.moved[index].set(now);
@@ -302,8 +308,9 @@ impl Offers {
                     self.add(index);
                 }
                 Err(error) if error.is_transient() => drop(lock(&self.unread).insert(index, error)),
-                // The read may lack a permission that an acquire does not need. So offer the name, and let the attempt
-                // decide.
+                // The read has failed for a lasting reason. For example, the login may lack a permission that an
+                // acquire does not need. So offer the name anyway. The caller's attempt then either works or reports
+                // the error.
                 Err(_) => self.add(index),
             }
             name.due = now.plus(pause);

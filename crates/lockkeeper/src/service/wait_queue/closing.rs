@@ -2,8 +2,9 @@
 //!
 //! [`ClosingQueue`] fails the waiters of a closing keeper, releases its holds, and reports how that went.
 //!
-//! A queue is *withdrawing* when its last waiter has left, but the server may still have that waiter's queue entry or a
-//! grant for it. [`WithdrawalFlush`] keeps the process from exiting before that is cleaned up.
+//! A wait queue is *withdrawing* when its last waiter has left, but the clean-up on the server is not finished. The
+//! server may still list that waiter in its own queue, or may have granted it the lock. [`WithdrawalFlush`] keeps the
+//! process from exiting before that is cleaned up.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -15,12 +16,14 @@ use crate::error::LossReason;
 use crate::service::flush::Unflushed;
 use crate::service::{Core, lock};
 
-/// How often to check whether a queue's requests have ended. Polling spares every attempt the cost of a notification.
+/// How often the functions here check whether a queue's requests have ended.
+///
+/// They poll because such waits are rare, while a notification would add a cost to every attempt.
 const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Whether the last waiter has left, while the server may still have its queue entry or a grant for it.
+/// Whether the queue has no waiters, but may still have something to clean up on the server.
 ///
-/// That is so while the dispatcher or a direct attempt is still running, or a release is in flight.
+/// That is assumed while the dispatcher or a direct attempt is still running, or a release is in flight.
 fn is_withdrawing(state: &QueueState) -> bool {
     !state.has_waiters() && (state.is_attempting() || state.is_releasing())
 }
@@ -29,12 +32,13 @@ fn is_withdrawing(state: &QueueState) -> bool {
 ///
 /// On a store with sessions, an entry that was left behind would block other processes until its session expires.
 ///
-/// This value changes only while the queue's state is locked.
+/// Both fields change only while the queue's `QueueState` is locked, so they cannot get out of step.
 #[derive(Debug, Default)]
 pub(super) struct WithdrawalFlush {
     /// Whether `unflushed` may be set. Every event of the queue checks this, and a flag is cheaper than the mutex.
     is_pending: AtomicBool,
-    /// While this holds a value, the thread that created the value waits for it before it ends (`service/flush.rs`).
+    /// The registration with `service/flush.rs`. The thread that called `begin` waits at its end until this value is
+    /// dropped, or until the timeout for that wait has passed.
     unflushed: Mutex<Option<Unflushed>>,
 }
 
@@ -70,7 +74,7 @@ impl WaitQueue {
 #[derive(Clone)]
 pub(crate) struct ClosingQueue {
     queue: Arc<WaitQueue>,
-    /// Whether a release has been in flight at any time since the keeper began to close.
+    /// Whether a release has been in flight at any time since the keeper began to close. `outcome` needs it.
     has_released: bool,
 }
 
@@ -87,7 +91,8 @@ impl ClosingQueue {
                 has_released: false,
             })
             .collect();
-        // Keep only the queues that have a request in flight.
+        // Start the releases. `release_holds` returns false for a queue with no request in flight, which needs no
+        // further attention and is dropped.
         closing.retain_mut(Self::release_holds);
         closing
     }
@@ -109,8 +114,8 @@ impl ClosingQueue {
         match state.last_release {
             _ if state.is_attempting() || state.is_releasing() => ReleaseOutcome::Unconfirmed,
             Some(ReleaseOutcome::Unconfirmed) => ReleaseOutcome::Unconfirmed,
-            // `last_release` may be from before the keeper began to close. A success from that time must not be
-            // reported.
+            // Nothing was released while closing. `last_release` is then from an earlier, ordinary unlock, and its
+            // success must not be reported as a result of closing.
             _ if !self.has_released => ReleaseOutcome::NothingHeld,
             last => last.unwrap_or(ReleaseOutcome::Freed),
         }
@@ -120,7 +125,8 @@ impl ClosingQueue {
     fn release_holds(&mut self) -> bool {
         let queue = &self.queue;
         let now = queue.core.clock_now();
-        // `take_holds` counts a release as in flight for each hold, so `is_releasing` includes those that start below.
+        // `take_holds` already counts the release of each hold as in flight, although the loop below has yet to start
+        // it. So `is_releasing` is true if there are any holds.
         let (holds, is_attempting, is_releasing) =
             queue.update(|state| (state.take_holds(now), state.is_attempting(), state.is_releasing()));
         for hold in &holds {

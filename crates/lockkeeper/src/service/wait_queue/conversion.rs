@@ -28,8 +28,8 @@ impl GuardInner {
             return Err(lost(LossReason::Forked));
         }
         let mut conversion = Conversion::new(&guard, to);
-        // End the write hold in this process first, without a release. Otherwise a renewal that ran after the downgrade
-        // would report it as lost.
+        // Stop renewing the write hold first, without releasing it. Otherwise a renewal that ran after the downgrade
+        // would find the write hold gone, and report it as lost.
         guard.forget().map_err(lost)?;
         let error = match conversion.run().await {
             AttemptOutcome::Granted(grant) => return conversion.granted(grant).map_err(lost),
@@ -50,14 +50,16 @@ impl GuardInner {
         // Calls the upgrade off, and leaves the read hold as it was.
         let keep_reading = || {
             hold.is_converting.store(false, Ordering::Release);
-            // While `is_converting` is set, a renewal that finds the hold gone just stops renewing it. So put the hold
-            // on the renewal schedule again.
+            // An upgrade removes the read hold on the server. So while `is_converting` is set, a renewal that finds the
+            // hold gone reports no loss, and just stops renewing it. If that has happened, the hold must be put on the
+            // schedule again, so that the next renewal reports the loss.
             to.core.renewal.remove(hold);
             to.core.renewal.add(hold);
         };
         hold.is_converting.store(true, Ordering::Release);
-        // Another thread may re-enter the hold right now, which clones this `Arc`. With the two fences, either the
-        // check below sees its guard, or its call of `check_not_converting` sees the conversion.
+        // Another thread may re-enter the hold right now: it clones this `Arc`, and then calls `check_not_converting`.
+        // This thread has set the flag, and then checks for clones. The fence here and the one in that function make
+        // sure that at least one thread sees the other, so the two cannot both succeed.
         fence(Ordering::SeqCst);
         if Arc::strong_count(self) > 1 {
             keep_reading();
@@ -81,8 +83,8 @@ impl GuardInner {
                 _ => (error.effect, error.into_error("upgrading", &to.target)),
             },
         };
-        // If a request may have run, or may still run, the read hold cannot be trusted. Dropping `conversion` then
-        // revokes both owner ids.
+        // If a request of the upgrade may have run, or may still run, it may remove the read hold on the server. So
+        // that hold counts as lost, and dropping `conversion` revokes both owner ids.
         if effect == Effect::Possible || conversion.attempt.is_unresolved() {
             hold.lose(LossReason::GoneOnServer);
         } else {
@@ -122,12 +124,16 @@ struct Conversion<'a> {
 }
 
 impl<'a> Conversion<'a> {
-    /// Prepares an attempt with the lease of the old hold. If the option `max_hold` limits that hold's total time, the
-    /// new one gets the rest.
+    /// Prepares an attempt with the lease of the old hold.
+    ///
+    /// The option `max_hold` limits how long a hold may last in total. If the old hold has that option, the new one
+    /// gets only the time that is left, so that a conversion does not extend the limit.
     fn new(from: &'a GuardInner, to: &'a Arc<WaitQueue>) -> Self {
         let hold = &from.hold;
         // The new id is random, and not derived from the old one. Otherwise a conversion back would reuse the old id,
         // and a revocation of that id that is still running could end the new hold.
+        //
+        // Only the owner ids of a semaphore depend on the number of permits.
         let permits = 1;
         let owner = to.target.spec.owner_ids.next(&to.core.owners, permits);
         let mut spec = hold.spec().clone();
@@ -135,10 +141,10 @@ impl<'a> Conversion<'a> {
             (hold.max_deadline.get() < Moment::MAX).then(|| hold.max_deadline.get().since(to.core.clock_now()));
         let mut step = Acquire::new(&to.target, &owner, spec.terms.milliseconds);
         step.from = Some(hold.owner().clone());
-        // Count the step as a direct attempt, so that a closing keeper waits for it. `false`: other callers do not wait
-        // for its outcome.
+        // Count the step as a direct attempt, so that a closing keeper waits for it. The argument `false` says that
+        // other local callers need not wait for its outcome before they send their own attempts.
         lock(&to.state).begin_direct(false);
-        // A read-write lock has no local hand-off, so the lease needs no extra time for one.
+        // A fixed lease is lengthened by the time that local hand-offs may take. A read-write lock has none.
         let handoff_time = Duration::ZERO;
         Self {
             from,
@@ -153,7 +159,8 @@ impl<'a> Conversion<'a> {
         let core = &self.to.core;
         let deadline = self.from.hold.deadline();
         let until = core.clock_now().plus(core.settings.unreachable_after).min(deadline);
-        // An upgrade must not overtake the release of another reader of this process, or it would find the lock busy.
+        // Another reader of this process may have dropped its guard, whose release is still on its way. Wait for such
+        // releases, or an upgrade could overtake them and find the lock busy.
         core.timeout_at(until, core.releases_settled(&self.to.target)).await;
         let retry_deadline = RetryDeadline::until(until, core.clock_now());
         self.attempt.run(core, ConnectionKind::Foreground, retry_deadline).await
@@ -163,8 +170,8 @@ impl<'a> Conversion<'a> {
     fn granted(&mut self, grant: Grant) -> Result<Arc<GuardInner>, LossReason> {
         let guard = self.to.guard_of(grant).ok_or(LossReason::DeadlinePassed)?;
         self.is_resolved = true;
-        // If a request from the old hold's own acquire is still unanswered, it could acquire the lock again under the
-        // old owner id.
+        // The old hold's own acquire may have been retried, with one of its requests still unanswered. If that request
+        // arrived now, it would acquire the lock again under the old owner id. So revoke that id.
         if self.from.hold.grant.attempt.is_unresolved() {
             self.from.queue.revoke_hold(&self.from.hold);
         }
@@ -178,7 +185,8 @@ impl Drop for Conversion<'_> {
         self.to.update(|state| state.end_direct(false));
         if !self.is_resolved {
             self.to.revoke(&self.attempt);
-            // The background release reports its reply to the queue, which must count it as in flight first.
+            // Release the old hold too. Its queue counts the releases in flight, and `release_in_background` only
+            // lowers that count when it ends. So raise the count first.
             self.from.queue.begin_release();
             self.from.queue.release_in_background(&self.from.hold);
         }

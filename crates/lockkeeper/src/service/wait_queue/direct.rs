@@ -1,8 +1,10 @@
 //! The direct attempt: an acquire that the caller sends from its own future.
 //!
 //! This is the path of an uncontended call. It avoids the dispatcher, and so a switch to the keeper's thread. The
-//! queue's state allows it for a caller that has no other local caller ahead of it, and for a try that needs the
-//! server's reply.
+//! queue's state machine chooses it for two kinds of caller:
+//!
+//! - One that has no other local caller ahead of it.
+//! - A try, unless this process already knows that the lock is busy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +22,14 @@ impl WaitQueue {
     /// Makes a direct attempt. If the attempt is not granted, a caller that is willing to wait becomes the head of the
     /// queue.
     ///
-    /// `first` says that the caller found the queue of a mutex idle, so that later callers wait for the outcome of this
-    /// attempt. `retry_deadline` says when failed requests are no longer retried.
+    /// `first` is true if the object is a mutex that no other local caller holds or awaits. Callers that arrive later
+    /// then wait for the outcome of this attempt. `started` is when the call began, and `retry_deadline` says when
+    /// failed requests are no longer retried.
     ///
-    /// Returns `None` if the caller must start over: the grant had expired on arrival, or the caller was polled too
-    /// late to use the guard that it got in the queue.
+    /// Returns `None` if the caller must start over, which happens in two cases:
+    ///
+    /// - The reply took so long that the grant had expired when it arrived.
+    /// - The caller was given a guard while it was queued, but its future was polled too late to use that guard.
     pub(super) async fn attempt_directly(
         self: &Arc<Self>,
         request: &Request,
@@ -34,19 +39,26 @@ impl WaitQueue {
     ) -> Result<Option<Arc<GuardInner>>, Error> {
         let (core, settings) = (&self.core, &self.core.settings);
         let waits = request.wait_timeout != WaitTimeout::Try;
-        // A direct attempt reserves no fencing tokens for local hand-offs.
+        // Only the dispatcher reserves extra fencing tokens for local hand-offs. This attempt needs one, for its own
+        // guard.
         let tokens = 1;
         let mut attempt = Attempt::new(core, &self.target, request, tokens);
-        // For most objects, the first request already says that the caller will wait, so that the server can record it.
-        // An ordinary mutex on Redis is the exception, because a remote hand-off needs a subscription. There the
-        // dispatcher asks for the queue entry later, once it has subscribed. (`keeps_entries` is true if the server
-        // keeps a record for each waiter, as a store with sessions does even for that mutex.)
+        // If the object turns out to be busy, should this request also record the caller as a waiter on the server?
+        // Usually yes, with one exception: a mutex on Redis whose local callers share one hold (`hands_off_locally`).
+        // Its entry stands for the whole process, and a release drops that entry unless the process is subscribed. So
+        // the dispatcher asks for the entry later, once it has subscribed.
+        //
+        // On a store with sessions, even that mutex has an entry for each waiter (`keeps_entries`), which needs no
+        // subscription.
         if waits && (self.target.keeps_entries() || !self.target.hands_off_locally()) {
             attempt.request_entry(settings, started);
         }
-        // A waiter of a fair mutex lets a release grant the lock to it directly. It needs signals for that, so it must
-        // not be polling. `allows_handoff` leaves out an occasional caller, so that the lock is sometimes free for
-        // other libraries.
+        // A waiter of a fair mutex on Redis (`queues_each_caller`) may accept a remote hand-off, in which a release
+        // grants it the lock directly. Two kinds of waiter do not:
+        //
+        // - One for which the user has chosen polling, because it would not get the signal of the grant.
+        // - An occasional one that `allows_handoff` picks. The lock is briefly free when its turn comes, which gives a
+        //   chance to clients outside the queue.
         if waits
             && self.target.queues_each_caller()
             && request.polling.is_none()
@@ -56,12 +68,14 @@ impl WaitQueue {
             attempt.accept_fair_handoff(settings);
         }
         let attempt = Arc::new(attempt);
-        // The caller may drop this future at any await. These two closures then clean up.
+        // The caller may drop this future at any await. `end_direct` then tells the queue that the attempt is over, and
+        // `revoke` releases whatever the server may have granted.
         let end_direct = OnDrop::new(|| self.update(|state| state.end_direct(first)));
         let revoke = OnDrop::new(|| self.revoke_in_order(&attempt));
         let outcome = self.send_directly(&attempt, first, retry_deadline).await;
         let reply = match outcome {
-            // If the grant has already expired, there is no guard, and `revoke` stays armed to release it.
+            // `guard_of` returns `None` if the grant has already expired. `revoke` is then not disarmed, so it runs on
+            // return and releases the lock.
             AttemptOutcome::Granted(grant) => return Ok(self.guard_of(grant).inspect(|_| revoke.disarm())),
             AttemptOutcome::Busy(busy) => Ok(busy),
             AttemptOutcome::Failed(failures) => Err(failures),
@@ -80,10 +94,12 @@ impl WaitQueue {
             reply => self.update(|state| {
                 core.check_open()?;
                 let waiter = state.enqueue_first(request, started)?;
-                // If the attempt has left an entry in the server's queue, the dispatcher continues with it.
+                // If the attempt has left an entry in the server's queue, the dispatcher's requests reuse it, so that
+                // the caller keeps its position there.
                 state.keep_entry(&attempt);
                 match reply {
-                    // `None`: there was no subscription yet, so there is no count of signals to wait on.
+                    // `None` says that the request was sent without a subscription, so a release may have gone
+                    // unnoticed. The dispatcher therefore subscribes and retries without a pause.
                     Ok(busy) => state.found_busy(&waiter, busy, None, settings, now),
                     Err(failures) => state.failed(&waiter, failures, settings, now),
                 }
@@ -106,8 +122,9 @@ impl WaitQueue {
     ) -> AttemptOutcome {
         let (core, name) = (&self.core, &self.target.name);
         let server = core.server_of(name);
-        // The first caller of an idle mutex skips the wait, unless too many revocations are pending (the *backlog*), or
-        // a release of this name is in flight.
+        // `admitted` below lists what an attempt may have to wait for. The `first` caller of a mutex skips it, unless
+        // there is a backlog of revocations, or a release of this name is in flight. The wait fails if the server stays
+        // silent until the retry deadline.
         if !first || server.is_backlogged() || core.releases.includes(name) {
             let admitted =
                 core.wait_while_answered(name, "reply to a release", &mut retry_deadline, self.admitted(&server));
@@ -115,22 +132,23 @@ impl WaitQueue {
                 return AttemptOutcome::Failed(failures);
             }
         }
-        // A slot counts against the limit on requests in flight from callers' futures.
+        // Only a limited number of direct requests may be in flight, and each holds a *slot* until it ends.
         match server.direct_slot() {
             Some(_slot) => attempt.run(core, ConnectionKind::Foreground, retry_deadline).await,
             None => Box::pin(self.run_as_overflow(attempt, retry_deadline)).await,
         }
     }
 
-    /// Waits until a direct attempt may be sent: after a backlog of revocations, earlier releases, and any pause in
-    /// which this process leaves the lock to others.
+    /// Waits until a direct attempt may be sent.
     async fn admitted(self: &Arc<Self>, server: &ServerTraffic) {
+        // Each abandoned acquire leaves a revocation to send. Wait if too many are pending (the *backlog*), or callers
+        // that give up and retry in a loop could create them faster than they finish.
         server.has_room().await;
         // An earlier release of this process may be on another connection. An attempt that overtook it would find the
         // lock busy.
         self.core.releases_settled(&self.target).await;
-        // A caller that locks a mutex again and again must not starve other processes. So after a long series of
-        // grants, the queue's state imposes a short pause.
+        // A process that locks a mutex (`has_one_hold`) again and again must not starve other processes. So after a
+        // long series of grants it pauses briefly, until the time that `yields_until` returns.
         while self.target.spec.has_one_hold()
             && let Some(until) = self.update(|state| state.yields_until(self.core.clock_now()))
         {
@@ -147,8 +165,9 @@ impl WaitQueue {
         let (core, queued) = (Arc::clone(&self.core), Arc::clone(attempt));
         let work = async move { queued.run_in_turn(&core, RequestClass::Call, retry_deadline).await };
         let (queue, attempt) = (Arc::clone(self), Arc::clone(attempt));
-        // This runs if the grant arrives just after the caller was cancelled. The caller's own revocation may have come
-        // too early to find anything to undo.
+        // The attempt runs on another thread, so its grant can arrive just as the caller is cancelled. The caller's own
+        // revocation may then have come too early to find anything to undo. `overflow` passes such an unclaimed outcome
+        // to this closure, which releases the lock.
         let revoke = move |outcome| {
             if let AttemptOutcome::Granted(_) = outcome {
                 queue.revoke(&attempt);

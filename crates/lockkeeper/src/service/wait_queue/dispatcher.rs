@@ -4,12 +4,18 @@
 //! or sleeps. A grant comes from an attempt or from a remote hand-off, and goes to the waiter that is the head at that
 //! time. The dispatcher starts with the first waiter, and stops when the queue is empty.
 //!
-//! It runs on the keeper's executor. If the head sent its own requests, a caller that is not polled, or whose runtime
-//! has ended, would block all waiters behind it.
+//! It runs on the keeper's thread. If the head sent its own requests, a caller whose future is not polled, or whose
+//! runtime has ended, would block all waiters behind it.
 //!
-//! A *queue entry* is a waiter's record in the queue on the server. It belongs to the owner id of one attempt, so the
-//! dispatcher sends that attempt again to keep the position. A *notice* is a message about a remote hand-off. A
-//! subscription is *live* once the server has confirmed it.
+//! This file uses these terms:
+//!
+//! - An *attempt* is an acquire step with an owner id of its own (`service/attempt/`).
+//! - A *queue entry* represents a waiter in the queue on the server. It belongs to the owner id of one attempt. So
+//!   after a busy reply the dispatcher keeps that attempt and sends it again, because a new one would lose the
+//!   position.
+//! - A *notice* is a message about a remote hand-off.
+//! - A subscription is *live* once the server has confirmed it.
+//! - A waiter *polls* when it retries on a timer, and not because of a signal.
 
 use std::future::pending;
 use std::pin::pin;
@@ -33,8 +39,7 @@ use crate::service::traffic::RequestClass;
 use crate::service::waiting::confirmation;
 use crate::service::{OnDrop, lock};
 
-/// The time for one request to reach the server. A waiter that polls adds it when it tells the server how soon its next
-/// poll will come.
+/// The time that a poll is allowed for reaching the server. It is part of `polls_for` (see `attempt_for`).
 const POLL_ALLOWANCE: Duration = Duration::from_millis(100);
 
 /// A process is *starving* if it finds the object busy for this long, although there are releases meanwhile.
@@ -44,8 +49,9 @@ const STARVING_AFTER: Duration = Duration::from_secs(1);
 
 /// After starving for this long, a process reports a random waiting time instead of the true one.
 ///
-/// The server gives the priority to the longest wait. But the oldest process may never be able to use its turn, because
-/// it is too far away or wants too many permits. Random times let the priority move among the processes.
+/// The server gives the priority to the longest wait. But the process that has waited longest may never be able to use
+/// its turn, because its requests arrive too late or it wants too many permits. With true times, it would keep the
+/// priority forever. Random times act like drawing lots, and let the priority move among the processes.
 const LOTS_AFTER: Duration = Duration::from_secs(10);
 
 /// Spawns the dispatcher of a queue.
@@ -69,11 +75,15 @@ struct Dispatcher {
     subscription: Option<Subscription>,
     /// The subscription to the *process channel*, on which the server announces remote hand-offs to this process.
     handoff_subscription: Option<Subscription>,
-    /// The signal count of the process channel when it was last read.
+    /// How many signals the channel for notices had received when `read_handoffs` last ran. A higher count ends a
+    /// pause.
     handoffs_seen: u64,
-    /// Whether a hand-off has arrived, even one that a request must confirm.
+    /// Whether the notice of a remote hand-off has arrived, even if the grant could not be used without a request.
     was_handed_off: bool,
-    /// For a fair mutex: the waiter's position among the waiters of this process, of which only the first polls.
+    /// For a fair mutex: this waiter's position among the waiters of this process.
+    ///
+    /// Each caller of a fair mutex has a queue and a dispatcher of its own. Only the first of them polls, because the
+    /// others cannot be next (`poll_order.rs`).
     position: Option<PollPosition>,
     /// The random id with which this dispatcher asks the server for priority.
     starving_id: Option<u32>,
@@ -95,10 +105,11 @@ impl Dispatcher {
             let answered = queue.core.last_answer(&queue.target.name);
             match queue.update_at(now, |state| state.next(&queue.core.settings, answered, now)) {
                 DispatcherStep::Stop(None) => return,
-                // The last waiter has left a queue entry behind. `in_order` reports the reply to the queue, so that its
-                // next acquire does not overtake this release.
+                // The last waiter has left, but its queue entry is still on the server, so revoke it. With `in_order`,
+                // the queue's next acquire waits for the reply to that release, and so cannot overtake it.
                 DispatcherStep::Stop(Some(entry)) => return Revocation::of_attempt(&queue, &entry).in_order().start(),
-                // The waiter's future was not polled in time. Dropping its guard hands the lock off or releases it.
+                // A waiter was given a guard, but its future has not been polled in time to pick it up. Take the guard
+                // back, so that the others need not wait. Dropping it hands the lock off or releases it.
                 DispatcherStep::TakeBack(waiter) => {
                     if let Some(guard) = waiter.take_back(now) {
                         tracing::debug!(name = %queue.target.name, "taking back a guard that was not picked up");
@@ -133,8 +144,8 @@ impl Dispatcher {
                 None => pending().await,
             }
         };
-        // Only the loss of the hold ends the pause, and not its release. The dispatcher could not send anything before
-        // the reply to that release, which wakes it anyway. Waking it earlier would only delay the release.
+        // `hold` is the current hold of a local caller. Its loss ends the pause, but its release does not. The next
+        // acquire must wait for the reply to that release, and that reply wakes the dispatcher anyway.
         let hold_lost = async {
             let Some(hold) = hold else { return pending().await };
             hold.marked_lost().await;
@@ -151,8 +162,8 @@ impl Dispatcher {
 
     /// Makes the attempt for the head, and at the same time one for each of `followers` waiters behind it.
     ///
-    /// Only a semaphore has followers. Each grant is used as soon as it arrives. `block` is the number of fencing
-    /// tokens that the head's attempt reserves.
+    /// Only a semaphore has followers, because it can serve several waiters at once. Each grant is used as soon as it
+    /// arrives. `block` is the number of fencing tokens that the head's attempt reserves.
     async fn attempt_with_followers(&mut self, waiter: &Arc<LocalWaiter>, block: u32, followers: usize) {
         let queue = Arc::clone(&self.queue);
         let followers = join_all((0..followers).map(|_| queue.attempt_for_follower(&waiter.request)));
@@ -171,7 +182,8 @@ impl Dispatcher {
         let attempt = self.attempt_for(waiter, block);
         *lock(&attempt.starving) = self.starving();
         let (queue, core) = (&self.queue, &self.queue.core);
-        // Read the signal count before sending, so that a signal which overtakes the reply is not missed.
+        // Read the signal count before sending, so that a signal which overtakes the reply is not missed. `seen` needs
+        // to know of the queue entry, because the start of a yield does not wake a waiter that has one.
         let subscription = self.subscription.as_ref();
         let seen = subscription.map(|subscription| subscription.channel().seen(attempt.has_entry()));
         let retry_deadline = lock(&queue.state).retry_deadline(&waiter.request, &core.settings, core.clock_now());
@@ -202,7 +214,8 @@ impl Dispatcher {
         match outcome {
             AttemptOutcome::Granted(grant) => self.granted(grant, now),
             AttemptOutcome::Busy(mut busy) => queue.update(|state| {
-                // Keep the attempt for the next request if it has a queue entry. Otherwise revoke it if necessary.
+                // `keep_entry` keeps an attempt with a queue entry for the next request. It revokes any other attempt
+                // that may have left something on the server.
                 let is_kept = state.keep_entry(&attempt);
                 if let Some(again) = self.next_entry_ms(&attempt, is_kept) {
                     busy.retry_after = Some(busy.retry_after.map_or(again, |sooner| sooner.min(again)));
@@ -218,18 +231,21 @@ impl Dispatcher {
         }
     }
 
-    /// After a busy reply: the milliseconds until the queue entry for a remote hand-off must be refreshed or requested.
+    /// After a busy reply: within how many milliseconds the next attempt is due for the sake of the queue entry.
     ///
-    /// `is_kept` says whether the attempt has kept its entry. A result of 1 means at once. Returns `None` if the waiter
-    /// uses no such entry.
+    /// With remote hand-offs, a waiter without an entry must get one soon. A waiter with an entry must still poll, in
+    /// case the lock was handed off to a process that never reacts. Returns 1 for "at once", and `None` if the waiter
+    /// does not use remote hand-offs.
+    ///
+    /// `is_kept` is false if the attempt was revoked, and its entry with it.
     fn next_entry_ms(&self, attempt: &Attempt, is_kept: bool) -> Option<u64> {
         if self.queue.target.hands_off_remotely() && attempt.has_entry() {
             // A revoked queue entry is replaced at once.
             return Some(if is_kept { attempt.retry_after_ms() } else { 1 });
         }
-        // The attempt asked for no entry, because a subscription was not yet confirmed. That may have been the process
-        // channel, while the lock's channel was already live for another caller. Ask for an entry as soon as both are
-        // live.
+        // The attempt asked for no entry. That needs two live subscriptions, to the lock's channel and to the process
+        // channel, and one of them was not live yet. Ask for an entry at once if both are live by now, and otherwise
+        // check again soon.
         self.handoff_subscription.as_ref()?;
         let unsubscribed = whole_milliseconds(self.queue.core.settings.recheck_unsubscribed);
         Some(if self.is_subscribed() { 1 } else { unsubscribed })
@@ -237,8 +253,9 @@ impl Dispatcher {
 
     /// Suspends the polling of a fair waiter that is not the first of its process.
     fn leave_polling_to_first(&self, state: &mut QueueState, seen: Option<Seen>) {
-        // The first waiter may leave at this moment. To resume this waiter's polling, it must lock `state`, which the
-        // caller has locked. So the polling is resumed only after it is suspended here, and the wake-up is not lost.
+        // The first waiter may be leaving at this moment, which makes this one the first and must resume its polling.
+        // That wake-up cannot be lost. Resuming needs the lock on `state`, which the caller of this function holds. So
+        // it happens only after the polling has been suspended here.
         if let Some(seen) = seen.filter(|_| self.position.as_ref().is_some_and(|own| !own.is_first())) {
             state.suspend_polling(seen);
         }
@@ -259,8 +276,8 @@ impl Dispatcher {
         let may_enqueue = !queue.target.hands_off_remotely() || (gets_signals && self.handoff_subscription.is_some());
         if let Some(entry) = queue.update(QueueState::take_entry) {
             if may_enqueue && entry.suits(request, block) {
-                // A grant's deadline counts from the attempt's first request. The earlier requests found the object
-                // busy, so forget them, or a long wait would shorten the hold.
+                // A grant's deadline counts from the attempt's first request. The earlier requests were not granted, so
+                // forget them. Otherwise a waiter that had waited 20 seconds would have only 10 left of a lease of 30.
                 entry.step.requests.forget_answered();
                 return entry;
             }
@@ -270,15 +287,18 @@ impl Dispatcher {
         if may_enqueue {
             attempt.request_entry(&queue.core.settings, waiter.since);
         }
-        // A waiter that depends on polling tells the server so. Releases then occasionally leave the lock free for it,
-        // which is a yield. `polls_for` says how long the server counts on this waiter, and covers two pauses and one
-        // request.
+        // A waiter that depends on polling tells the server so, once it has found the lock busy. Releases then
+        // occasionally leave the lock free for it, which is a yield. The server does that for `polls_for` milliseconds,
+        // which covers two pauses between polls and the way of one request.
         let busy_since = lock(&queue.state).busy_since();
         if let Some((since, pause)) = busy_since.zip(self.poll_pause(request, gets_signals)) {
             attempt.step.polls_for = whole_milliseconds(pause.saturating_mul(2).saturating_add(POLL_ALLOWANCE));
             // With `yields`, the waiter gets a busy reply during a yield. But a yield is meant for waiters that poll,
-            // so they normally clear the flag. The exception is a process that has only just begun to wait: its own
-            // release may have started the yield, and it must leave the lock to the others.
+            // so they normally clear the flag. It is set in two cases:
+            //
+            // - The waiter gets signals, and polls only because other libraries release without one.
+            // - The process has only just begun to wait. Its own release may have started the yield, so it must leave
+            //   the lock to the others.
             attempt.step.yields =
                 gets_signals || queue.core.clock_now().since(since) < Duration::from_micros(MAX_YIELD_US);
         }
@@ -361,10 +381,11 @@ impl Dispatcher {
         let mut state = lock(&self.queue.state);
         let channel = subscription.channel();
         state.subscribed(topic, channel);
-        // A waiter normally retries after subscribing, because it may have missed a signal. A fair waiter behind
-        // another local waiter cannot have missed its turn, so it skips that request. This does not apply on a store
-        // with sessions, where `queues_each_caller` is false. There the waiter does retry, because it may have missed
-        // the loss of its entry.
+        // A waiter normally retries after subscribing, because it may have missed a signal. On Redis, a fair waiter
+        // behind another local waiter cannot have missed its turn. So it skips that request, and sleeps until a signal.
+        //
+        // On a store with sessions, `queues_each_caller` is false. There even such a waiter retries, because it may
+        // have missed the signal that its entry was lost.
         if target.queues_each_caller() && channel.messages() == 0 {
             let has_entry = true;
             self.leave_polling_to_first(&mut state, Some(channel.seen(has_entry)));
@@ -375,8 +396,10 @@ impl Dispatcher {
 }
 
 impl WaitQueue {
-    /// Waits until the queue has no waiters. Only the dispatcher calls this, because it consumes the dispatcher's
-    /// wake-ups.
+    /// Waits until the queue has no waiters.
+    ///
+    /// Only the dispatcher may call this. It waits on `changed`, so any other caller would take away notifications that
+    /// are meant for the dispatcher.
     async fn empties(&self) {
         while lock(&self.state).has_waiters() {
             self.changed.notified().await;
@@ -390,6 +413,8 @@ impl WaitQueue {
             // The grant had expired when it arrived.
             return self.revoke_in_order(&attempt);
         };
+        // `hand_off` gives a guard to the head. If no waiter can take one, release the lock again. If the hold has
+        // meanwhile been lost, revoke its owner id instead.
         if !self.hand_off(&hold, now) {
             let will_release = true;
             match self.end_hold(&hold, will_release, now) {
@@ -416,7 +441,8 @@ impl WaitQueue {
         if let AttemptOutcome::Granted(grant) = outcome {
             return self.serve_head(grant, self.core.now());
         }
-        // The number of followers grows with the consecutive grants, so start that count again.
+        // The more attempts in a row are granted, the more followers the next round gets. This one was not granted, so
+        // start that count again.
         lock(&self.state).end_grants_in_a_row();
         if attempt.needs_revocation() {
             self.revoke(&attempt);

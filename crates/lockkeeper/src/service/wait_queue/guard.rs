@@ -75,8 +75,8 @@ impl GuardInner {
     /// Extends the lease to at least `terms` from now. Transient failures are retried until the hold's deadline.
     pub(crate) async fn extend(&self, terms: Terms) -> Result<(), Error> {
         let (hold, core) = (&self.hold, self.core());
-        // Make this keeper's process record outlive the new lease, so that an inspection can name the holder even after
-        // a crash.
+        // If this process crashes, an inspection names the holder from its process record. So make that record last
+        // longer than the new lease.
         core.own_record.cover(terms.milliseconds);
         let renewal = || hold.renew_step(terms.milliseconds);
         let retry_deadline = RetryDeadline::until(hold.deadline(), core.clock_now());
@@ -111,12 +111,16 @@ impl GuardInner {
         }
     }
 
-    /// The part of an unlock that precedes any request. Returns `None` if the caller must now send the release, and
-    /// `Some` if no release is needed.
+    /// The part of an unlock that needs no request.
+    ///
+    /// - `Ok(None)`: the hold has ended in this process, and the caller must send the release.
+    /// - `Ok(Some(_))`: no release is needed, and this is the result of the unlock.
+    /// - `Err(_)`: the hold was already lost. The caller sends nothing.
     fn unlock_locally(&self) -> Result<Option<Unlocked>, LossReason> {
         let (queue, hold) = (&self.queue, &self.hold);
         if !self.mark_ended() {
-            // The guard has already ended, as when it is dropped after `unlock` or `forget`.
+            // The guard is being dropped after `unlock` or `forget`. `drop` only checks for `None`, so the variant does
+            // not matter.
             return Ok(Some(Unlocked::StillHeld));
         }
         if !hold.is_of_this_process() {
@@ -128,7 +132,8 @@ impl GuardInner {
             queue.core.meters.count(Counted::LocalHandoff);
             return Ok(Some(Unlocked::HandedOff));
         }
-        // If the hold was already lost, its key may still exist on the server. So its owner id is revoked.
+        // `end_hold` fails if the hold was already lost. The server may still have the lock, because the deadline comes
+        // before the lease expires. A revocation in the background then frees it.
         let will_release = true;
         let ended = queue.end_hold(hold, will_release, now);
         ended.map(|()| None).inspect_err(|_| queue.revoke_hold(hold))
@@ -169,23 +174,27 @@ impl Drop for GuardInner {
 impl WaitQueue {
     /// Releases a hold that has ended locally, and waits for the reply.
     ///
-    /// The caller's future normally sends the release. A background revocation takes over if that request fails, if the
-    /// future is dropped, or if too many direct requests are in flight.
+    /// The caller's future normally sends the release itself, which is called a *direct* request. A revocation in the
+    /// background takes over in three cases:
+    ///
+    /// - The direct request fails.
+    /// - The future is dropped.
+    /// - Too many direct requests are in flight, so none is sent.
     async fn release(self: &Arc<Self>, hold: &Hold) -> Result<Unlocked, Error> {
         let (core, server) = (&self.core, self.core.server_of(&self.target.name));
-        // The caller does not wait past the deadline, when the lease expires anyway.
+        // The caller waits at most until the hold's deadline, because the lease expires soon after that anyway.
         let deadline = hold.deadline();
         let now = core.clock_now();
         let timeout = hold
             .request_timeout(core.settings.response_timeout)
             .min(deadline.since(now));
-        // This keeper's next attempts to acquire the name wait for this release, because one that overtook it would
-        // find the lock busy. They wait only until `overdue`, in case this future is never polled again. If it is
-        // polled, its request has ended well before then.
+        // Register the release, so that this keeper's next acquires of the name wait for it. An acquire that overtook
+        // it would find the lock busy. This future may never be polled again, so they wait only until `overdue`, a time
+        // well after the request's timeout.
         let overdue = now.plus(timeout + NO_REPLY_AFTER);
         let in_flight = core.releases.begin(&self.target, overdue);
-        // A slot counts against the limit on requests in flight. `Err(Some(_))` means that the request failed, and
-        // `Err(None)` that no slot was free, so nothing was sent.
+        // Each direct request in flight occupies one of a limited number of slots. `Err(Some(_))` means that the
+        // request failed, and `Err(None)` that no slot was free, so nothing was sent.
         let sent = match server.direct_slot() {
             Some(_slot) => self.release_directly(hold, timeout).await.map_err(Some),
             None => Err(None),
@@ -193,11 +202,12 @@ impl WaitQueue {
         let released = match sent {
             Ok(released) => released,
             Err(error) => {
+                // Start the revocation, and get a receiver for the first reply to its releases.
                 let first_reply = self.release_for_caller(hold, error.as_ref());
-                // The revocation has registered its own release for those attempts to wait for.
+                // The revocation has registered a release of its own, so later acquires keep waiting without this one.
                 drop(in_flight);
-                // The three layers: the deadline has not passed, the task has reported, and it got a reply from the
-                // server.
+                // From the outside in, the pattern requires that the deadline has not passed, that the revocation has
+                // sent a report, and that this report contains a reply of the server.
                 let Some(Ok(Some(released))) = core.timeout_at(deadline, first_reply).await else {
                     let detail = match error {
                         Some(error) => error.into_error("releasing", &self.target).to_string(),

@@ -5,15 +5,23 @@
 //! callers wait in the queue. One background task, the [`dispatcher`], then sends requests for the first waiter, the
 //! *head*.
 //!
-//! A process has at most one hold on an ordinary mutex, and its waiters send no requests while it has that hold. The
-//! hold moves from caller to caller by *local hand-off*, within the hand-off budget. For other objects, each caller
-//! gets its own hold.
+//! A process has at most one hold on an ordinary mutex, and its waiters send no requests while it has that hold. When a
+//! caller unlocks, the next waiter gets a new guard for the same hold (*local hand-off*), until the hand-off budget is
+//! used up. For most other objects, each caller gets its own hold.
+//!
+//! A waiter is given its guard while its future is asleep, and *picks it up* when that future is next polled. A guard
+//! that is not picked up in time is taken back, because the future may never be polled again.
 //!
 //! The queue in this module is in memory. Many objects also have a queue on the server, and a *queue entry* always
 //! means a waiter's record there.
 //!
-//! A call's *retry deadline* says when it stops retrying failed requests: at its wait timeout, or else once the server
-//! has been silent for too long. Its field `since` starts as the time of the call.
+//! A call's *retry deadline* says when it stops retrying failed requests. It has two bounds:
+//!
+//! - `deadline` is the end of the call's wait timeout, or `Moment::MAX` if there is none.
+//! - `silence` is how long the server may stay silent. The silence counts from `since`, which starts as the time of the
+//!   call.
+//!
+//! The method `end` returns the earlier of the two.
 //!
 //! [`state`] makes the decisions, without I/O. The other modules carry them out.
 
@@ -67,7 +75,8 @@ pub(crate) struct WaitQueue {
     state: Mutex<QueueState>,
     /// Wakes the dispatcher.
     changed: Notify,
-    /// Decides which waiter of a fair mutex polls the server. It is used only in the queue that all callers share.
+    /// Decides which waiter of a fair mutex polls the server. Those waiters each have a private `WaitQueue`, so they
+    /// all use this field of the object's shared one.
     poll_order: PollOrder,
     /// Delays the exit of the process while the server may still have an entry or a grant for a waiter that has left.
     withdrawal: WithdrawalFlush,
@@ -106,9 +115,9 @@ impl WaitQueue {
         retry_deadline: RetryDeadline,
     ) -> Result<Arc<GuardInner>, Error> {
         let span = tracing::debug_span!("acquire", name = %self.target.name);
-        // Readers and the waiters of a fair mutex do not wait for each other locally, because the server orders them.
-        // Each of them therefore gets a private queue, which no other caller uses. A try never waits in a queue, so it
-        // needs none.
+        // Usually all callers wait in this shared queue. But the readers of a read-write lock and the waiters of a fair
+        // mutex must not wait for each other locally, because the server orders them. Each of them therefore gets a
+        // private queue, which no other caller uses. A try does not wait, so it needs no private queue.
         let queue = if self.target.spec.has_local_queue() || request.wait_timeout == WaitTimeout::Try {
             Arc::clone(self)
         } else {
@@ -121,8 +130,8 @@ impl WaitQueue {
 
     /// Makes a direct attempt or waits in this queue, as the state decides.
     ///
-    /// The caller starts over if its grant had expired before it could use it, or if it did not pick up its guard in
-    /// time. A waiter *picks up* its guard when its future is next polled.
+    /// The caller starts over if it got a grant but no usable guard: the grant had expired when it arrived, or the
+    /// caller did not pick up its guard in time.
     async fn acquire_from(
         self: &Arc<Self>,
         request: &Request,
@@ -131,18 +140,23 @@ impl WaitQueue {
         let core = &self.core;
         let started = retry_deadline.since;
         let is_try = request.wait_timeout == WaitTimeout::Try;
-        // A try has no wait timeout, so it may start over only for as long as it would wait for a silent server.
+        // `deadline` is when the loop below stops starting over. A try has no wait timeout to bound that loop, so it
+        // gets the time for which it would wait for a silent server.
         let deadline = if is_try {
             retry_deadline.end()
         } else {
             retry_deadline.deadline
         };
+        // On a store with sessions, `prepare` returns a future if the session for this lease has yet to be opened.
         if is_try && let Some(opening) = core.engine.prepare(request.spec.terms.lease.duration()) {
             Box::pin(self.await_session(opening, &mut retry_deadline)).await?;
         }
         loop {
-            // `check_open` runs while the state is locked. A closing keeper fails only the waiters that are already
-            // queued, so no caller may join the queue after that. `since` is the latest reading of the clock.
+            // `since` was set to the current time at the call, or when the caller started over. Using it saves reading
+            // the clock again.
+            //
+            // A closing keeper fails only the waiters that are already queued, so a caller that joined later would be
+            // left waiting. `check_open` therefore runs under the same lock of the state as `arrive`.
             let now = retry_deadline.since;
             let guard = match self.update_at(now, |state| core.check_open().map(|()| state.arrive(request, now)))? {
                 Admission::Busy(time_left) => return Err(Error::busy(&self.target.name, time_left)),
@@ -167,8 +181,9 @@ impl WaitQueue {
 
     /// Waits until the session that a try needs is open.
     ///
-    /// Opening it takes several requests, which is more than a try has time for. So this wait has the retry deadline of
-    /// a call without a wait timeout. Afterwards the try's own `retry_deadline` starts again.
+    /// A try allows time for only one request, but opening a session takes several. So this wait tolerates as long a
+    /// silence as a call without a wait timeout does. Afterwards `retry_deadline.since` is reset, so that the try has
+    /// its full time for the acquire.
     async fn await_session(
         &self,
         opening: impl Future<Output = Result<(), StepError>>,
@@ -188,7 +203,8 @@ impl WaitQueue {
             Err(failures) if !failures.error.is_transient() || now >= retry_deadline.end() => {
                 Err(self.attempt_error(failures, retry_deadline.since, retry_deadline.deadline))
             }
-            // The session is open, or the error is transient and the try still has time for its own attempt.
+            // Go on to the acquire if the session is open. Also do so after a transient error if the try has time left,
+            // because the acquire can open the session too.
             _ => {
                 retry_deadline.since = now;
                 Ok(())
@@ -198,7 +214,8 @@ impl WaitQueue {
 
     /// Waits in the queue for a guard or an error, at most until `deadline`.
     ///
-    /// Returns `None` if the caller's future was polled too late, so that its guard was taken back or is already lost.
+    /// Returns `None` if the caller must start over, because it did not pick up its guard in time. The guard was then
+    /// taken back, or its hold is already lost.
     async fn wait(
         self: &Arc<Self>,
         waiter: &Arc<LocalWaiter>,
@@ -213,7 +230,8 @@ impl WaitQueue {
                 self.withdrawal.begin(state, &self.core);
             });
         });
-        // `cooperative` makes a task yield now and then even if its guard is always ready.
+        // With local hand-offs, the guard may be ready at every first poll, so a task that locks in a loop might never
+        // yield to the runtime. `cooperative` makes it yield now and then.
         let mut ready = poll_fn(|context| waiter.poll_ready(context));
         if deadline == Moment::MAX {
             cooperative(ready).await;
@@ -240,8 +258,11 @@ impl WaitQueue {
         Ok(guard.loss().is_none().then_some(guard))
     }
 
-    /// The error of a call that ends because its direct attempt failed. `deadline` is the call's wait timeout. A try
-    /// has one only as a part of a set of locks, and otherwise passes `Moment::MAX`.
+    /// The error of a call that ends because its direct attempt failed.
+    ///
+    /// `deadline` is the end of the call's wait timeout. If it has passed, the error is that of a call which ran out of
+    /// time, and otherwise that of the failed request. A try passes `Moment::MAX`, unless it is part of a call on a set
+    /// of locks, whose deadline then applies.
     fn attempt_error(&self, failures: FailureStreak, started: Moment, deadline: Moment) -> Error {
         if self.core.clock_now() >= deadline {
             let was_busy = false;
@@ -330,8 +351,10 @@ impl WaitQueue {
 
     /// Ends a hold in this process and stops its renewal. Fails with the reason if the hold was already lost.
     ///
-    /// If this succeeds with `will_release`, the caller must send the release. The dispatcher of a mutex waits for its
-    /// reply, because an acquire that overtook the release would find the lock busy.
+    /// `will_release` says that the caller intends to release the hold on the server. If this function then succeeds,
+    /// the release counts as in flight, and the caller must send it and report the reply with `released`. The
+    /// dispatcher of a mutex waits for that report, because an acquire that overtook the release would find the lock
+    /// busy.
     fn end_hold(self: &Arc<Self>, hold: &Arc<Hold>, will_release: bool, now: Moment) -> Result<(), LossReason> {
         let before = hold.state(now);
         let will_release = will_release && !matches!(before, HoldState::Lost(_));
@@ -370,10 +393,11 @@ impl WaitQueue {
         result
     }
 
-    /// Like [`update`](Self::update), for an event that checks at `now` whether the hold is lost.
+    /// Like [`update`](Self::update), for an event that needs to know whether the hold is lost at `now`.
     ///
-    /// That check marks an expired hold as lost, which wakes other tasks. No waker may run while the state is locked.
-    /// So this function marks such a hold first, with the state unlocked.
+    /// Asking a hold for its state has a side effect: if its deadline has passed, it is marked as lost, which wakes the
+    /// tasks that watch it. No waker may run while the queue's state is locked (see `run_commands`). So this function
+    /// first asks an expired hold with the state unlocked. When the event asks again, no task is left to wake.
     fn update_at<R>(self: &Arc<Self>, now: Moment, event: impl FnOnce(&mut QueueState) -> R) -> R {
         let mut state = lock(&self.state);
         while let Some(expired) = state.expired(now) {

@@ -1,14 +1,17 @@
 //! Lets one waiter of a fair mutex poll the server on behalf of its whole process.
 //!
-//! A fair mutex serves callers in their order of arrival. So each caller has its own entry on the server, its own
-//! channel for signals, and a private wait queue with a dispatcher. Signals can be lost, so waiters must also poll. If
-//! all of them did, a thousand waiters would send a thousand times the requests.
+//! A fair mutex serves callers in their order of arrival. So its local callers cannot be represented by one shared
+//! `WaitQueue`, as those of an ordinary mutex are. Each has its own entry on the server, its own channel for signals,
+//! and a *private* `WaitQueue`, whose dispatcher sends requests for this caller alone.
+//!
+//! Signals can be lost, so waiters must also poll. If all of them did, a thousand waiters would send a thousand times
+//! the requests.
 //!
 //! Only the earliest waiter of the process can be next, so only that one polls. The others sleep without a timer, until
 //! they get a signal or become the first. The [`PollOrder`] tracks which waiter is first.
 //!
-//! The order comes from *stamps*. A stamp is a number in a busy reply that orders the waiters like their entries on the
-//! server. On Redis it is the server's time.
+//! The local order must match that of the server's queue, so it comes from the server. The busy reply to the request
+//! that enqueues a waiter has a *stamp*, a number that is higher for later entries. On Redis it is the server's time.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -29,10 +32,11 @@ const FIRST_POLL_DELAY: Duration = Duration::from_millis(50);
 /// clients that poll outside the queue, such as Redisson's spin lock.
 const CALLERS_PER_FREE_LOCK: u32 = 32;
 
-/// Orders the waiters: the stamp at which the server queued a waiter, and the number of its caller to break ties.
+/// Orders the waiters: the stamp of a waiter's entry, and then the number that identifies its private queue, which
+/// keeps waiters with the same stamp apart.
 type PollKey = (u64, Option<u64>);
 
-/// The subscribed waiters of one process for one fair mutex.
+/// The waiters of one process for one fair mutex, in the order of their entries on the server.
 #[derive(Debug, Default)]
 pub(super) struct PollOrder {
     /// The private queue of each waiter, in the server's order.
@@ -48,9 +52,12 @@ impl PollOrder {
     }
 }
 
-/// One waiter's position in the [`PollOrder`]. When the first position is dropped, the next waiter starts to poll.
+/// One waiter's position in the [`PollOrder`].
+///
+/// Dropping it takes the waiter out of the order. If that waiter was the first, the next one starts to poll.
 pub(super) struct PollPosition {
-    /// The mutex's one queue that is not private to a caller. It owns the [`PollOrder`].
+    /// The `WaitQueue` that all local callers of this mutex have in common, beside their private ones. It owns the
+    /// [`PollOrder`].
     shared: Arc<WaitQueue>,
     key: PollKey,
     /// How soon after the drop the next waiter polls.
@@ -62,8 +69,9 @@ impl PollPosition {
     pub(super) fn new(queue: &Arc<WaitQueue>, stamp: u64) -> Self {
         let shared = queue.shared();
         let key = (stamp, queue.key.caller);
-        // On a store with sessions, the session keeps the entries alive. A poll there only makes up for a lost signal,
-        // so it can wait for the long interval `recheck`.
+        // On Redis, a waiter's polls also keep its entry from expiring, so the next waiter must start soon. On a store
+        // with sessions, the heartbeats do that. A poll there only makes up for a lost signal, so it can wait for the
+        // setting `recheck`, 30 seconds by default.
         let next_poll = if queue.target.is_in_session() {
             queue.core.settings.recheck
         } else {
@@ -75,8 +83,8 @@ impl PollPosition {
 
     /// Updates a waiter's position after a busy reply, on a store with sessions.
     ///
-    /// There each busy reply has the stamp of the waiter's entry. If the entry was lost and created again, the stamp
-    /// differs, and the waiter has moved to the back.
+    /// There each busy reply has the stamp of the waiter's entry. If that entry was lost and created again, it is at
+    /// the back of the server's queue, and has a higher stamp. The waiter then moves to the back here too.
     pub(super) fn follow_entry(position: &mut Option<Self>, queue: &Arc<WaitQueue>, stamp: Option<u64>) {
         let is_ordered = queue.target.is_in_session() && queue.target.spec.kind == ObjectKind::FairMutex;
         if is_ordered && position.as_ref().map(|own| own.key.0) != stamp {

@@ -1,7 +1,9 @@
 //! Finds the wait queue of an object, so that all handles of one name use the same queue.
 //!
-//! Handles, guards and tasks own the queues. The registry only points to them, and a queue removes itself when its
-//! last owner is gone. So a name that is no longer used takes no memory.
+//! Handles, guards and tasks own the queues, through an `Arc`. The registry has only weak references, and a queue
+//! removes its key when it is dropped. So a name that is no longer used takes no memory.
+//!
+//! An object has one *shared* queue in each keeper. Some waiters also get a *private* queue (see `WaitQueue::private`).
 
 use std::collections::hash_map::Entry;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +25,7 @@ use crate::service::{Core, lock};
 pub(super) struct QueueKey {
     spec: &'static ObjectSpec,
     name: Name,
-    /// The number of the caller that has this queue to itself, or `None` for the queue that all callers share.
+    /// `None` for the shared queue. Each private queue has a unique number here, which gives it a key of its own.
     pub(super) caller: Option<u64>,
 }
 
@@ -71,7 +73,10 @@ impl QueueRegistry {
         queue
     }
 
-    /// Forgets a dropped queue, unless a new queue has already taken its key.
+    /// Removes the key of a queue that is being dropped.
+    ///
+    /// Between the drop of the queue's last `Arc` and this call, another thread may have created a new queue under the
+    /// same key. So the key is removed only if its queue has no owner.
     fn remove(&self, key: &QueueKey) {
         if let Entry::Occupied(entry) = lock(&self.queues).entry(key.clone())
             && entry.get().strong_count() == 0
@@ -82,7 +87,9 @@ impl QueueRegistry {
 }
 
 impl Core {
-    /// The queue that all callers of an object share. A new queue's target is `adapted` to what the engine supports.
+    /// Returns the queue that all callers of an object share, and creates it if necessary.
+    ///
+    /// For a new queue, `adapted` asks the engine whether and how it supports the object, and notes that in the target.
     pub(crate) fn queue(self: &Arc<Self>, spec: &'static ObjectSpec, name: Name) -> Arc<WaitQueue> {
         let key = QueueKey::shared(spec, name);
         QueueRegistry::find_or_create(self, &key, || self.adapted(Target::new(spec, key.name.clone())))
@@ -92,8 +99,9 @@ impl Core {
 impl WaitQueue {
     /// Creates a private queue for the same object, which only one caller uses.
     ///
-    /// Each waiting reader of a read-write lock gets one, and so does each waiter of a fair mutex. The server orders
-    /// those callers, so they must not wait for each other in this process.
+    /// In a shared queue, only the first waiter sends requests. That does not suit a fair mutex, where each waiter
+    /// needs its own entry in the server's queue, or the readers of a read-write lock, which can all hold it at once.
+    /// So each such waiter gets a private queue.
     pub(super) fn private(&self) -> Arc<Self> {
         let key = QueueKey {
             caller: Some(self.core.queues.private_callers.fetch_add(1, Ordering::Relaxed)),
@@ -102,7 +110,8 @@ impl WaitQueue {
         QueueRegistry::find_or_create(&self.core, &key, || Arc::clone(&self.target))
     }
 
-    /// The shared queue of the same object.
+    /// The shared queue of the same object. The waiters in private queues use it to agree on which of them polls the
+    /// server (`poll_order.rs`).
     pub(super) fn shared(&self) -> Arc<Self> {
         let key = QueueKey::shared(self.key.spec, self.key.name.clone());
         QueueRegistry::find_or_create(&self.core, &key, || Arc::clone(&self.target))

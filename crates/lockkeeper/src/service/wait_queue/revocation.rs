@@ -5,12 +5,13 @@
 //! request can still run. A revoked owner id is never used again.
 //!
 //! Every background release is a [`Revocation`], including that of a dropped guard. Usually no request is unanswered,
-//! and the first reply is final. The methods of [`WaitQueue`] below start one for each situation. They differ mainly in
-//! whether the revocation is *in order*.
+//! and the first reply is final. The methods of [`WaitQueue`] below start one for each situation.
 //!
-//! An acquire that overtook a release of its own keeper would find the lock busy. So a direct attempt waits for the
-//! first request of a revocation. If the revocation is in order, the dispatcher of a mutex also waits, for the first
-//! reply.
+//! An acquire that overtook a release of its own keeper would find the lock busy. So later acquires of the name wait:
+//!
+//! - A direct attempt waits until the revocation's first request has ended, with or without a reply.
+//! - The dispatcher of a mutex waits for the first reply, but only if the revocation is *in order*. That is for
+//!   releases which free the lock for the next local waiter, such as that of an unlock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,9 +31,11 @@ use crate::service::meters::Counted;
 use crate::service::traffic::RequestClass;
 
 impl WaitQueue {
-    /// Takes over the release of an `unlock` call, and returns a receiver for the first reply.
+    /// Continues the release of an `unlock` call in the background, and returns a receiver for the first reply.
     ///
-    /// `failed` is the error of the caller's own request, or `None` if the caller has sent none.
+    /// An unlock normally sends its release from the caller's future. It comes here if that request has failed, with
+    /// the error in `failed`. `failed` is `None` if too many requests were in flight, so that the caller has sent
+    /// nothing.
     pub(super) fn release_for_caller(
         self: &Arc<Self>,
         hold: &Hold,
@@ -60,11 +63,12 @@ impl WaitQueue {
         Revocation::of_hold(self, hold).in_order().after_fault().start();
     }
 
-    /// Revokes the owner id of a hold whose release was answered, but is not final.
+    /// Continues a release that was answered, but is not final, because an earlier request may still run.
     pub(super) fn revoke_released(self: &Arc<Self>, hold: &Hold, answer: &Answer<Released>) {
         let mut revocation = Revocation::of_hold(self, hold).after_fault();
-        // If a majority of a quorum has released the lock, later acquires can succeed, and need not wait for this
-        // revocation. Otherwise each attempt after an unlock would wait for the slowest node.
+        // On a quorum, a release returns once a majority of the masters has replied, and the slower ones remain to be
+        // cleaned up. Later acquires can already succeed, so they need not wait for this revocation. If they did, each
+        // attempt after an unlock would wait for the slowest master.
         revocation.only_retries = answer.outvotes_leftovers;
         revocation.start();
     }
@@ -74,12 +78,13 @@ impl WaitQueue {
         Revocation::of_hold(self, hold).after_fault().start();
     }
 
-    /// Revokes the owner id of an attempt that was not granted.
+    /// Revokes the owner id of an attempt that has led to no hold. The dispatcher does not wait for it.
     pub(super) fn revoke(self: &Arc<Self>, attempt: &Attempt) {
         Revocation::of_attempt(self, attempt).start();
     }
 
-    /// Revokes the owner id of an attempt that may have been granted. The revocation is in order.
+    /// Like [`revoke`](Self::revoke), but the dispatcher waits for the first reply. This is for an attempt that the
+    /// server may have granted, such as one that was cancelled while its request was in flight.
     pub(super) fn revoke_in_order(self: &Arc<Self>, attempt: &Attempt) {
         self.begin_release();
         Revocation::of_attempt(self, attempt).in_order().start();
@@ -95,15 +100,17 @@ pub(super) struct Revocation {
     requests: Arc<InFlightRequests>,
     /// The hold's lease, which caps the timeout of each request.
     lease: Duration,
-    /// When the key has certainly expired, even if no release arrives. The revocation gives up then.
+    /// When the lock has certainly expired on the server, even if no release arrives. The revocation gives up then.
     expires: Moment,
-    /// Whether an unanswered release may have ended the hold.
+    /// Whether an earlier release without a reply may have ended the hold. If a later one then finds no hold, that does
+    /// not show that the lock was lost, and is reported as `Released::Unclear`.
     may_have_released: bool,
-    /// Whether the object is already available, and the revocation only cleans up slow nodes of a quorum.
+    /// Whether a majority of a quorum has already released the lock, so that only its slower masters remain.
     ///
-    /// No attempt and no other release then has to wait for this one.
+    /// The lock is then available. So no attempt, no other release and no exit of the process waits for this
+    /// revocation.
     only_retries: bool,
-    /// Whether the queue is waiting for the first reply.
+    /// Whether the revocation is in order, and has yet to report its first reply to the queue.
     queue_waits: bool,
     /// The `unlock` call that is waiting for the first reply.
     caller: Option<oneshot::Sender<Option<Released>>>,
@@ -139,18 +146,18 @@ impl Revocation {
         Self::new(queue, attempt, release, attempt.step.lease)
     }
 
-    /// Makes the revocation report its first reply to the queue, so that the queue's next attempt follows the release.
+    /// Puts the revocation *in order*: the dispatcher's next attempt waits for its first reply.
     ///
-    /// The queue must already count this release as in flight.
+    /// The caller must already have counted the release in the queue's state, as `begin_release` does. That count is
+    /// what stops the dispatcher, and the first reply lowers it again.
     pub(super) const fn in_order(mut self) -> Self {
         self.queue_waits = true;
         self
     }
 
-    /// Marks a release that follows a failure or a cancellation.
+    /// Marks a release that follows a failure or a cancellation, so that Redis runs the general script at once.
     ///
-    /// The lock may already be gone. Redis' cheap release does not handle that, so this release uses the general
-    /// script.
+    /// The cheap release for an uncontended mutex works only if the hold still exists, and here it may already be gone.
     const fn after_fault(mut self) -> Self {
         self.release.is_uncontended = false;
         self
@@ -158,8 +165,9 @@ impl Revocation {
 
     /// Starts the background task, unless no request of the owner id can have had an effect.
     pub(super) fn start(mut self) {
-        // Forbid further acquires under this owner id. If the caller runs outside tokio, its cancelled acquire may
-        // still be on its way to the keeper's thread, and must not be sent after this release.
+        // Forbid further acquires under this owner id. A caller outside tokio passes its acquire to the keeper's
+        // thread. If that caller was cancelled, the acquire may still be on its way there, and must not be sent after
+        // this release.
         self.requests.retire();
         if self.requests.had_no_effect() {
             // No request had an effect, so there is nothing to undo. The server may not even be reachable.
@@ -171,9 +179,11 @@ impl Revocation {
             self.unflushed = core.flush.begin();
         }
         let server = core.server_of(&self.release.target.name);
-        // Until its first request has ended, the revocation is registered in two places. Direct attempts on this name
-        // wait for it, and it never becomes overdue for them (`Moment::MAX`). It also counts in the server's backlog,
-        // which slows down new attempts if revocations pile up.
+        // Until its first request has ended, the revocation is registered in two places:
+        //
+        // - In `releases`, so that direct attempts on this name wait for it. `Moment::MAX` sets no end to that wait,
+        //   because the request has a timeout of its own.
+        // - In the server's *backlog* of revocations. If too many pile up there, new attempts have to wait.
         let register = || core.releases.begin(&self.release.target, Moment::MAX);
         let first = (!self.only_retries).then(|| (register(), server.add_to_backlog()));
         let task = FutureExt::boxed(async move {
@@ -190,9 +200,10 @@ impl Revocation {
                 core.sleep_until(again).await;
                 let server = core.server_of(&self.release.target.name);
                 let slot = if self.only_retries {
-                    // If a node of a quorum is silent, there are many of these retries, and each is slow. Each request
-                    // needs a slot, which limits the requests in flight. These use only spare slots of another class,
-                    // so that they delay no real release.
+                    // A *slot* is the permission to have one request in flight, and each class of requests has a
+                    // limited number. If a master of a quorum is silent, these retries are many and slow, and would
+                    // fill the slots for releases. So they take a slot of the class for ordinary calls, and only if one
+                    // is free.
                     server.free_slot(RequestClass::Call)
                 } else {
                     Some(server.slot(RequestClass::Release).await)
@@ -234,8 +245,10 @@ impl Revocation {
                 }));
                 self.only_retries = answer.outvotes_leftovers;
                 // `open_for` is how much longer an earlier request may still run. It is `None` if the reply is final,
-                // and `?` then ends the revocation. Such a request usually arrives soon, so release again after a short
-                // backoff, and at the latest just after its use-by.
+                // and `?` then ends the revocation.
+                //
+                // Otherwise the final release is one just after that time. But a delayed acquire usually arrives much
+                // sooner, and its grant would block the lock until then. So release again after a short backoff.
                 answer
                     .open_for?
                     .saturating_add(Duration::from_millis(1))
@@ -245,7 +258,8 @@ impl Revocation {
                 self.may_have_released |= error.effect == Effect::Possible;
                 let (name, owner) = (&self.release.target.name, &self.release.owner);
                 tracing::debug!(%name, %owner, ?error, "retrying a release");
-                // A server that is out of memory may refuse a release, and then recover within the lease.
+                // Give up on an error that a retry will not fix. Being out of memory does not count as transient, but
+                // is worth retrying here, because the server may recover before the lease expires.
                 if !error.is_transient() && !matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _)) {
                     tracing::warn!(%name, %owner, ?error, "release refused; the hold ends when its lease expires");
                     return None;

@@ -7,11 +7,16 @@
 //! - A *seat* for each participant: a key with its round and its arrival index. The seat outlives the round, so a
 //!   participant whose request comes late still learns how its round has ended.
 //!
-//! The hash also stores the oldest round whose outcome it knows. From that one on, a past round has opened unless it is
-//! listed as broken, so an opened round needs no entry. An earlier round counts as broken, as after a loss of the hash.
+//! A participant looks up the round of its seat in the hash. The hash lists only the past rounds that have broken, and
+//! stores from which round on that list is complete (`since`). So a past round has opened if it is not older than
+//! `since` and not in the list. An older round counts as broken, because its outcome is unknown. That happens, for
+//! example, if the hash was lost and created again.
 //!
-//! Each participant renews its lease with *heartbeats*. The keys outlast the leases: the hash and the sorted set by
-//! `BARRIER_IDLE_TTL`, and a seat by `IDEMPOTENCY_TTL`, which is longer than a client retries.
+//! Each participant has a lease, which it renews with *heartbeats*. The keys outlast the leases:
+//!
+//! - The hash and the sorted set stay for another `BARRIER_IDLE_TTL`.
+//! - A seat stays for another `IDEMPOTENCY_TTL`. That is longer than a client retries, so a retried arrival always
+//!   finds its seat, and is not counted twice.
 
 use super::record::{BarrierRecord, read};
 use super::{BARRIER_IDLE_TTL, BarrierSteps, REVOKED_SEAT};
@@ -63,6 +68,13 @@ struct BarrierContext<'a, 'b> {
 impl BarrierContext<'_, '_> {
     /// Adds the participant to the current round. If it already has a seat, the request is a retry and acts as a
     /// heartbeat.
+    ///
+    /// The participant gets no seat in these cases:
+    ///
+    /// - `OtherParties`: the barrier was set up for another number of participants than `parties`.
+    /// - `Broken`: the round is broken.
+    /// - `Full`: the round is complete, and its last participant is running its action. The caller must arrive again,
+    ///   for the next round.
     fn arrive(&mut self, parties: u64, lease: u64, acts: bool) -> ParticipantState {
         if self.seat().is_some() {
             return self.heartbeat(lease);
@@ -103,8 +115,9 @@ impl BarrierContext<'_, '_> {
         let before = self.time_left();
         self.extend_lease(lease);
         if self.time_left() < before {
-            // This participant's lease expires before all others. An expiry breaks the round without a signal, so the
-            // others poll at the earliest one. The message wakes them to learn the new time, and its value is unused.
+            // This participant's lease now expires before all others. An expiry breaks the round without a signal, so
+            // each participant has set a timer for the earliest expiry that it knows of. Wake them, so that they ask
+            // again and learn the earlier time. They ignore the message's value.
             self.store.publish(self.target.channel(), 0);
         }
         if !is_last {
@@ -147,7 +160,8 @@ impl BarrierContext<'_, '_> {
     /// Removes the participant. That breaks its round, unless the round has already ended.
     fn leave(&mut self) -> ParticipantState {
         let Some(seat) = self.seat() else {
-            // The participant's arrival may still be on its way. A seat in a broken round keeps it from joining.
+            // The participant has no seat, but its request to arrive may still be on its way. So store a seat in round
+            // 0, which counts as broken. The delayed request then takes itself for a retry, and joins no round.
             self.store.put_text(&self.seat_key, REVOKED_SEAT, IDEMPOTENCY_TTL);
             return ParticipantState::Left;
         };
@@ -185,6 +199,7 @@ impl BarrierContext<'_, '_> {
         let Some(barrier) = self.barrier.take() else {
             return BarrierState::default();
         };
+        // A query writes nothing. So it reports a round with an expired lease as broken, but does not record that.
         let broken = barrier.broken || self.time_left() == Some(0);
         BarrierState::new(barrier.parties, if broken { 0 } else { self.waiting() }, broken)
     }
@@ -231,7 +246,8 @@ impl BarrierContext<'_, '_> {
     }
 
     fn start_next_round(&mut self, barrier: &mut BarrierRecord) {
-        // Round numbers follow the server time, so that a barrier whose hash was lost does not use an old one again.
+        // Round numbers follow the server time. A plain counter would restart if the hash were lost, and an old seat
+        // could then be taken for one in a new round with the same number.
         barrier.round = (barrier.round + 1).max(self.store.now.server_time);
         let is_broken = false;
         self.dismiss(barrier, is_broken);
@@ -251,6 +267,7 @@ impl BarrierContext<'_, '_> {
         leases.map_or(0, |leases| leases.len() as u64)
     }
 
+    /// Whether the participant is in the current round. The one that runs its action counts too.
     fn is_waiting(&mut self, participant: &str) -> bool {
         let leases = self.store.scores(&self.leases_key);
         leases.is_some_and(|leases| leases.contains_key(participant))
@@ -270,7 +287,8 @@ impl BarrierContext<'_, '_> {
         }
     }
 
-    /// The time until the first lease expires; 0 if one has expired.
+    /// The milliseconds until the earliest lease of any participant expires. It is 0 if one has expired, and `None` if
+    /// the round has no participants.
     fn time_left(&mut self) -> Option<u64> {
         let first = *self.store.scores(&self.leases_key)?.values().min()?;
         Some(self.store.now.until(first))
@@ -286,10 +304,12 @@ impl BarrierContext<'_, '_> {
 
     /// Shortens the TTL of a barrier whose new round has no participants yet.
     ///
-    /// Only the participants of the previous round still need the hash, and only for as long as their seats last.
+    /// Only the participants of the previous round still need the hash, to learn how that round has ended. They can do
+    /// so only while their seats last, so the hash need not last longer.
     fn vacate(&mut self) {
         let key = self.target.key();
-        // `write` has added `BARRIER_IDLE_TTL` to the longest lease. Cut that addition to the one that the seats have.
+        // The hash's TTL is the longest lease plus `BARRIER_IDLE_TTL` (see `write`). Cut it to that lease plus
+        // `IDEMPOTENCY_TTL`, which is how long the seats last.
         let lease_left = self.store.ttl(key).unwrap_or(0).saturating_sub(BARRIER_IDLE_TTL);
         self.store.clamp_ttl(key, 0, lease_left + IDEMPOTENCY_TTL);
     }

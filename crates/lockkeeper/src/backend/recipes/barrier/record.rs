@@ -1,7 +1,8 @@
-//! The hash of a barrier as a Rust struct, which the embedded steps read, change and write back.
+//! The Redis hash of a barrier as a Rust struct. The barrier's Rust model reads it, changes it and writes it back.
 //!
-//! The hash has the current round, and enough history to tell a late participant whether its round has opened or
-//! broken.
+//! A participant may ask about its round only after further rounds have begun, for example because its process was
+//! paused. It must still learn whether its round *opened*, which means that all participants arrived and may go on, or
+//! broke. So the hash stores the outcomes of past rounds as well as the current round.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,22 +16,26 @@ use crate::engine::{BarrierSeat, ParticipantState, StepError, Target};
 pub(crate) struct BarrierRecord {
     /// The number of participants that a round needs.
     pub(crate) parties: u64,
-    /// The number of the current round. Round numbers follow the server time in microseconds, and always rise.
+    /// The number of the current round: the server time in microseconds at which it began, or the previous number plus
+    /// one if that is higher.
+    ///
+    /// A plain counter would restart if the hash were lost, and an old seat could then match a new round.
     pub(crate) round: u64,
     /// Whether the current round is broken.
     pub(crate) broken: bool,
-    /// The oldest round whose outcome is still known. Earlier rounds count as broken.
+    /// The oldest round whose outcome is still known. A participant of an earlier round is told that it broke.
     pub(crate) since: u64,
     /// The recent rounds that have broken, oldest first. Any other past round from `since` on has opened.
     pub(crate) broken_rounds: VecDeque<u64>,
-    /// The participant that arrived last, while its action runs.
+    /// The id of the participant that arrived last, while it runs its action. The round opens after that action.
     pub(crate) acting: Option<String>,
 }
 
-/// Reads the barrier. Fails if a key holds another kind of object.
+/// Reads the barrier, or returns `None` if it does not exist. Fails if one of its keys holds another kind of object.
 pub(crate) fn read(store: &mut Store<'_>, target: &Target) -> Result<Option<BarrierRecord>, StepError> {
+    // This helper key is a sorted set of the participants that have arrived in the current round.
     store.check_kind(&target.barrier_parties_key(), "zset")?;
-    // The kind of a hash includes its field `mode`.
+    // Other objects are hashes too, so this check compares the hash's field `mode` as well as the Redis type.
     store.check_kind(target.key(), &format!("hash {BARRIER_MODE}"))?;
     let record = store.hash(target.key()).map(|fields| parse(fields));
     record
@@ -101,8 +106,8 @@ impl BarrierRecord {
 
     /// Adds the current round to `broken_rounds`.
     ///
-    /// If that list is full, its oldest round is dropped. `since` then moves past that round, or it would count as
-    /// opened.
+    /// If that list is full, its oldest round is dropped. A past round that is not in the list counts as opened, which
+    /// would be wrong for the dropped one. So `since` moves past it, and it still counts as broken.
     pub(crate) fn record_broken(&mut self) {
         self.broken_rounds.push_back(self.round);
         if self.broken_rounds.len() > MAX_BROKEN_ROUNDS

@@ -13,7 +13,10 @@ use crate::engine::{
     Action, BarrierAction, BarrierSeat, BarrierState, Operation, Outcome, ParticipantState, StepError,
 };
 
-// The numbers by which the scripts' replies encode each `ParticipantState`.
+// The numbers by which the scripts' replies encode each variant of `ParticipantState`. Two are not obvious:
+//
+// - `OTHER_PARTIES`: the barrier was set up for another number of participants (*parties*) than the caller's.
+// - `FULL`: all participants of the round have arrived, and the last is acting. The caller must arrive again later.
 const WAITING: u64 = 0;
 const ACTING: u64 = 1;
 const OPENED: u64 = 2;
@@ -24,8 +27,13 @@ const FULL: u64 = 6;
 
 /// The functions that the barrier's scripts share, with the constants that the Lua code uses as `${NAME}`.
 ///
-/// Besides the reply codes above, they are: the value of the hash's field `mode`, how long unused keys stay, how many
-/// broken rounds are remembered, and the seat of a participant that has left before its arrival ran.
+/// Besides the reply codes above, the constants are:
+///
+/// - `BARRIER_MODE`: the value of the field `mode`, which marks a hash as a barrier.
+/// - `BARRIER_IDLE_TTL`: how long the keys of a broken or abandoned barrier stay.
+/// - `MAX_BROKEN_ROUNDS`: how many broken rounds the barrier remembers.
+/// - `REVOKED_SEAT`: a dummy seat for a participant that leaves while its arrive request is still on its way. The
+///   delayed request finds this seat, and does not add the participant.
 const BARRIER_LUA: LuaLibrary = library!(
     "shared.lua",
     BARRIER_MODE,
@@ -59,11 +67,14 @@ impl Calls for BarrierSteps {
         let Action::Barrier(action) = step.action else {
             return Err(StepError::not_offered(&step.target));
         };
-        // The idempotency key identifies the participant. Its seat is stored where other operations store their result.
+        // All steps of one participant have the same idempotency key, so that key serves as its id. Other operations
+        // store their result under a key made from that id. A barrier stores the participant's seat there instead.
         let (target, id) = (&*step.target, &step.idempotency_key);
         let (participants, seat) = (target.barrier_parties_key(), target.result_key(id));
         let keys = &[target.key(), &participants, target.channel(), &seat];
-        // `window` is the request's use-by and its timeout. `acts` says whether the participant has an action to run.
+        // `window` becomes two arguments, the request's use-by and its timeout. `acts` says whether the participant has
+        // an action to run if it arrives last. `LEAVE` needs no id, because the key of the seat identifies the
+        // participant.
         Ok(match action {
             BarrierAction::Arrive { parties, lease, acts } => {
                 ARRIVE.call(keys, &[id, &lease, &window, &parties, &acts])
@@ -85,7 +96,8 @@ impl Calls for BarrierSteps {
             (Action::Barrier(BarrierAction::Query), &[parties, waiting, broken]) => {
                 Outcome::Barrier(BarrierState::new(parties, waiting, broken == 1))
             }
-            // `left` is the time until the first lease of any participant expires, in milliseconds.
+            // The other actions reply with the participant's state. The variable `left` is the time until the first
+            // lease of any participant expires, in milliseconds. It is unrelated to the code `LEFT`.
             (_, state) => Outcome::ParticipantState(match *state {
                 [WAITING, round, index, left] => ParticipantState::Waiting {
                     seat: BarrierSeat { round, index },

@@ -3,9 +3,15 @@
 //! The waiters are in a queue that Lockkeeper shares with Redisson. `queue.rs` explains its rules, and these terms:
 //!
 //! - The *head* is the first waiter.
-//! - A waiter's *timeout* is the server time at which it counts as dead. Polls extend it.
-//! - A waiter's *grace* is how long it may stay silent before it loses its position.
-//! - A *wake-up record* says that a process was woken or handed the lock, and has sent no request since.
+//! - A waiter's *grace* is a duration: how long it may stay silent before it loses its position.
+//! - A waiter's *timeout* is a point in server time, from which it counts as dead. A waiter *polls* by sending its
+//!   acquire again, which moves its timeout to one grace after the end of the holder's lease.
+//! - A *wake-up record* is a key which says that a process was woken or handed the lock, and has sent no request since.
+//!   Such a process may be frozen, so it gets no further hand-off.
+//!
+//! Both libraries remove a head whose timeout has passed. But in each process only one waiter polls, so the timeouts of
+//! the others may pass while they are alive. Steps therefore call `extend_front`, which extends the timeout of the
+//! Lockkeeper waiter that comes next. Its argument is the TTL of a lock that the step has handed off, or else 0.
 
 use super::FairMutexSteps;
 use super::queue::{FAIR_POLL_INTERVAL, FairQueue, WOKEN_TTL, handoff_ttl, process_of};
@@ -30,7 +36,8 @@ impl Steps for FairMutexSteps {
         let mut queue = FairQueue::new(store, target);
         let holder = held_by(queue.store, target, owner)?;
         busy.time_left = match holder {
-            // A retry, or the lock was handed off to the caller. The hold is stored as that of an ordinary mutex.
+            // The caller already holds the lock, because this is a retry or the lock was handed off to it. A hold is
+            // stored like that of an ordinary mutex, so that mutex's step can reply.
             HeldBy::Caller => return MutexSteps.acquire(store, step),
             HeldBy::Nobody => Some(0),
             HeldBy::Other => mutex::busy(queue.store, target)?.time_left,
@@ -45,7 +52,7 @@ impl Steps for FairMutexSteps {
         if holder == HeldBy::Nobody && other_head.is_none() {
             let granted = MutexSteps.acquire(queue.store, step)?;
             queue.remove(owner);
-            // Extend the timeout of the next Lockkeeper waiter. The 0 says that this step has made no hand-off.
+            // The caller has left the queue, so keep the next waiter from being removed as dead.
             queue.extend_front(0);
             return Ok(granted);
         }
@@ -53,6 +60,7 @@ impl Steps for FairMutexSteps {
         if let Some(grace) = grace {
             queue.enqueue(owner, grace, left);
         }
+        // Keep the next waiter alive too, if the caller waits or `prune` has removed a head.
         if grace.is_some() || queue.has_new_head {
             queue.extend_front(0);
         }
@@ -61,8 +69,9 @@ impl Steps for FairMutexSteps {
                 // The lock is free, but it is the head's turn. Wake the head, and report how long it has to acquire.
                 busy.time_left = queue.hurry(&head, grace);
             } else if process_of(owner).is_some() && process_of(&head) == process_of(owner) {
-                // The head belongs to the caller's process. The caller polls for all waiters of that process, and may
-                // not know which of them is first, so its poll keeps the head alive too.
+                // The head is another waiter of the caller's process. Only one waiter of a process polls, and the
+                // process may have picked one that is not its first in this queue. So the caller's poll also counts for
+                // the head, which would otherwise time out.
                 queue.extend(&head, left + grace);
             }
         }
@@ -86,7 +95,8 @@ impl Steps for FairMutexSteps {
         if queue.check_kinds().is_ok() && queue.prune().is_some() {
             queue.extend_front(0);
         }
-        // A waiter that gives up signals too if the lock is free, because it may have been the one that was woken.
+        // Signal after a release. Also signal if a waiter gives up while the lock is free: that waiter may have been
+        // woken as the head, and the new head must be woken in its place.
         let signals = was_held || store.get(target.key()).is_none();
         let receivers = signals.then(|| mutex::signal(store, target, Message::Number(0)));
         Ok(Released::of(receivers.filter(|_| was_held)))
@@ -97,15 +107,22 @@ impl Steps for FairMutexSteps {
     }
 }
 
-/// Grants the lock that `owner` has released to the head. Returns `None` if the head must acquire it by itself.
+/// Grants the lock, which `owner` has just released, to the head of the queue.
+///
+/// Returns `None` if no hand-off is possible. The head must then acquire the lock with a request of its own.
 fn hand_off(queue: &mut FairQueue<'_, '_>, owner: &str) -> Option<()> {
     let (target, head) = (queue.target, queue.at(0)?);
-    // Only a Lockkeeper waiter accepts a hand-off, and its owner id ends with the TTL that the lock then starts with.
+    // A waiter asks for a hand-off with an owner id of the form `uuid:number:ttl`, where `ttl` is the TTL that the lock
+    // starts with. Redisson's waiters never do.
     let (ttl, woken) = (handoff_ttl(&head)?, queue.woken_key(&head)?);
     let (store, channel) = (&mut *queue.store, target.waiter_channel(&head));
-    // A hand-off would starve the callers that use this name as an ordinary or fenced mutex, because they need a free
-    // lock. So there is none if their keys exist or their channel has subscribers. There is none either if the head's
-    // process has a wake-up record, or if another client has added a field that keeps the lock's hash alive.
+    // There is no hand-off in these cases:
+    // - The lock's hash still exists after the release, because another client has added a field to it.
+    // - Other callers use this name as an ordinary or fenced mutex. They can acquire only a free lock, so hand-offs
+    //   would starve them. They show by their keys (the fenced mutex's token, and the ordinary mutex's queue and yield
+    //   record), or by a subscriber on the lock's channel.
+    // - The head's process has a wake-up record.
+    // - The head is not subscribed to its own channel, so it would miss the message.
     let obstacles = [
         target.key(),
         target.peer_token_key(),
@@ -121,11 +138,13 @@ fn hand_off(queue: &mut FairQueue<'_, '_>, owner: &str) -> Option<()> {
     }
     let token_count = 1;
     let block = token::next_block(store, target, token_count).ok()?;
-    // Another process may be frozen. An empty wake-up record denies it further hand-offs until it sends a request.
+    // If the head is in another process, that process may be frozen. So write its wake-up record, which denies it
+    // further hand-offs until it sends a request. Only the existence of the key matters for that.
     if process_of(&head) != process_of(owner) {
         store.put_text(&woken, "", WOKEN_TTL);
     }
-    // A head whose timeout is missing gets no hand-off.
+    // The timeouts are in a key of their own, which may have been evicted or deleted. A head without a timeout gets no
+    // hand-off.
     queue.timeout(&head)?;
     queue.remove(&head);
     let message = mutex::grant_remotely(queue.store, target, &Owner::from_text(&head), ttl, block);
@@ -134,9 +153,9 @@ fn hand_off(queue: &mut FairQueue<'_, '_>, owner: &str) -> Option<()> {
     Some(())
 }
 
-/// Converts milliseconds for the queue's arithmetic. A lock without expiry counts as 0.
+/// Converts milliseconds to the signed numbers that the queue uses. `None`, as for a lock without expiry, becomes 0.
 ///
-/// The fallback for a huge value leaves room to add other times to it.
+/// A value that does not fit becomes `i64::MAX / 4`, so that adding other times to it cannot overflow.
 fn span(milliseconds: Option<u64>) -> i64 {
     i64::try_from(milliseconds.unwrap_or(0)).unwrap_or(i64::MAX / 4)
 }

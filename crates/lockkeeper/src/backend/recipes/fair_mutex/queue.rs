@@ -4,29 +4,37 @@
 //! server time at which the waiter counts as dead. A waiter's *grace* is how long it may stay silent before it loses
 //! its position. All times here are milliseconds.
 //!
-//! Both libraries remove a head whose timeout has passed, and examine no other waiter. So the timeouts in the middle
-//! do not matter yet. Lockkeeper keeps only those at both ends up to date, and no step visits all waiters:
+//! A *poll* is an acquire by a waiter that is already in the queue, and shows that the waiter is alive. In each
+//! Lockkeeper process only the earliest waiter polls, so the timeouts of the others may pass although they are alive.
+//! That is harmless in the middle of the queue, because both libraries remove only a *head* whose timeout has passed.
+//! So no step visits all waiters, and Lockkeeper updates the timeouts only at the two ends:
 //!
-//! - In each process, only one waiter polls. Its poll extends its own timeout and that of the last waiter. A new
-//!   Redisson waiter sets its timer to the last waiter's timeout. If that has passed, it sleeps without any timer.
-//! - A step that removes a waiter extends the timeout of the next Lockkeeper waiter, so that it lasts until that one
-//!   polls.
-//! - When a step finds the lock free, it wakes the head, which then has at most one grace left to acquire.
+//! - A poll extends the timeout of the waiter that polls.
+//! - A poll also extends the timeout of the last waiter. A Redisson waiter that joins the queue takes that timeout as
+//!   the time for its next attempt. If the time had passed, it would wait for a signal without any timer.
+//! - A step that removes a waiter extends the timeout of the next Lockkeeper waiter. That waiter may not have polled so
+//!   far, and needs time to begin.
+//! - A step that finds the lock free wakes the head, and leaves it at most one grace to acquire.
 //!
 //! A dead process with many waiters would delay the queue by one grace for each of them. To prevent that, a process
-//! that was woken or handed the lock gets a *wake-up record*, which its next poll or release deletes. While the record
-//! exists, the process gets no further hand-off. If the process misses the deadline in the record, each of its waiters
-//! is removed as soon as it becomes the head. So a dead process costs one grace, however many waiters it had.
+//! gets a *wake-up record*, a key that its next poll or release deletes. The record is written in two cases:
+//!
+//! - A step has woken one of the process's waiters. The record then has a deadline. If the process misses it, each of
+//!   its waiters is removed as soon as it becomes the head. So a dead process costs only one grace.
+//! - Another process has handed the lock off to one of its waiters. The record is then empty.
+//!
+//! In both cases, the process gets no further hand-off while the record exists.
 
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::store::{Store, Value, signed};
 use crate::backend::recipes::stored::is_digits;
 use crate::engine::{Holder, StepError, Target};
 
-/// The grace of a Redisson waiter (a *peer*). When one leaves the queue, it subtracts this from the other timeouts.
+/// The grace of a Redisson waiter, which these constants call a *peer*. Redisson chooses this value.
 const PEER_GRACE: i64 = 300_000;
 
-/// The grace that a Lockkeeper waiter gets when it reaches the front. Its next poll then states its own grace.
+/// The grace that a Lockkeeper waiter gets from another caller's step, which does not know the waiter's own setting.
+/// The waiter's next poll then applies that setting.
 const FRONT_GRACE: i64 = 5_000;
 
 /// How often a waiting process polls.
@@ -46,7 +54,7 @@ const MAX_WAITERS_PER_STEP: usize = 1_000;
 /// The maximum length of the queue. Further callers wait without an entry.
 const MAX_QUEUE_LEN: usize = 10_000;
 
-/// The maximum length of the suffix `:ttl`, with which an owner id asks for a hand-off.
+/// Bounds the length of the suffix `:ttl` of an owner id (see [`handoff_ttl`]).
 const MAX_SUFFIX_LEN: usize = 10;
 
 /// The Lua version of this file. It uses the constants above as `${NAME}`.
@@ -73,7 +81,8 @@ pub(super) fn process_of(waiter: &str) -> Option<&str> {
 
 /// The TTL with which the lock is handed off to this waiter, or `None` if the waiter accepts no hand-off.
 ///
-/// A waiter accepts one if its owner id has the form `uuid:number:ttl`.
+/// The releasing step knows a waiter only by its owner id in the queue. So a waiter that accepts a hand-off appends the
+/// TTL to that id, as in `uuid:number:ttl`.
 pub(super) fn handoff_ttl(waiter: &str) -> Option<u64> {
     let ttl = process_of(waiter).and(waiter.splitn(3, ':').nth(2))?;
     let is_valid = is_digits(ttl) && !ttl.starts_with('0') && ttl.len() < MAX_SUFFIX_LEN;
@@ -129,7 +138,7 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         self.store.add_score(&self.timeouts, waiter.into(), timeout, i64::max);
     }
 
-    /// Wakes a waiter with the message 0, as a release does. Returns whether the waiter is subscribed.
+    /// Wakes a waiter by publishing 0, the signal for a release, on its own channel. Returns whether it is subscribed.
     fn wake(&mut self, waiter: &str) -> bool {
         self.store.publish(&self.target.waiter_channel(waiter), 0) > 0
     }
@@ -146,15 +155,19 @@ impl<'a, 'b> FairQueue<'a, 'b> {
 
     /// Appends a waiter. As in Redisson, its timeout is no earlier than that of the waiter before it.
     ///
-    /// The two keys get no expiry, also as in Redisson. `lock_left` is the time that the current holder has left.
+    /// `lock_left` is the time until the current hold expires. As in Redisson, the keys of the list and of the timeouts
+    /// get no expiry.
     fn append(&mut self, owner: &str, grace: i64, lock_left: i64) {
         let (_, inherited, is_ours) = self.tail().unwrap_or_default();
         match self.store.list(self.waiters) {
             Some(waiters) => waiters.push_back(owner.into()),
             None => self.store.update(self.waiters, Value::List([owner.into()].into())),
         }
-        // Behind a Redisson waiter, the timeout is one grace after that waiter's, as Redisson computes it. Behind a
-        // Lockkeeper waiter no grace is added, so these timeouts do not grow with the length of the queue.
+        // The new timeout is one grace after the current hold expires, but no earlier than `earliest`, which depends on
+        // the waiter before it:
+        // - Behind a Redisson waiter, it is one grace after that waiter's timeout, as Redisson computes it.
+        // - Behind a Lockkeeper waiter, it equals that waiter's timeout. So these timeouts do not grow with the length
+        //   of the queue.
         let earliest = inherited - self.now + if is_ours { 0 } else { grace };
         self.extend(owner, earliest.max(lock_left + grace));
     }
@@ -167,13 +180,13 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         let timeouts = self.store.scores(&self.timeouts).map_or(0, |scores| scores.len());
         let is_queued = match self.store.list(self.waiters) {
             Some(waiters) if waiters.len() == timeouts => has_timeout,
-            // The list and the timeouts differ in length only if one of the keys was evicted or deleted. The list then
-            // decides.
+            // Normally a waiter is in the list exactly if it has a timeout, which saves a search. Here the two keys
+            // differ in length, so one was evicted or deleted, and the list must be searched.
             waiters => waiters.is_some_and(|all| all.iter().take(MAX_QUEUE_LEN).any(|waiter| waiter == owner)),
         };
         if is_queued {
             self.extend(owner, lock_left + grace);
-            // `true` matches only a Lockkeeper waiter.
+            // Extend the last waiter's timeout too, if it is another Lockkeeper waiter (the `true`).
             if let Some((tail, _, true)) = self.tail().filter(|(tail, ..)| tail != owner) {
                 self.extend(&tail, FRONT_GRACE);
             }
@@ -183,6 +196,8 @@ impl<'a, 'b> FairQueue<'a, 'b> {
     }
 
     /// Removes a waiter if it has a timeout or is the head.
+    ///
+    /// An owner id without a timeout is normally not in the list, so `release.lua` does not search the list for it.
     pub(super) fn remove(&mut self, owner: &str) {
         let had_timeout = self.store.remove_score(&self.timeouts, owner).is_some();
         if let Some(waiters) = self.store.list(self.waiters)
@@ -209,8 +224,9 @@ impl<'a, 'b> FairQueue<'a, 'b> {
             if !is_silent && !self.is_expired(&head) {
                 break;
             }
-            // A waiter that has just become the head may look expired only because timeouts in the middle of the queue
-            // are not extended. So it stays if it is still subscribed.
+            // Timeouts in the middle of the queue are not extended, so a waiter that has just become the head may look
+            // expired although it is alive. If it is still subscribed, and its process has missed no deadline, it stays
+            // and gets one grace to send a request.
             if self.wake(&head) && self.has_new_head && !is_silent {
                 self.expect_reply(&head, FRONT_GRACE);
                 break;
@@ -222,16 +238,24 @@ impl<'a, 'b> FairQueue<'a, 'b> {
 
     /// Extends the timeout of the first Lockkeeper waiter, so that Redisson does not remove it as dead.
     ///
-    /// A head that was the head before this step is skipped, so that the polls of others cannot keep it alive if it is
-    /// dead. The new timeout allows for the grace of each Redisson waiter ahead, and for `handoff_ttl`, the short TTL
-    /// of a hand-off in this step (0 without one). It never includes a holder's lease. Otherwise Redisson would wait
-    /// that long for a dead waiter, even after an early release.
+    /// If that waiter was the head before this step, the next Lockkeeper waiter is extended instead. A head must poll
+    /// for itself, or the polls of others would keep a dead head in the queue forever.
     ///
-    /// Redisson waiters may reach the front with a timeout that has already passed. They computed it from the timeout
-    /// of a Lockkeeper waiter, which does not grow with the position in the queue. If they are still subscribed, they
-    /// get new timeouts too.
+    /// The new timeout is the sum of these times, counted from the present:
+    ///
+    /// - `FRONT_GRACE`, for the waiter itself;
+    /// - `PEER_GRACE` for each Redisson waiter ahead of it;
+    /// - `handoff_ttl`: the short TTL of the lock if this step has handed it off, and otherwise 0.
+    ///
+    /// The holder's lease is not added. If it were, and the holder released early, Redisson would wait for a dead
+    /// waiter until the end of that lease.
+    ///
+    /// This function also protects live Redisson waiters. One that joins behind a Lockkeeper waiter derives its timeout
+    /// from that waiter's, which does not allow for the length of the queue. So the timeout may have passed when the
+    /// Redisson waiter becomes the head. In that case, each subscribed Redisson waiter ahead of the first Lockkeeper
+    /// waiter gets a new timeout too.
     pub(super) fn extend_front(&mut self, handoff_ttl: i64) {
-        // `is_stale` becomes true if the new head is such a Redisson waiter, whose timeout has already passed.
+        // `is_stale` becomes true if the new head is a Redisson waiter whose timeout has already passed.
         let (mut span, mut is_stale) = (handoff_ttl + FRONT_GRACE, false);
         for position in 0..MAX_PEER_SCAN {
             let Some(waiter) = self.at(position) else { return };
@@ -250,7 +274,8 @@ impl<'a, 'b> FairQueue<'a, 'b> {
     /// Wakes the head of a free lock, and cuts its timeout to at most one grace. Returns the time that the head has
     /// left.
     pub(super) fn hurry(&mut self, head: &str, grace: i64) -> Option<u64> {
-        // The lock may have been free for one poll interval already. That is deducted, but half of the grace remains.
+        // The caller finds the free lock only when it polls, so the head may have had one poll interval to acquire
+        // already. Deduct that interval, but leave the head at least half of the grace.
         let latest = self.now + (grace - signed(FAIR_POLL_INTERVAL)).max(grace / 2);
         self.store.add_score(&self.timeouts, head.into(), latest, i64::min);
         self.wake(head);
@@ -260,7 +285,8 @@ impl<'a, 'b> FairQueue<'a, 'b> {
 
     /// The key of the wake-up record of a waiter's process, or `None` for a Redisson waiter.
     ///
-    /// The record holds the server time by which the process must send a request. After a hand-off it is empty.
+    /// The record holds the server time by which the process must send a request. A record that a hand-off has written
+    /// is empty, and so sets no deadline.
     pub(super) fn woken_key(&self, waiter: &str) -> Option<String> {
         Some(format!("{}:woken:{}", self.target.queue_key(), process_of(waiter)?))
     }

@@ -1,7 +1,10 @@
 //! The embedded steps of the latch. They do on the in-memory store what its Lua scripts do on Redis.
 //!
-//! A latch is a counter that exists only while it is positive, and is *closed* during that time. It *ends* when it is
-//! counted down to zero, which opens it, or when it is removed. A helper key, the *end record*, says how and when.
+//! A latch is a counter that exists only while it is positive. During that time it is *closed*, and its waiters block.
+//! It can *end* in two ways: a count-down to zero *opens* it, or a caller *removes* it.
+//!
+//! Both delete the counter, so a waiter could not tell them apart. A helper key, the *end record*, therefore says how
+//! and when the latch last ended.
 
 use super::{CLOSED_MESSAGE, LATCH_END_TTL, LatchSteps, OPEN_MESSAGE};
 use crate::backend::recipes::number::{read_counter, record_kind, refresh_kind};
@@ -13,7 +16,7 @@ impl Steps for LatchSteps {
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
         let (target, key) = (&*step.target, step.target.key());
         let count = match read_counter(store, target)? {
-            // A latch never stores zero or less, so this is other data.
+            // A latch never stores zero or less, so this string is some other data under the same name.
             Some(..=0) => return Err(wrong_kind("string")),
             count => count.unwrap_or(0),
         };
@@ -41,8 +44,9 @@ impl Steps for LatchSteps {
             Action::Count => count,
             Action::AwaitLatch { since } => {
                 let end = last_end(store, target);
-                // `since` is when the waiter last saw the latch closed, or 0 in its first request. If the latch has
-                // ended after that, the waiter learns how instead of the count, even if the latch has been set again.
+                // `since` is the server time at which the waiter last saw the latch closed, or 0 in its first request.
+                // If the latch has ended after that, the reply has `LATCH_OPENED` or `LATCH_REMOVED` in place of the
+                // count. That holds even if the latch has been set again, or a slow waiter would miss the opening.
                 let count = match end {
                     Some((how, at)) if since > 0 && at > since => how,
                     _ if count > 0 || since == 0 => count,
@@ -53,8 +57,9 @@ impl Steps for LatchSteps {
                 return Ok(Outcome::Latch {
                     count,
                     time_left,
-                    // `end_latch` may date an end slightly in the future. The waiter then gets that date as its next
-                    // `since`, or it would take this past end for a new one.
+                    // The waiter's next `since` is `version`, or without one the server time of this reply. But
+                    // `end_latch` may date an end slightly after that time. The waiter then gets that date, or its next
+                    // request would take this past end for a new one.
                     version: end.map(|(_, at)| at).filter(|at| *at > store.now.server_time),
                 });
             }
@@ -78,8 +83,8 @@ fn last_end(store: &mut Store<'_>, target: &Target) -> Option<(i64, u64)> {
 /// Deletes the latch, writes the end record, and publishes a message.
 ///
 /// A waiter recognises an end by a date that is later than its own last request. On Redis, time advances between two
-/// steps, but virtual time may stand still. So the end is dated one microsecond after the current time, or after the
-/// previous end if that is later.
+/// steps. In a test with a simulated clock, both steps may run at the same time, and the waiter would miss the end. So
+/// the end is dated one microsecond after the current time, or after the previous end if that is later.
 fn end_latch(store: &mut Store<'_>, target: &Target, how: &str, message: i64) {
     let previous = last_end(store, target).map_or(0, |(_, at)| at);
     store.remove(target.key());

@@ -1,7 +1,9 @@
 //! The embedded steps of the mutex in both layouts, and of the fenced mutex.
 //!
-//! They do on the in-memory store what the Lua scripts of these objects do on Redis. The fenced mutex differs only in
-//! that it also stores its tokens in the key of Redisson's fenced lock.
+//! They do on the in-memory store what the Lua scripts of these objects do on Redis.
+//!
+//! The *fenced mutex* is compatible with Redisson's fenced lock. It differs from the mutex only in that it also stores
+//! its fencing tokens in the key where Redisson keeps that lock's token.
 
 use super::key::{busy, end_hold, signal, write_hold};
 use super::{MutexSteps, hand_off};
@@ -26,9 +28,11 @@ impl Steps for MutexSteps {
         let busy_reply = match holder {
             HeldBy::Other => {
                 let busy_reply = busy(store, target)?;
-                // If the caller polls for the lock, note that, so that releases yield to it. This is done only while
+                // Some callers *poll*: they retry on a timer, and can only acquire a free lock. Record such a caller,
+                // so that releases now and then leave the lock free for it (the yield). Only this branch does so, where
                 // another owner holds the lock. Otherwise a single process would keep yielding to itself.
                 yielding::record_poll(store, step);
+                // The reply stays busy. But a caller that has been losing for long claims the priority here.
                 check_priority(store, step, Some(busy_reply))
             }
             // A free lock is still busy for this caller during a yield, or while another process has the priority.
@@ -47,6 +51,8 @@ impl Steps for MutexSteps {
         // Reserve the fencing tokens. A retry by the holder gets its existing grant record.
         let record = token::grant(store, step, holder == HeldBy::Caller)?;
         write_hold(store, target, &step.owner, step.lease, record);
+        // A waiter that has acquired the free lock leaves the queue. If it held the lock already, the hand-off or its
+        // earlier request has removed the entry.
         if let Some(entry) = entry.filter(|_| holder == HeldBy::Nobody) {
             store.remove_score(target.queue_key(), &entry);
         }
@@ -62,7 +68,7 @@ impl Steps for MutexSteps {
             }
             // 0 is the message for a release.
             let receivers = signal(store, target, Message::Number(0));
-            // Start a yield if one is due. This layout has no queue, hence `None` for the arrival of its first entry.
+            // Start a yield if one is due. `None` says that no waiter is queued, because this layout has no queue.
             yielding::start(store, target, None);
             return Ok(Released::Freed { receivers });
         }
@@ -71,12 +77,14 @@ impl Steps for MutexSteps {
         }
         if !end_hold(store, target, owner)? {
             if step.queue_entry.is_some() {
-                // A waiter has given up. If the lock is free, the next one in the queue must retry.
+                // The caller was a waiter, and has given up. If the lock is free, it may have been the only one that
+                // was told so. The next waiter in the queue must then be woken in its place.
                 hand_off::advance(store, target);
             }
             return Ok(Released::NotThere);
         }
-        // After a hand-off there is no message for the other waiters, and so there are 0 receivers.
+        // `hand_off` returns `None` if it has granted the lock to a queued waiter, and the lock's channel then gets no
+        // message. Otherwise it returns the message for all waiters.
         let receivers = hand_off::hand_off(store, target).map_or(0, |message| signal(store, target, message));
         Ok(Released::Freed { receivers })
     }
@@ -85,19 +93,23 @@ impl Steps for MutexSteps {
         // No owner id is empty, so this only asks whether there is any holder.
         let is_held = held_by(store, target, "")? != HeldBy::Nobody;
         if is_held {
-            // This fails if the key is application data or a counter, which must stay.
+            // `busy` is called only for its check. It fails if the key is application data or the counter of a
+            // semaphore or latch, which a forced release must not destroy.
             busy(store, target)?;
             store.remove(target.key());
-            // Only a grant record in a separate key can be left, and removing that needs no owner id.
+            // A grant record in the hash is gone with the hash. But a plain mutex has its record in a helper key. The
+            // owner id only selects a field of the hash, so it can be empty here.
             token::remove_record(store, target, "");
             signal(store, target, Message::Number(0));
         }
         Ok(is_held)
     }
 
-    /// Adopts the fencing token that a quorum has chosen for a hold, so that this server's later tokens are higher.
+    /// Performs the only operation of a mutex, which the quorum engine sends: `RaiseToken`.
     ///
-    /// A mutex has no other operation. The step's idempotency key is the owner id of that hold.
+    /// Each server of a quorum grants with a fencing token of its own, and the client chooses one of them for the hold.
+    /// This step makes this server adopt the chosen token, so that its later tokens are higher. The step's idempotency
+    /// key is the owner id of that hold.
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
         let Action::RaiseToken { token, granted_at } = step.action else {
             return Err(StepError::not_offered(&step.target));

@@ -1,8 +1,8 @@
 //! The remote hand-off of a mutex in Redisson's layout. This is the Rust model of `hand_off.lua`.
 //!
 //! Each waiting process has one entry in a queue, which is a sorted set beside the lock. A release grants the lock to
-//! the first entry in the same step, and notifies only that process, on a channel of its own. If the process is not
-//! subscribed to that channel, it counts as disconnected, and its entry is dropped.
+//! the first entry in the same step. It notifies only that entry's process, on a pub/sub channel that belongs to that
+//! process. If the channel has no subscriber, the process counts as *disconnected*, and its entry is dropped.
 //!
 //! Now and then a release [yields](yielding) instead, which leaves the lock free for clients outside the queue.
 
@@ -17,12 +17,14 @@ use crate::backend::recipes::turns::yielding::{self, QUEUE_TTL};
 use crate::base::owner::Owner;
 use crate::engine::{Holder, Notice, QUEUE_POLL_INTERVAL, QueueEntry, Target};
 
-/// The maximum number of entries that one release examines. If all are disconnected, it wakes all waiters instead.
+/// The most entries that one release examines. If all of them are disconnected, the release leaves the lock free and
+/// wakes all waiters.
 const MAX_ENTRIES_PER_RELEASE: usize = 16;
 
-/// The Lua version of this file.
+/// The Lua version of this file, with the constants that fill its `${NAME}` placeholders.
 ///
-/// It also uses the longest time between two polls of a queued waiter, and the message that announces a yield.
+/// `QUEUE_POLL_INTERVAL` is the longest time between two requests of a queued waiter that gets no signal.
+/// `OUTSIDE_TURN` is the message that announces a yield.
 pub(super) const HANDOFF_LUA: LuaLibrary = library!(
     "hand_off.lua",
     QUEUE_POLL_INTERVAL,
@@ -32,13 +34,16 @@ pub(super) const HANDOFF_LUA: LuaLibrary = library!(
 
 /// Adds an entry to the queue, with the current time as its score.
 ///
-/// An existing entry keeps its score, and so its position. Only if the server's clock has stepped back to before that
-/// score does the entry get the current time.
+/// A waiter sends its entry again with each retry. An existing entry keeps the lower of its score and the current time.
+/// That is its old score, and so its old position, unless the server's clock has stepped back.
+///
+/// Nothing is added if the queue's key holds something other than a sorted set.
 pub(super) fn enqueue(store: &mut Store<'_>, target: &Target, entry: String) {
     if store.check_kind(target.queue_key(), "zset").is_ok() {
         store.add_score(target.queue_key(), entry, signed(store.now.server_time), i64::min);
         store.extend(target.queue_key(), QUEUE_TTL);
-        // The yield key remembers the last yield. Serving all entries may take longer than its TTL, so it is renewed.
+        // The yield key stores when the last yield ended, which decides when the next one is due. It gets the same TTL
+        // as the queue, so that it does not expire while processes still wait.
         store.extend(target.yield_key(), QUEUE_TTL);
     }
 }
@@ -56,12 +61,16 @@ fn is_reachable(store: &Store<'_>, target: &Target, owner: &Owner) -> bool {
     store.subscribers(&target.process_channel(owner.process())) > 0
 }
 
-/// Hands a released lock off to the queue, and returns `None` if that succeeded.
+/// Hands a released lock off to the first connected process in the queue.
 ///
-/// Otherwise the result is the message to publish on the lock's channel: 0 to wake all waiters, or `OutsideTurn` if a
-/// yield begins.
+/// Returns the message that the release must publish on the lock's channel, to which any waiter may subscribe:
+///
+/// - `None` if the lock was handed off. The other waiters need not wake.
+/// - `OutsideTurn` if a yield begins, so that only clients outside the queue can have the lock.
+/// - `Number(0)` otherwise. This is the ordinary signal of a release, and wakes all waiters.
 pub(super) fn hand_off(store: &mut Store<'_>, target: &Target) -> Option<Message> {
-    // After a release, the hash still exists only if another client has added a field. The lock is then not free.
+    // The release has removed its own fields, and Redis deletes an empty hash. If the hash still exists, another client
+    // has added a field to it. The lock is then not free, and cannot be handed off.
     if store.get(target.key()).is_some() {
         return Some(Message::Number(0));
     }
@@ -79,7 +88,8 @@ pub(super) fn hand_off(store: &mut Store<'_>, target: &Target) -> Option<Message
             notify(store, target, &owner, retry_after(length));
             return Some(Message::OutsideTurn);
         }
-        // Find the fencing tokens that the entry asks for. If that fails, the waiters get the error when they retry.
+        // Find the fencing tokens for the grant; `entry.block` is how many the waiter wants. If that fails, as when the
+        // tokens are exhausted, wake all waiters. Their own acquires then report the error.
         let Ok(block) = token::next_block(store, target, entry.block) else {
             return Some(Message::Number(0));
         };
@@ -87,14 +97,16 @@ pub(super) fn hand_off(store: &mut Store<'_>, target: &Target) -> Option<Message
         // `entry.life` is the provisional lease, in milliseconds.
         let message = grant_remotely(store, target, &owner, entry.life, block);
         notify(store, target, &owner, message);
-        // The new holder may be frozen, and its lock would then expire without a signal. So the next waiter is told to
-        // retry at that time. With a longer TTL, the waiter's regular poll is soon enough.
+        // The new holder may be frozen. Its lock would then expire with the provisional lease, and an expiry sends no
+        // signal. So the next waiter is told to retry at that time. That is unnecessary if its regular poll comes
+        // sooner.
         if entry.life < QUEUE_POLL_INTERVAL {
             notify_head(store, target, entry.life);
         }
         return None;
     }
-    // No queued waiter was found (`None`). A yield may still be due, for clients that poll.
+    // No connected process was found, so the lock stays free and there is no queue entry to pass. The call still keeps
+    // the yields going for clients that poll outside the queue, or deletes the yield key if none does.
     yielding::start(store, target, None);
     Some(Message::Number(0))
 }
@@ -109,6 +121,7 @@ pub(crate) fn grant_remotely(
 ) -> Notice {
     let record = token::take_block(store, target, block);
     write_hold(store, target, owner, ttl, record);
+    // When the lock expires, in milliseconds of server time. `server_time` is in microseconds.
     let ends = store.now.server_time / 1_000 + ttl;
     let grant = remote_grant(block.first, block.size, ends, Duration::from_millis(ttl));
     Notice::Granted(owner.clone(), grant)
@@ -116,7 +129,8 @@ pub(crate) fn grant_remotely(
 
 /// Tells the head of the queue to retry if the lock is free. This is called when a waiter leaves the queue.
 ///
-/// That waiter may have been the only one that was told of the free lock, and the others would then keep sleeping.
+/// Suppose that a yield has begun, and only the first waiter was told when to retry. If that waiter leaves, the others
+/// know nothing of the free lock, and would sleep until their next poll.
 pub(super) fn advance(store: &mut Store<'_>, target: &Target) {
     if store.get(target.key()).is_none() {
         // The head retries when the current yield ends, or at once if there is none.

@@ -13,7 +13,8 @@ use crate::backend::recipes::turns::priority::priority_terms;
 use crate::backend::recipes::turns::yielding::yield_terms;
 use crate::engine::{Acquire, Action, Operation, Release, StepError, Target};
 
-// The two libraries have the Lua functions for the lock's hash, and for the remote hand-off.
+// The scripts can call the functions of two Lua libraries: `MUTEX_LUA` for the lock's hash, and `HANDOFF_LUA` for the
+// remote hand-off.
 scripts! { "mutex" with [MUTEX_LUA, HANDOFF_LUA];
     ACQUIRE = "acquire";
     ACQUIRE_UNCONTENDED = "acquire_uncontended";
@@ -33,7 +34,9 @@ impl Calls for MutexSteps {
         Ok(match step.queue_entry() {
             // The caller waits for a remote hand-off, so the script enqueues it if the lock is busy.
             Some(entry) => grant_call(&WAIT, step, window, &[queue_key, yield_key], &entry.entry(&step.owner)),
-            // The yield key records yields and priorities, and the two `terms` say how this caller takes part in them.
+            // The caller does not join the queue. During a yield or a priority, the server keeps a free lock for
+            // certain callers, and the yield key records that. `yield_terms` and `priority_terms` encode whether this
+            // caller must respect that, and whether it asks for a yield or a priority itself.
             None => grant_call(
                 &ACQUIRE,
                 step,
@@ -65,8 +68,12 @@ impl Calls for MutexSteps {
 /// Builds the call of `release.lua`. `has_ended` says that a [`native_release`] has already ended the hold.
 fn release_call(step: &Release, has_ended: bool) -> ScriptCall {
     let target = &*step.target;
-    // A release may hand the lock off, so it needs the two keys from which fencing tokens come: the clock key and
-    // Redisson's own token. It also wakes the waiters of a fair mutex of the same name.
+    // A release may hand the lock off, which is a new grant with a new fencing token. That token depends on two keys:
+    //
+    // - The clock key remembers the latest server time that was used for a token, in case the clock steps back.
+    // - The peer token key is the counter of Redisson's fenced lock. If it exists, the new token must exceed it.
+    //
+    // The fair queue is there because a fair mutex may have the same name, and the release wakes its waiters too.
     let keys = [
         target.key(),
         target.channel(),
@@ -82,15 +89,18 @@ fn release_call(step: &Release, has_ended: bool) -> ScriptCall {
 
 /// Builds the pipeline that releases an uncontended mutex without a script.
 ///
-/// `HDEL` ends the hold, and `PUBLISH` wakes the subscribers. `EXISTS` counts the keys that would be a sign of waiters.
-/// `sharded` selects sharded pub/sub.
+/// - `HDEL` ends the hold, by removing the owner id and its grant record.
+/// - `PUBLISH` wakes the subscribers with `0`, the message for a release. `sharded` selects `SPUBLISH` instead.
+/// - `EXISTS` looks for the helper keys that waiters create. If it finds any, the caller must follow up with
+///   `serve_waiters_call`.
 pub(crate) fn native_release(step: &Release, sharded: bool) -> Pipeline {
     let (target, owner) = (&*step.target, step.owner.as_str());
     let publish = if sharded { "SPUBLISH" } else { "PUBLISH" };
     let mut commands = Pipeline::with_capacity(3);
     commands.add_command(command_of(&["HDEL", target.key(), owner, &grant_field(owner)]));
     commands.add_command(command_of(&[publish, target.channel(), "0"]));
-    // The lock's own key comes first, because a proxy routes a command by its first key.
+    // The lock's own key is listed too, and comes first. A sharding proxy routes a command by its first key, so the
+    // command then reaches the lock's server.
     commands.add_command(command_of(&[
         "EXISTS",
         target.key(),
@@ -121,10 +131,12 @@ pub(crate) fn serve_waiters_call(step: &Release) -> ScriptCall {
 /// On a quorum, each server grants its own fencing token, and the client chooses one. This script makes a server adopt
 /// the chosen token, so that its later ones are higher.
 pub(crate) fn raise_call(script: &'static Script, step: &Operation) -> Result<ScriptCall, StepError> {
+    // The script needs the owner id of the hold, which the quorum passes in place of an idempotency key.
     let (target, owner) = (&step.target, &step.idempotency_key);
     let Action::RaiseToken { token, granted_at } = step.action else {
         return Err(StepError::not_offered(target));
     };
     let keys = [target.key(), target.clock_key()];
+    // Only the plain layout has a separate key for the grant record. `call_joined` appends it to `keys` if it exists.
     Ok(script.call_joined(&keys, target.grant_key().as_slice(), &[&token, owner, &granted_at]))
 }

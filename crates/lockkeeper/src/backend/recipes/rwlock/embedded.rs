@@ -1,12 +1,22 @@
 //! The embedded steps of the read-write lock. They do on the in-memory store what its Lua scripts do on Redis.
 //!
-//! The target says whether the caller reads or writes. An acquire that replaces another hold (`from`) is an upgrade or
-//! a downgrade. A step that frees the lock publishes `WAKE_ONE`, which wakes one waiter in each process, or `WAKE_ALL`.
+//! The target's spec, `READER` or `WRITER`, says whether the caller reads or writes. An acquire that replaces another
+//! hold (`from`) is an upgrade or a downgrade.
 //!
-//! The lock is a hash of `mode` and each holder's hold count. Each read hold also has a *hold key*, whose TTL is its
-//! lease. Two more keys prevent starvation (`fairness.rs`). A waiting writer records a *write intent* under
-//! `writers_key`, which blocks new readers. A reader that has waited long sets the *reader priority* under
-//! `readers_key`. After the current writer's release, that key keeps other writers out for a short turn.
+//! Apart from the writer's grant record, the lock consists of these keys:
+//!
+//! - The main key is a hash with the field `mode`, and a field for each holder's owner id. That field's value counts
+//!   re-entries for Redisson. Lockkeeper always writes 1.
+//! - Each read hold has a *hold key*, whose TTL is its lease, because readers expire separately. A reader whose hold
+//!   key has expired no longer holds the lock, even if its field is still in the hash.
+//! - `writers_key` has a *write intent* for each waiting writer. Intents block new readers, which could otherwise
+//!   starve the writers.
+//! - `readers_key` is the *reader priority*, which keeps writers from starving the readers. A reader that has waited
+//!   long sets it while a writer holds the lock. After that writer's release, it keeps other writers out for a short
+//!   time, the *readers' turn*. `fairness.rs` has the details.
+//!
+//! There are two signals. `WAKE_ALL` wakes all waiters, and is sent when readers may enter. `WAKE_ONE` wakes one waiter
+//! in each process, and is sent when the last reader has left.
 
 use super::fairness::{self, PRIORITY_EXTRA_TTL, READER_PRIORITY_AFTER, WRITER_POLL_INTERVAL};
 use super::hash::{RwLockHash, read_lock};
@@ -39,9 +49,10 @@ impl Steps for RwLockSteps {
         }
     }
 
-    /// Renews a hold. A reader renews the key of its own hold, and makes the hash last at least as long.
+    /// Renews a hold. A reader renews its hold key, and makes the hash last at least as long.
     ///
-    /// `step.longest` is the longest lease ever requested for the hold. A TTL above it is cut.
+    /// `step.longest` is the longest lease ever requested for the hold. A TTL can exceed it only after the server's
+    /// clock has stepped back, and is then cut.
     fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
         let target = &*step.target;
         if target.spec == &WRITER {
@@ -83,16 +94,17 @@ fn read(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Acq
     let waited = step.waiting.map(|waiting| waiting.waited);
     let has_priority = waited.is_some_and(|waited| waited > READER_PRIORITY_AFTER);
     if let Some(lock) = lock.filter(|lock| lock.writes) {
-        // This reader asks for the turn after the current writer. Turns are off on a manual clock, where they would
-        // never end.
+        // A reader that has waited long sets the reader priority, which must outlast the writer's lease.
+        // `has_timed_turns` is false if the engine has a manual clock, on which the readers' turn would never end.
         if has_priority && store.has_timed_turns {
             let ttl = lock.time_left.unwrap_or(0) + PRIORITY_EXTRA_TTL;
             set_flag(store, &target.readers_key(), ttl);
         }
         return Acquired::Busy(Busy::until(lock.time_left));
     }
-    // A waiting writer blocks neither a retry by a holder, nor a reader that has waited long and finds the lock free or
-    // the reader priority set.
+    // A write intent blocks a reader, with these exceptions:
+    // - The reader already holds the lock, so this request is a retry.
+    // - The reader has waited long, and either the lock is free or it is the readers' turn.
     let ignores_intents = lock.is_some_and(|lock| lock.holds(&step.owner))
         || has_priority && (lock.is_none() || store.ttl(&target.readers_key()).is_some());
     if !ignores_intents && let Some(intent) = fairness::intent_left(store, target) {
@@ -134,8 +146,11 @@ fn new_hash(step: &Acquire) -> Value {
 /// If the lock is busy and the writer will wait, it records a write intent.
 fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Result<Acquired, StepError> {
     let target = &*step.target;
-    // `None` means that the writer may have the lock. Otherwise the inner value is the time for which a writer, live
-    // readers or the readers' turn block it, or `None` if the lock has no expiry.
+    // `busy_for` is `None` if nothing blocks this writer. Otherwise it holds the time for which the writer is blocked,
+    // which is itself `None` for a lock without expiry. Three things block it:
+    // - Another writer.
+    // - A read hold that has not expired. Only a longest TTL of `Some(0)` proves that there is none.
+    // - The readers' turn.
     let busy_for = if let Some(lock) = lock.filter(|lock| lock.writes) {
         Some(lock.time_left)
     } else {
@@ -143,8 +158,8 @@ fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Re
         let read = lock.filter(|lock| lock.longest_read_ttl(store, target, None) != Some(0));
         read.map(|lock| lock.time_left).or(priority.map(Some))
     };
-    // This is the priority among the writers' processes, which is separate from the reader priority. It can make a free
-    // lock busy.
+    // `check_priority` has nothing to do with the reader priority. It lets a writer's process that keeps losing to
+    // other writers go first, and so may report a free lock as busy.
     if let Some(mut busy) = check_priority(store, step, busy_for.map(Busy::until)) {
         if step.waiting.is_some() {
             fairness::record_intent(store, target, &step.owner);
@@ -166,7 +181,8 @@ fn upgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockHas
     if lock.writes || !lock.holds(from) || store.ttl(&key).is_none() {
         return Err(not_held());
     }
-    // Only `Some(0)` proves that all other read holds have expired.
+    // `Some(0)` means that all other read holds have expired. `None` means that there are too many to examine, so they
+    // count as held.
     if lock.longest_read_ttl(store, target, Some(from)) != Some(0) {
         return Ok(Acquired::Busy(Busy::until(lock.time_left)));
     }
@@ -177,7 +193,9 @@ fn upgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockHas
     Ok(granted.into())
 }
 
-/// Turns the write hold `from` into a read hold, and wakes all waiters. A longer TTL of the write hold is kept.
+/// Turns the write hold `from` into a read hold, and wakes all waiters.
+///
+/// The read hold lasts for the new lease or for the rest of the write hold's lease, whichever is longer.
 fn downgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockHash) -> Result<Acquired, StepError> {
     let target = &*step.target;
     let key = target.hold_key(&step.owner);
@@ -220,7 +238,8 @@ fn release_read(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result
     lock.holders.remove(owner.as_str());
     store.remove_field(target.key(), owner.as_str());
     let mut receivers = 0;
-    // A hash in write mode must keep its writer's lease, so it is left alone while it has a holder.
+    // If the hash is in write mode and still has a holder, its TTL is the writer's lease, and must not be replaced by
+    // that of the read holds.
     if !lock.writes || lock.holders.is_empty() {
         let longest = lock.longest_read_ttl(store, target, None);
         expire_with(store, target, longest);
@@ -228,6 +247,7 @@ fn release_read(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result
             receivers = store.publish(target.channel(), WAKE_ONE);
         }
     }
+    // If the hold key had already expired, the release reports that the hold was not there.
     Ok(Released::of(was_held.then_some(receivers)))
 }
 
@@ -243,7 +263,8 @@ fn release_write(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Resul
         return Ok(Released::NotThere);
     };
     store.remove(target.token_key());
-    // A Redisson writer can also have read holds. If so, the hash stays for them, in read mode.
+    // Redisson lets a writer acquire read holds too. If any are left, the hash stays for them, in read mode. Otherwise
+    // `expire_with` deletes it, and the two changes of fields do nothing.
     let longest = lock.longest_read_ttl(store, target, Some(owner));
     expire_with(store, target, longest);
     store.remove_field(target.key(), owner.as_str());

@@ -5,10 +5,15 @@
 //!
 //! - A waiting writer records a *write intent*. While there is one, new readers get a busy reply. The intent expires
 //!   two seconds after the writer's last request.
-//! - A stream of writers could then block the readers. So a reader that has waited for more than a second ignores the
-//!   intents once the lock is free. If a writer acquires the lock first, that reader sets the *reader priority*. After
-//!   this writer's release, the other writers get a busy reply for one short turn, and all readers that have waited for
-//!   more than a second enter together.
+//! - A stream of writers could then block the readers. So a reader that has waited for more than a second is *overdue*,
+//!   and can set a flag, the *reader priority*.
+//!
+//! An overdue reader gets the lock in one of two ways:
+//!
+//! 1. If it finds the lock free, it ignores the intents and enters.
+//! 2. If it finds a writer holding the lock, it sets the reader priority. After that writer's release, the next acquire
+//!    by any caller starts the *readers' turn* of 50 ms. During the turn, writers get a busy reply, and all overdue
+//!    readers ignore the intents and enter together.
 //!
 //! So a writer waits for the current readers and at most one more group of them. A reader waits for the current holders
 //! and at most two more writers. Redisson's callers ignore both keys. All times here are milliseconds.
@@ -26,13 +31,15 @@ const WRITE_INTENT_TTL: u64 = 2_000;
 /// How often a waiting writer retries, which renews its intent.
 pub(super) const WRITER_POLL_INTERVAL: u64 = 1_000;
 
-/// A reader that has waited longer than this has priority.
+/// A reader that has waited longer than this is overdue.
 pub(super) const READER_PRIORITY_AFTER: u64 = 1_000;
 
-/// How long a free lock is kept for the readers with priority.
+/// The length of the readers' turn, during which a free lock is kept for the overdue readers.
 const READER_TURN: u64 = 50;
 
 /// How long the reader priority outlives the current writer's lease.
+///
+/// If that writer crashes and its lock expires, the priority is thus still set, and the readers get their turn.
 pub(super) const PRIORITY_EXTRA_TTL: u64 = 1_000;
 
 /// The Lua functions that the lock's scripts share. Each listed constant replaces its placeholder `${NAME}` in Lua.
@@ -66,7 +73,7 @@ pub(super) fn intent_left(store: &mut Store<'_>, target: &Target) -> Option<u64>
     Some(store.now.until(last)).filter(|left| *left > 0)
 }
 
-/// Records or renews a write intent. A key of another type is left alone.
+/// Records or renews a write intent. If the key of the intents holds another Redis type, nothing is recorded.
 ///
 /// The intents are a sorted set of the writers' owner ids, each scored by its expiry.
 pub(super) fn record_intent(store: &mut Store<'_>, target: &Target, owner: &Owner) {
@@ -79,12 +86,14 @@ pub(super) fn record_intent(store: &mut Store<'_>, target: &Target, owner: &Owne
     }
 }
 
-/// Cuts the TTL of the reader priority to one turn, and returns that TTL if the priority is set.
+/// Makes the reader priority expire within one turn. Returns its remaining TTL, or `None` if it is not set.
 ///
-/// Steps call this when no writer holds the lock, because the readers' turn has then begun.
+/// The priority is set with a TTL that outlasts the writer's whole lease. Steps call this function once no writer holds
+/// the lock. Otherwise an early release would leave the other writers blocked for the rest of that TTL.
 pub(super) fn limit_priority(store: &mut Store<'_>, target: &Target) -> Option<u64> {
     let key = target.readers_key();
-    // The key exists only while the priority is set. The minimum of 0 below means that its TTL is never raised.
+    // The key exists only while the priority is set. `clamp_ttl` with a minimum of 0 can only lower its TTL, so a later
+    // call does not restart the turn.
     store.ttl(&key)?;
     store.clamp_ttl(&key, 0, READER_TURN)
 }

@@ -1,9 +1,13 @@
 //! Reads the holders of a read-write lock for the embedded steps. `shared.lua` does the same for the scripts.
 //!
-//! The lock is a hash with the field `mode`, and with each holder's hold count. The count can exceed 1 for Redisson's
-//! re-entrant holders. A field cannot expire by itself, so each read hold also has a key whose TTL is its lease. An
-//! owner with the count 2 thus has two such keys, numbered 1 and 2. A reader whose keys have expired no longer holds
-//! the lock, even if its field is still there. The hash expires with the read hold that lasts longest.
+//! The lock is a hash. Its field `mode` says whether it is held for reading or for writing. Each other field is the
+//! owner id of a holder, and its value is that owner's number of holds. Only Redisson's re-entrant holders have more
+//! than one.
+//!
+//! Each read hold has a lease of its own, but a field of a hash cannot expire by itself. So each read hold also has a
+//! separate key, whose TTL is its lease. An owner with two holds has two such keys, which end in `<owner
+//! id>:rwlock_timeout:1` and `:2`. Once all its keys have expired, a reader does not hold the lock, even if its field
+//! is still there. In read mode, the hash expires with the read hold that lasts longest.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +19,8 @@ use crate::engine::{StepError, Target};
 
 /// The maximum number of read holds that one step examines.
 ///
-/// Each hold is a key to read, and the counts in the hash can be arbitrarily large. Without a limit, one script could
-/// block the server for a long time.
+/// A step reads one key for each hold, and any client can write a huge number of holds into the hash. Without a limit,
+/// one script could then block the server for a long time.
 pub(super) const MAX_READ_HOLDS: u64 = 1_000;
 
 /// A snapshot of a held lock.
@@ -30,11 +34,15 @@ pub(super) struct RwLockHash {
 }
 
 impl RwLockHash {
+    /// Whether the hash has a field for this owner. It does not check whether the owner's read holds have expired.
     pub(crate) fn holds(&self, owner: &Owner) -> bool {
         self.holders.contains_key(owner.as_str())
     }
 
-    /// The longest TTL among the read holds, without those of `except`. It is 0 if all have expired.
+    /// The longest TTL among the read holds, in milliseconds. It is 0 if all have expired.
+    ///
+    /// The holds of the owner `except` are ignored. For example, a reader that wants to become the writer asks only
+    /// about the other readers.
     ///
     /// Returns `None` if there are too many holds to examine. They then count as held until the hash expires.
     pub(super) fn longest_read_ttl(
@@ -53,6 +61,7 @@ impl RwLockHash {
     }
 }
 
+/// Whether the owners' numbers of holds add up to more than [`MAX_READ_HOLDS`].
 fn are_too_many(holds: impl Iterator<Item = u64>) -> bool {
     holds.fold(0, u64::saturating_add) > MAX_READ_HOLDS
 }
@@ -93,8 +102,8 @@ pub(super) fn read_lock(store: &mut Store<'_>, target: &Target) -> Result<Option
     };
     let mut holders = BTreeMap::new();
     for (owner, holds) in fields.iter().filter(|(owner, _)| *owner != "mode") {
-        // Any client can have written the count. One that overflows counts as the maximum, and one that is no number as
-        // 0.
+        // Any client can have written this value. A number too large for `u64` counts as `u64::MAX`. Any text that is
+        // not made of digits counts as 0.
         let holds = is_digits(holds).then(|| holds.parse().unwrap_or(u64::MAX));
         holders.insert(owner.clone(), holds.unwrap_or(0));
     }

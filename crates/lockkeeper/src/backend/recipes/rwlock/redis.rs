@@ -1,11 +1,18 @@
 //! Builds the script calls of the read-write lock. Each Lua file's header describes its keys and arguments.
 //!
-//! The target says whether the caller reads or writes. An acquire that replaces another hold (`from`) is an upgrade or
-//! a downgrade.
+//! Readers and writers have separate specs, so a step's target says which of the two the caller is. If an acquire has
+//! `from`, it replaces the hold of that owner id: a write hold with a read hold (a *downgrade*), or the reverse (an
+//! *upgrade*). The parameter `window` is the request's use-by and timeout.
 //!
-//! Besides the lock's hash, the scripts use three kinds of keys. Each read hold has a *hold key*, whose TTL is its
-//! lease. The *intents* list the waiting writers, which block new readers. The reader *priority* gives the next turn to
-//! readers that have waited long. A `Window` is a request's use-by and timeout.
+//! Besides the lock's hash, the scripts use these helper keys:
+//!
+//! - `hold_key`: one key for each read hold, whose TTL is that hold's lease.
+//! - `writers_key`: the *intents*, a list of the waiting writers. They block new readers, which would otherwise starve
+//!   the writers.
+//! - `readers_key`: the *reader priority*. While this key exists, readers that have waited long go before the writers.
+//! - `yield_key`: the priority that ARCHITECTURE.md describes. Here it decides among the processes that wait to write,
+//!   and has nothing to do with the reader priority.
+//! - `token_key`: the writer's grant record.
 
 use super::{RWLOCK_LUA, RwLockSteps, WAKE_ALL, WAKE_ONE};
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call, renew_locks_call, renewal_call};
@@ -27,17 +34,19 @@ scripts! { "rwlock" with [RWLOCK_LUA];
 
 impl Calls for RwLockSteps {
     fn scripts(&self) -> Vec<&'static Script> {
+        // `SCRIPTS` has the scripts listed above. Write holds also need `RENEW`, the mutex's renewal script.
         [SCRIPTS, &[&RENEW]].concat()
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        // `record` is the key of the writer's grant record.
+        // `record` is the key of the writer's grant record, and `priority` that of the reader priority.
         let (target, owner, record) = (&*step.target, &step.owner, step.target.token_key());
         let (intents, priority) = (target.writers_key(), target.readers_key());
         // The first value is true for a reader, and false for a writer.
         Ok(match (target.spec == &READER, &step.from) {
             (true, None) => {
                 let keys = [target.key(), &target.hold_key(owner), &intents, &priority];
+                // For how many milliseconds the reader has waited, which decides whether it gets the reader priority.
                 // -1 tells the script that the caller does not wait.
                 let waited = step.waiting.map_or(-1, |waiting| signed(waiting.waited));
                 ACQUIRE_READ.call(&keys, &[owner, &step.lease, &waited, &window])
@@ -60,8 +69,8 @@ impl Calls for RwLockSteps {
                     record,
                     target.yield_key(),
                 ];
-                // Two arguments: whether the writer will wait, and its role in the priority among the writers'
-                // processes. That priority is stored under `yield_key`, and is separate from the reader priority.
+                // The script's last two arguments: whether the writer will wait, and so records an intent, and how it
+                // takes part in the priority among the writers (`turns/priority.rs`).
                 let terms = (step.waiting.is_some(), priority_terms(step));
                 grant_call(&ACQUIRE_WRITE, step, window, &keys, &terms)
             }
@@ -85,7 +94,7 @@ impl Calls for RwLockSteps {
         let holds: Vec<_> = batch.iter().map(hold_key).collect();
         let mut keys: Vec<_> = batch.iter().map(|entry| entry.target.key()).collect();
         keys.extend(holds.iter().map(String::as_str));
-        // `None` adds no argument: the script has only those that all renewals have.
+        // The last parameter is for a script's additional arguments, and this script has none.
         renewal_call(&RENEW_READ, batch, window, &keys, &None::<&str>)
     }
 
@@ -103,8 +112,8 @@ impl Calls for RwLockSteps {
     }
 
     fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
-        // Releasing the readers wakes one waiter in each process. Releasing a writer wakes all waiters, because many
-        // readers can then enter together.
+        // After readers, a writer is next, and only one can enter. So the message wakes one waiter in each process.
+        // After a writer, many readers can enter together, so the message wakes all waiters.
         let message = if target.spec == &READER { WAKE_ONE } else { WAKE_ALL };
         Ok(FORCE_RELEASE.call(
             &[target.key(), target.channel(), target.token_key()],

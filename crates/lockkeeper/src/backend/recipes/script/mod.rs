@@ -5,12 +5,12 @@
 //!
 //! 1. The header.
 //! 2. The check of the script's [`permissions`], which fails before any write if an ACL forbids one of its commands.
-//! 3. The library definitions that the body uses, directly or indirectly. A library is a file of shared Lua functions.
-//!    Every script may use those in this folder and in `turns`, and an object can name further ones.
+//! 3. The library definitions that the body uses, directly or indirectly. A *library* is a file of shared Lua
+//!    functions. Every script may use the libraries in `COMMON`, and those that its folder lists in `scripts!`.
 //! 4. The body.
 //!
-//! It then replaces each `${NAME}` with the Rust constant of that name, which the embedded steps use too. Comments in
-//! these parts are kept, so they are part of the script's hash.
+//! It then replaces each placeholder `${NAME}` with the value of the Rust constant `NAME`. So a script and its Rust
+//! model always use the same values. Lua comments are sent too, so editing one changes the script's hash.
 //!
 //! The Lua code must follow these rules:
 //!
@@ -18,10 +18,13 @@
 //!   line. Each paragraph defines one `local`, and may use only the definitions above it.
 //! - A script that builds key names must start with `--!df flags=allow-undeclared-keys`. Dragonfly, a server that is
 //!   compatible with Redis, requires that line, and for Redis it is a comment.
-//! - A script whose name ends in `_uncontended` gets no check of its permissions, so it must not be able to fail
-//!   halfway. Either it changes the lock with a single command, or it has already run each of those commands earlier in
-//!   the same call, which proves that they are allowed. If the server refuses a command, the script declines the
-//!   request. The general script then runs, and reports the error.
+//! - A script whose name ends in `_uncontended` must be fast, and gets no check of its permissions. An ACL must still
+//!   not be able to stop it halfway through a change. There are two ways to ensure that:
+//!   - The script changes the lock with a single command.
+//!   - The script has run each of the commands earlier in the same call, which proves that they are allowed.
+//!
+//! If the server refuses a command of an `_uncontended` script, that script declines the request. The client then runs
+//! the object's general script, which reports the error.
 
 mod permissions;
 
@@ -54,11 +57,9 @@ pub(crate) use scripts;
 ///
 /// Each entry is a Lua file, with the Rust constants that replace its `${NAME}` placeholders.
 const COMMON: &[LuaLibrary] = &[
-    // The constants say how long an operation's result is stored, how long a `mode` field may be, and below which bound
-    // tokens and counts stay.
+    // Helpers for all objects.
     library!("basics.lua", IDEMPOTENCY_TTL, MAX_MODE_LEN, NUMBER_LIMIT),
-    // Fencing tokens. The constants are the error for a token that would be too high, the suffix of a grant record's
-    // field, and four bounds on how tokens are reserved (`store/token.rs`).
+    // Reserves fencing tokens. `recipes/store/token.rs` explains the rules.
     library!(
         "grant.lua",
         TOKENS_EXHAUSTED,
@@ -137,8 +138,11 @@ impl Script {
 
     /// Builds the complete source, as the module's documentation describes.
     ///
-    /// Library definitions that the script does not use are left out for two reasons. Each definition costs time in
-    /// every call. And the permissions that an object needs are derived from the commands in its scripts.
+    /// Library definitions that the script does not use are left out, for two reasons:
+    ///
+    /// - Each definition costs time in every call.
+    /// - The ACL permissions that an object needs are derived from the commands in its scripts. An unused definition
+    ///   would make it demand commands that it never runs.
     fn assemble(&self) -> String {
         let header = self
             .file
@@ -175,9 +179,11 @@ impl Script {
     pub(crate) fn call_joined(&'static self, keys: &[&str], more: &[&str], arguments: &[&dyn ScriptArg]) -> ScriptCall {
         let count = keys.len() + more.len();
         let key_bytes: usize = keys.iter().chain(more).map(|key| key.len()).sum();
-        // Enough for an acquire or a release. A batch of renewals grows the buffers.
+        // The room for 10 more words and 288 more bytes is enough for the rest of an acquire or a release. A batch of
+        // renewals needs more, and the buffers then grow.
         let mut command = Cmd::with_capacity(count + 10, key_bytes + 288);
-        // This is the hash of the variant with ordinary pub/sub. A connection to a cluster replaces it if necessary.
+        // This is the hash of the variant with ordinary pub/sub. A connection that uses sharded pub/sub puts in the
+        // other variant's hash before it sends the command.
         command.arg("EVALSHA").arg(self.variant(false).1).arg(count);
         command.arg(keys).arg(more);
         for argument in arguments {
@@ -218,8 +224,8 @@ fn with_definitions(code: &str, definitions: Vec<&str>) -> String {
 
 /// The commands that some code runs, spelled as in an ACL rule.
 ///
-/// It finds them by the text `call('`, which `pcall('` contains too. `PUBSUB` gets its subcommand, as in
-/// `pubsub|numsub`.
+/// This is a text search for `call('`, which also finds `pcall('`. The result is in lower case, and `PUBSUB` comes with
+/// its subcommand, as in `pubsub|numsub`.
 fn commands_in(code: &str) -> Vec<String> {
     let command = |call: &str| {
         let mut words = call.split('\'');

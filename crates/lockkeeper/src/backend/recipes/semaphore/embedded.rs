@@ -1,7 +1,7 @@
 //! The embedded steps of the semaphore with leased permits. They do the same as the Lua scripts in this folder.
 //!
 //! A permit becomes available again when its lease expires. The owner id of a hold is the concatenation of its permit
-//! ids. Redis stores each id as 16 bytes, and this model stores it as hexadecimal digits.
+//! ids, and `step.owner.permits()` splits it into those ids again.
 //!
 //! The main key counts the available permits. The sorted set under `permits_key` has the id of each held permit, scored
 //! by its expiry. To *reclaim* is to move the expired permits from that set back to the counter.
@@ -19,8 +19,8 @@ impl Steps for SemaphoreSteps {
     /// Acquires one permit per id, all or none. A retry gets the same reply and never shortens the lease.
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
         let (target, key, now) = (&*step.target, step.target.permits_key(), store.now.milliseconds());
-        // A caller may declare the total number of permits, which is then stored first. `is_raised` says whether that
-        // has created the semaphore or added permits.
+        // An acquire may *declare* the semaphore's total number of permits. That total is stored even if the acquire
+        // then finds too few permits. `is_raised` says whether storing it has created the semaphore or added permits.
         let is_raised = match step.total_permits {
             Some(total) => declare(store, target, total)?,
             None => false,
@@ -30,14 +30,17 @@ impl Steps for SemaphoreSteps {
             return Ok(Acquired::Busy(Busy::UNSET));
         };
         let held = leased(store, target);
-        // A retry finds its permits already stored, so none is missing.
+        // `missing` counts the requested ids that are not stored yet. On a retry of a granted request it is 0, so the
+        // retry takes no further permits.
         let missing = signed(step.owner.permits().filter(|id| !held.contains_key(*id)).count());
         let busy_reply = (available < missing).then(|| {
-            // The reply says when the next permit expires. Redisson writes `NEVER` for a permit without a lease.
+            // The reply says when the next held permit expires. That leaves out the permits that Redisson holds without
+            // a lease, whose expiry is `NEVER`.
             let next = held.into_values().filter(|at| *at > now && *at < NEVER).min();
             Busy::until(next.map(|at| store.now.until(at)))
         });
-        // Even if enough permits are available, they may be kept for another process that has the priority.
+        // `check_priority` makes the final decision. If there are too few permits, it returns a busy reply. If there
+        // are enough, it may still return one, because they are kept for another process that has the priority.
         if missing > 0
             && let Some(busy) = check_priority(store, step, busy_reply)
         {
@@ -47,14 +50,15 @@ impl Steps for SemaphoreSteps {
         for id in step.owner.permits() {
             store.add_score(&key, id.to_owned(), now.saturating_add_unsigned(step.lease), i64::max);
         }
-        // The set of held permits must expire together with the counter.
+        // The semaphore as a whole may have a TTL, which is that of its counter. Give the set of held permits the same
+        // one, so that the set does not outlive the counter.
         let expiry = store.get(target.key()).and_then(|entry| entry.expiry);
         if let Some(entry) = store.get(&key) {
             entry.expiry = expiry;
         }
-        // The permits that a raised total has added are published only after a grant. Suppose that two waiters declare
-        // different totals, and both find too few permits. If a busy attempt published too, each change of the total
-        // could cause the next attempt, and they would wake each other forever.
+        // If the declared total has added permits and some are left, wake the waiters. A busy attempt must not do this.
+        // Suppose that waiter A declares a total of 2, waiter B declares 3, and both find too few permits. B's attempt
+        // raises the total, and would wake both. A's next attempt lowers it, B's raises it again, and so on forever.
         if is_raised && available > missing {
             store.publish(target.channel(), available - missing);
         }
@@ -65,8 +69,9 @@ impl Steps for SemaphoreSteps {
     fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
         let now = store.now.milliseconds();
         let earliest = now.saturating_add_unsigned(step.lease);
-        // `longest` is the longest lease ever requested for this hold. A later expiry means that the clock has stepped
-        // back, so it is cut.
+        // `longest` is the longest lease ever requested for this hold. A permit can have more time left than that only
+        // if the clock has stepped back. Its expiry is then brought forward to `latest`, so that a crashed holder does
+        // not keep the permit for too long.
         let latest = now.saturating_add_unsigned(step.longest.max(step.lease));
         let mut held = leased(store, &step.target);
         for id in step.owner.permits() {
@@ -93,9 +98,10 @@ impl Steps for SemaphoreSteps {
             return Ok(Released::NotThere);
         }
         removed += remove_expired(store, target);
-        // If the counter is gone, the semaphore was removed, and the permits are not added back. Otherwise `add`
-        // publishes the new count, and returns how many subscribers got it.
+        // `available` is `None` if the counter is gone. The semaphore was then removed, and adding the permits back
+        // would create it again. Otherwise `add` publishes the new count, and returns how many subscribers got it.
         let receivers = available.map(|_| add(store, target, removed));
+        // `Released::of(None)` reports that the hold was lost: the counter is gone, or a permit was no longer held.
         Ok(Released::of(receivers.filter(|_| all_held)))
     }
 

@@ -1,8 +1,11 @@
 //! The embedded operations on a semaphore's counter of available permits. The counting semaphore uses them too.
 //!
-//! The leased permits are in a sorted set of ids, each scored by its expiry in milliseconds. Redis does not return an
-//! expired permit to the counter by itself. The next step that changes the semaphore *reclaims* such permits: it
-//! removes their ids and adds them to the counter.
+//! The main key is the *counter*: the number of permits that are available. A permit that a caller has acquired is
+//! *leased*. It is subtracted from the counter, and its id is in a sorted set, scored by its expiry in milliseconds.
+//! The counting semaphore has only the counter.
+//!
+//! Redis does not return an expired permit to the counter by itself. The next step that changes the semaphore
+//! *reclaims* such permits: it removes their ids and adds them to the counter.
 //!
 //! A step that makes permits available publishes the new count. It never publishes a number below one, because
 //! Redisson's listener fails on such a message.
@@ -23,17 +26,20 @@ pub(super) fn leased(store: &mut Store<'_>, target: &Target) -> BTreeMap<String,
     store.scores(&target.permits_key()).cloned().unwrap_or_default()
 }
 
-/// Whether a permit has expired. Like the scripts, this ignores a negative score, which Lockkeeper never writes.
+/// Whether a permit has expired.
+///
+/// The scripts select expired permits by the scores from 0 to now. To match them, a negative score does not count as
+/// expired here either. Lockkeeper never writes one.
 fn has_expired(expiry: i64, now: Now) -> bool {
     (0..=now.milliseconds()).contains(&expiry)
 }
 
 /// Adds `permits`, which may be negative, to the counter. The counter keeps its expiry.
 ///
-/// If the count has risen and is positive, it is published. Returns the number of receivers.
+/// If the count has risen and is positive, it is published. Returns how many subscribers have received it.
 pub(crate) fn add(store: &mut Store<'_>, target: &Target, permits: i64) -> u64 {
-    // This avoids `read_counter`, which rejects a count of 2^53 or more. Reclaimed permits may have just raised the
-    // count that far, and the step must not fail halfway.
+    // Parse the counter directly, because `read_counter` fails for a count of 2^53 or more. Reclaimed permits may have
+    // just raised the count that far. The step has then already written, and must not fail halfway.
     let sum = store.text(target.key()).and_then(|text| text.parse().ok()).unwrap_or(0) + permits;
     store.update(target.key(), Value::Text(sum.to_string()));
     if permits > 0 && sum > 0 {
@@ -67,9 +73,10 @@ fn count_leased(store: &mut Store<'_>, target: &Target) -> i64 {
     signed(leased(store, target).values().filter(|expiry| **expiry >= 0).count())
 }
 
-/// Sets the total number of permits, including the held ones, without publishing the new count.
+/// Sets the total number of permits, including the held ones, for an acquire that states this total.
 ///
-/// Returns whether the semaphore was created or has grown.
+/// Returns whether the semaphore was created or has grown. The new count is not published here, because the acquire
+/// first takes its own permits, and publishes what is left.
 pub(super) fn declare(store: &mut Store<'_>, target: &Target, total: u32) -> Result<bool, StepError> {
     let before = read_counter(store, target)?;
     let available = i64::from(total) - count_leased(store, target);
@@ -95,14 +102,16 @@ pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome
             signed(permits)
         }
         Action::TrySetPermits { .. } => {
-            // The semaphore exists already. Its kind record expires after a day, and clients typically call this when
-            // they start, so the call renews that record.
+            // The semaphore exists already, so its permits stay as they are. But its kind record expires after a day.
+            // Clients typically make this call when they start, so it is a good time to renew that record.
             refresh_kind(store, target);
             return Ok(Outcome::Number(0));
         }
         Action::SetPermits(total) => {
+            // Add the difference between the new total and the old one, which is the available plus the leased permits.
             signed(total) - available.map_or(0, |available| available + count_leased(store, target))
         }
+        // With `if_there`, the permits are added only if the semaphore exists.
         Action::AddPermits { permits, if_there } if available.is_some() || !if_there => {
             if (available.unwrap_or(0) + permits).unsigned_abs() >= NUMBER_LIMIT {
                 return Err(StepError::refused(Refusal::Other, OUT_OF_RANGE.to_owned()));
@@ -123,7 +132,7 @@ pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome
             store.remove(&target.kind_record_key());
             return Ok(Outcome::Number(available.is_some().into()));
         }
-        // This includes adding permits with `if_there` to a semaphore that does not exist.
+        // Nothing to do. That is the case for `AddPermits` with `if_there`, if the semaphore does not exist.
         _ => return Ok(Outcome::Number(0)),
     };
     add(store, target, more);
@@ -134,6 +143,7 @@ pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome
 /// Counts the available and the held permits. Expired permits count as available.
 fn count(store: &mut Store<'_>, target: &Target) -> Result<Outcome, StepError> {
     let available = read_counter(store, target)?;
+    // Without a counter the semaphore does not exist, so any leased permits that are left over do not count.
     let permits = available.and(leased_permits(store, target)).unwrap_or_default();
     Ok(Outcome::Permits {
         available: available.unwrap_or(0) + permits.ended,
@@ -147,7 +157,7 @@ pub(crate) fn leased_permits(store: &mut Store<'_>, target: &Target) -> Option<L
     let ids = &*store.scores(&target.permits_key())?;
     let expired = ids.values().filter(|expiry| has_expired(**expiry, now)).count();
     let held = ids.iter().filter(|(_, expiry)| **expiry > now.milliseconds());
-    // Redisson writes the expiry `NEVER` for a permit without a lease.
+    // Redisson can acquire a permit that never expires, and gives it the score `NEVER`. Its time left is `None`.
     let holders = held.map(|(id, expiry)| Holder::new(id.clone(), (*expiry < NEVER).then(|| now.until(*expiry))));
     Some(LeasedPermits {
         held: signed(ids.len() - expired),

@@ -1,10 +1,13 @@
 //! Builds the script calls of the semaphore with leased permits. Each Lua file's header describes its keys and
 //! arguments.
 //!
-//! The counting semaphore uses the same scripts for its operations, such as adding or counting permits.
+//! The counting semaphore shares the scripts of the operations, such as adding or counting permits. They are told which
+//! of the two kinds of semaphore they work on.
 //!
-//! `counter_call` puts three keys before a script's own: the counter of available permits, the set of leased permits,
-//! and the kind record. A `Window` is a request's use-by and timeout.
+//! Every script except the renewal starts with the same three keys, which `counter_call` puts before the keys that are
+//! listed here: the counter of available permits, the sorted set of leased permits, and the kind record.
+//!
+//! A `Window` becomes two arguments: the request's use-by and its timeout.
 
 use super::SemaphoreSteps;
 use super::permits::OUT_OF_RANGE;
@@ -16,9 +19,10 @@ use crate::backend::recipes::stored::NEVER;
 use crate::backend::recipes::turns::priority::priority_terms;
 use crate::engine::{Acquire, Action, ObjectSpec, Operation, Release, Renew, StepError};
 
-/// The Lua functions that the semaphores' scripts share, with two constants for their `${NAME}` placeholders.
+/// The Lua functions that the semaphores' scripts share. Two constants fill the `${NAME}` placeholders in that file:
 ///
-/// `NEVER` is Redisson's expiry for a permit without a lease. `OUT_OF_RANGE` is the error for too large a count.
+/// - `NEVER` is the expiry time that Redisson stores for a permit without a lease.
+/// - `OUT_OF_RANGE` is the error for too large a number of permits.
 pub(crate) const SEMAPHORE_LUA: LuaLibrary = library!("shared.lua", NEVER, OUT_OF_RANGE);
 
 scripts! { "semaphore" with [NUMBER_LUA, SEMAPHORE_LUA];
@@ -42,9 +46,12 @@ impl Calls for SemaphoreSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        // A caller may declare the total number of permits. -1 tells the script to keep the stored total.
+        // An acquire may also set the semaphore's total number of permits. -1 tells the script to keep the stored
+        // total.
         let (target, total) = (&*step.target, step.total_permits.map_or(-1, i64::from));
-        // The last argument says whether the caller respects or claims the priority, which is stored under `yield_key`.
+        // The last argument concerns the priority, which keeps free permits for a process that has long been losing to
+        // others. It says whether this caller claims the priority, respects another's, or ignores it. The priority is
+        // stored under `yield_key`, a helper key that it shares with the yield.
         let arguments: &[&dyn ScriptArg] = &[&step.owner, &step.lease, &window, &total, &priority_terms(step)];
         Ok(counter_call(
             &ACQUIRE,
@@ -61,7 +68,7 @@ impl Calls for SemaphoreSteps {
     fn renew(&self, batch: &[&Renew], window: Window) -> ScriptCall {
         let keys: Vec<_> = batch.iter().map(|entry| entry.target.permits_key()).collect();
         let keys: Vec<_> = keys.iter().map(String::as_str).collect();
-        // `None` adds no argument: the script has only those that all renewals have.
+        // The last parameter is for an extra argument of the script. This script has none, and `None` adds nothing.
         renewal_call(&RENEW, batch, window, &keys, &None::<&str>)
     }
 
@@ -72,17 +79,21 @@ impl Calls for SemaphoreSteps {
 
     fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
         let (target, kind) = (&*step.target, step.target.spec.kind.name());
-        // Builds the call of a script that changes the semaphore, and stores its result for a retry. A tuple adds one
-        // argument for each element, and `None` adds none.
+        // Builds the call of a script that changes the semaphore. The script stores its result under `result_key`, so
+        // that a retry returns that result instead of making the change twice.
+        //
+        // In `arguments`, a tuple adds one script argument for each element, and `None` adds none.
         let change = |script, arguments: &dyn ScriptArg| {
             let keys = [target.channel(), &target.result_key(&step.idempotency_key)];
             counter_call(script, target, &keys, &[&window, &kind, arguments])
         };
         Ok(match step.action {
-            // `life` is the semaphore's TTL. The script takes an empty argument for no expiry.
+            // `life` is the semaphore's TTL. For no expiry the script expects an empty string, and `None` would leave
+            // the argument out.
             Action::TrySetPermits { permits, life: None } => change(&TRY_SET, &(permits, "")),
             Action::TrySetPermits { permits, life } => change(&TRY_SET, &(permits, life)),
             Action::SetPermits(permits) => change(&SET, &permits),
+            // With `if_there`, the script does not create a missing semaphore.
             Action::AddPermits { permits, if_there } => change(&ADD, &(permits, if_there)),
             Action::DrainPermits => change(&DRAIN, &None::<&str>),
             Action::RemovePermits => change(&REMOVE, &None::<&str>),

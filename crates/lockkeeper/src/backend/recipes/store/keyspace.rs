@@ -1,7 +1,7 @@
 //! The data of the in-memory model of Redis: keys with values and expiries.
 //!
-//! The embedded engine owns a [`Keyspace`], and its steps access it through a `Store`. Nothing here reads a clock. Each
-//! method is given the time of the current step.
+//! The embedded engine owns a [`Keyspace`]. Its steps access it through a `Store` (`mod.rs`), which offers the
+//! equivalents of Redis commands. Nothing here reads a clock. Each method is given the time of the current step.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -10,12 +10,12 @@ use crate::backend::recipes::stored::MAX_MODE_LEN;
 use crate::base::clock::Moment;
 use crate::base::random::HashMap;
 
-/// The time at which a step runs, on two scales.
+/// The time at which a step runs, as a local clock reading and as a server time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Now {
     /// The reading of the engine's clock. Keys expire by this clock.
     pub(crate) at: Moment,
-    /// The server time, which `TIME` would return on Redis, in microseconds since 1970.
+    /// What `TIME` would return on Redis, in microseconds since 1970. The models use it where the scripts use `TIME`.
     pub(crate) server_time: u64,
 }
 
@@ -36,13 +36,13 @@ impl Now {
     }
 }
 
-/// The value of a key, by Redis type.
+/// The value of a key, by Redis type. As on Redis, a key is deleted when its collection loses its last element.
 pub(crate) enum Value {
     Text(String),
     Hash(BTreeMap<String, String>),
-    /// Never empty.
+    /// A list, with its head first.
     List(VecDeque<String>),
-    /// A sorted set: members with their scores. Never empty.
+    /// A sorted set: members with their scores.
     Scores(BTreeMap<String, i64>),
 }
 
@@ -62,15 +62,16 @@ impl Value {
         }
     }
 
-    /// The Redis type, followed by the `mode` field for a hash that has one. An error about a wrong key reports this
-    /// text.
+    /// Describes the value, so that a step can check that the key holds the right kind of object.
+    ///
+    /// The text is the Redis type, followed by the field `mode` if a hash has one: `"zset"`, `"hash"` or `"hash read"`.
     pub(crate) fn kind(&self) -> String {
         match self {
             Self::Text(_) => "string".to_owned(),
             Self::Hash(fields) => match fields.get("mode") {
                 Some(mode) if mode.len() <= MAX_MODE_LEN => format!("hash {mode}"),
-                // The mode is too long to be one of Lockkeeper's. The trailing space still distinguishes this hash from
-                // one without a mode, which could be a mutex.
+                // The mode is too long to be one of Lockkeeper's, so the hash is unrelated data and the mode is left
+                // out. The trailing space stays, because a bare `"hash"` would be taken for a mutex.
                 Some(_) => "hash ".to_owned(),
                 None => "hash".to_owned(),
             },
@@ -103,7 +104,7 @@ impl KeyEntry {
         self.expiry = Some(self.expiry.map_or(wanted, |present| present.max(wanted)));
     }
 
-    /// Cuts the TTL to `ttl` milliseconds.
+    /// Lowers the TTL to `ttl` milliseconds. A shorter TTL is kept, and a key without expiry gets one.
     pub(crate) fn shorten(&mut self, now: Now, ttl: u64) {
         let longest = now.after(ttl);
         self.expiry = Some(self.expiry.map_or(longest, |present| present.min(longest)));
@@ -114,7 +115,9 @@ impl KeyEntry {
 #[derive(Default)]
 pub(crate) struct Keyspace {
     entries: HashMap<String, KeyEntry>,
-    /// When the map has this many entries, the next `put` first *sweeps* it: it deletes all expired keys.
+    /// The size of the map at which `put` next *sweeps* it, that is, deletes all expired keys.
+    ///
+    /// It is twice the size after the previous sweep, so that only few calls pay for a pass over the map.
     sweep_at: usize,
 }
 

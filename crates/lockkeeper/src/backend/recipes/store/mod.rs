@@ -28,10 +28,11 @@ pub(crate) struct Store<'a> {
     /// The engine delivers them only after it has unlocked the keyspace, because a subscriber may perform a step at
     /// once, and that step needs the same lock.
     pub(crate) outbox: Vec<(String, Message)>,
-    /// Whether a free lock may be kept for certain waiters for some milliseconds, as in a yield or a priority.
+    /// Whether yields and priorities are on. Both reserve a free lock for certain waiters for some milliseconds, which
+    /// is called a *timed turn*.
     ///
-    /// That time is called a *turn*. Turns are off if the engine has a manual clock, which only a test advances,
-    /// because a turn would then never end by itself.
+    /// They are off if the engine has a manual clock. That clock moves only when a test advances it, so a turn would
+    /// never end by itself.
     pub(crate) has_timed_turns: bool,
 }
 
@@ -50,7 +51,10 @@ impl<'a> Store<'a> {
         self.keyspace.get(key, self.now)
     }
 
-    /// The string under a key. Like the next three methods, it returns `None` for a key of another type.
+    /// The string under a key.
+    ///
+    /// Like `hash`, `list` and `scores`, it returns `None` for a key of another type, where Redis would reply
+    /// `WRONGTYPE`. Use `check_kind` to tell that from a missing key.
     pub(crate) fn text(&mut self, key: &str) -> Option<&mut String> {
         match &mut self.get(key)?.value {
             Value::Text(text) => Some(text),
@@ -72,6 +76,7 @@ impl<'a> Store<'a> {
         }
     }
 
+    /// A sorted set, as a map from each member to its score.
     pub(crate) fn scores(&mut self, key: &str) -> Option<&mut BTreeMap<String, i64>> {
         match &mut self.get(key)?.value {
             Value::Scores(scores) => Some(scores),
@@ -93,6 +98,8 @@ impl<'a> Store<'a> {
     }
 
     /// Returns whether a key exists. Fails if it exists and is not of this [kind](Value::kind).
+    ///
+    /// A kind is the Redis type, followed by the field `mode` if a hash has one: `"zset"` or `"hash read"`.
     pub(crate) fn check_kind(&mut self, key: &str, kind: &str) -> Result<bool, StepError> {
         match self.get(key).map(|entry| entry.value.kind()) {
             Some(found) if found != kind => Err(wrong_kind(&found)),
@@ -188,7 +195,7 @@ impl<'a> Store<'a> {
     }
 }
 
-/// The error for a key that holds another kind of object.
+/// The error for a key that holds another kind of object. `found` describes that key, as `Value::kind` does.
 pub(crate) fn wrong_kind(found: &str) -> StepError {
     StepError::none(Cause::WrongKind(kind_of_found(found)))
 }

@@ -4,22 +4,27 @@
 //! have to stay forever, and would restart after a data loss. So tokens follow the server time in microseconds instead.
 //! A grant can reserve a *block* of consecutive tokens, which its process uses for local hand-offs.
 //!
-//! The time alone is not enough, because a clock can step back, and because a block reaches into the future. So many
-//! names share one *clock key*. It is a sorted set that never expires, and has two kinds of members:
+//! The time alone is not enough, for two reasons. A clock can step back. And a block reaches into the future: 1,000
+//! tokens reserved at the time T are still ahead of the clock at T + 500. So the server remembers which tokens are
+//! used, in a *clock key* that many names share. That key is a sorted set which never expires, and has two kinds of
+//! members:
 //!
-//! - The score of the empty member is the *mark*. It has nothing to do with a job's mark. Every grant raises the mark
-//!   to the server time, and at least by one. No new token is below the mark, so tokens still rise after the clock has
-//!   stepped back. If the key is lost, the server time alone keeps them rising.
-//! - A name is a member while its last token is above the mark, as after a block. The score is that token, and the
-//!   name's next block starts above it. Once the mark has passed the score, a later block removes the member.
+//! - The empty string. Its score is the *mark*, which is unrelated to a job's mark. Every grant raises the mark to the
+//!   server time, and at least by one. No new token is below the mark, so tokens still rise after the clock has stepped
+//!   back. If the key is lost, the server time alone keeps them rising.
+//! - A lock's name, while its last token is above the mark, as after a block. The score is that token, and the name's
+//!   next block starts above it. Once the mark has passed the score, the member is not needed, and a later grant
+//!   removes it.
 //!
-//! The mark affects all names, so normally only clocks may move it. If a block moved it, a few contended names would
-//! drive all tokens ahead of the clock. For the same reason, a token that is ahead only for one name is stored under
-//! that name. That happens for example with *Redisson's token*, the counter that Redisson's fenced lock keeps for a
-//! name, which new tokens must exceed.
+//! Names have scores of their own because the mark affects all names. If each block raised the mark to its last token,
+//! a few contended names would drive the tokens of all names ahead of the clock.
 //!
-//! The one exception is in [`raise`]. Each node of a quorum proposes a token, and the client *writes back* the chosen
-//! one to the nodes. If many names get tokens that are far ahead in this way, they do move the mark.
+//! Two more things can raise a name's tokens:
+//!
+//! - *Redisson's token* is the counter that Redisson's fenced lock keeps for a name. New tokens must exceed it. If that
+//!   puts them above the mark, only the name's own score rises.
+//! - On a quorum, each node proposes a token. The client chooses one, and *writes it back* to the nodes. That can also
+//!   move the mark, as [`raise`] explains.
 
 use super::{Store, Value, signed};
 use crate::backend::recipes::stored::{GrantRecord, NUMBER_LIMIT, TOKENS_EXHAUSTED, grant_field, parse_token};
@@ -32,17 +37,18 @@ pub(crate) const MARK: &str = "";
 
 /// The smallest size to which a block is reduced.
 ///
-/// If a block starts ahead of the mark, its size is reduced by that lead, but not below this. The clock advances by one
-/// token each microsecond, and a grant takes more than this many microseconds. So the clock gains on a name that gets
-/// only such blocks.
+/// A name that reserved blocks faster than the clock advances would get ever further ahead. So a block that starts
+/// above the mark is reduced by that *lead*, but not below this size. The clock advances by one token each microsecond,
+/// and a grant takes more than 16 microseconds. So the clock catches up with a name that gets only such small blocks.
 pub(crate) const MIN_BLOCK: u32 = 16;
 
-/// The maximum number of outdated names that one grant removes from the clock key.
+/// The maximum number of names that one grant removes from the clock key, because the mark has passed their scores.
 pub(crate) const MAX_PRUNED_BLOCKS: usize = 128;
 
-/// The largest lead, in microseconds, with which a token from another node of a quorum still moves the mark.
+/// How far ahead a token that a quorum writes back may be, in microseconds, and still raise the mark. See [`raise`].
 ///
-/// The lead is measured from this server's mark or from the other node's clock, whichever is later.
+/// The distance is measured from this node's mark or from the time of the node that granted the token, whichever is
+/// later.
 pub(crate) const MAX_MARK_STEP: u64 = 1_000_000;
 
 /// A bound on the names that stay above the mark when a quorum writes back a token. See [`raise`].
@@ -62,8 +68,9 @@ pub(crate) struct FreeBlock {
 /// If the record has a key of its own, this function stores it. Otherwise the caller must write it into the lock's
 /// hash.
 ///
-/// `is_holder` means that the acquire is a retry by the current holder, which gets the same block again. If the
-/// holder's record was lost, it gets new tokens, which are not recorded.
+/// `is_holder` means that the acquire is a retry by the current holder, which gets the block in its grant record again.
+/// If that record was lost, the holder gets a new block. The new block counts as used, but no grant record is written
+/// for it.
 pub(crate) fn grant(store: &mut Store<'_>, step: &Acquire, is_holder: bool) -> Result<GrantRecord, StepError> {
     let target = &*step.target;
     if is_holder && let Some(known) = known_grant(store, target, &step.owner) {
@@ -162,11 +169,13 @@ pub(crate) fn remove_record(store: &mut Store<'_>, target: &Target, owner: &str)
 ///
 /// `owner` must hold the lock on this node. `granted_at` is the time of the node that granted the token.
 ///
-/// Usually the token is only slightly ahead, or comes from a node with a faster clock. It then raises the mark. If it
-/// was stored under its name instead, a node with a slower clock would collect a member for every name.
+/// There are two cases:
 ///
-/// A token with a larger lead is stored under its name. Such members could pile up too, if the mark of another node is
-/// far ahead of that node's clock. So the mark then rises until fewer than [`MAX_NAMES_AHEAD`] names are above it.
+/// - Usually the token is at most `MAX_MARK_STEP` ahead of this node's mark or of `granted_at`. It then raises the
+///   mark. If it was stored under its name instead, a node with a slow clock would collect a member for every name.
+/// - A token that is further ahead is stored under its name, so that it does not affect the other names. But if the
+///   mark of another node is far ahead of that node's clock, the tokens of all names are like this, and the members
+///   would pile up. So the mark rises just enough that fewer than [`MAX_NAMES_AHEAD`] names stay above it.
 pub(crate) fn raise(
     store: &mut Store<'_>,
     target: &Target,
@@ -216,7 +225,9 @@ fn peer_token(store: &mut Store<'_>, target: &Target) -> Result<Option<u64>, Ste
     }
 }
 
-/// The error for a token that would reach 2^53. It is also used if a key for tokens holds unrelated data.
+/// The error for a token that would reach 2^53, above which Lua's numbers are not exact.
+///
+/// It is also the error if the clock key or Redisson's token key holds unrelated data.
 fn exhausted() -> StepError {
     StepError::refused(Refusal::TokenExhausted, TOKENS_EXHAUSTED.to_owned())
 }

@@ -3,16 +3,18 @@
 //! Without a queue, a release wakes all waiters, and the one nearest to the server wins every time. So a process that
 //! has been losing for a while ([`Starving`]) claims the priority:
 //!
-//! 1. When its acquire finds the object busy, the process is written into the *yield record*, the helper key that
-//!    stores both yields and priorities. That fails if a process that has waited longer is there already, or if a turn
-//!    has started.
-//! 2. After the release, the first other waiter that finds the object free starts a short *turn*. Until the turn ends,
-//!    all other waiters get a busy reply.
-//! 3. The starving process acquires the object, which ends its priority.
+//! 1. The process finds the object busy, and its acquire stores the claim in the *yield record*. That helper key is
+//!    named after the yield (`yielding.rs`), which keeps its state there too. The claim fails if another process has
+//!    waited longer and has the priority, or if a turn (see below) has already started.
+//! 2. The holder releases. A faster waiter finds the object free, but gets a busy reply. This starts the starving
+//!    process's *turn*, 250 ms during which all other waiters get a busy reply too.
+//! 3. The starving process's request arrives and acquires the object, which ends its priority.
 //!
-//! If that process has died or given up, its turn passes unused. The priority then stays in the record until it
-//! expires, and no other process can claim it meanwhile. A turn lasts 250 ms, and the priority expires two seconds
-//! after the turn began. So unused turns take at most an eighth of the time.
+//! If the starving process has died or given up, the object stays free and unused for the whole turn. To limit that
+//! waste, an unused priority stays in the record until two seconds after its turn began, and blocks new claims. So
+//! unused turns take at most an eighth of the time.
+//!
+//! This file is the Rust model for the embedded engine. On Redis, `priority.lua` applies the same rules.
 
 use super::record::{PRIORITY_TTL, Priority, TURN_US, YieldRecord};
 use crate::backend::recipes::library::{LuaLibrary, library};
@@ -22,13 +24,14 @@ use crate::engine::{Acquire, Busy, FAIR_MUTEX, Starving};
 /// How often the process with the priority retries, in milliseconds. Each retry renews the priority.
 const PRIORITY_POLL_INTERVAL: u64 = 1_000;
 
-/// The same rules in Lua. The constant replaces the placeholder of its name there.
+/// The Lua version of this file. The value of `PRIORITY_POLL_INTERVAL` replaces the placeholder of that name in it.
 pub(crate) const PRIORITY_LUA: LuaLibrary = library!("priority.lua", PRIORITY_POLL_INTERVAL);
 
 /// How a caller takes part in priorities.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PriorityRole {
-    /// The caller ignores priorities. A try is an example: it would fail although the object is free.
+    /// The caller ignores priorities, and takes a free object even during another process's turn. A try does that,
+    /// because it would otherwise fail although no one holds the object.
     Outside,
     /// The caller respects the turn of another process.
     Waiting,
@@ -43,13 +46,14 @@ fn role_of(step: &Acquire) -> PriorityRole {
         // A waiter in the server's queue gets the lock by a hand-off, so it need not claim the priority.
         _ if step.queue_entry().is_some() => PriorityRole::Waiting,
         Some(starving) => PriorityRole::Starving(starving),
-        // `yields` is set for a caller that is willing to let other waiters go first.
+        // `yields` is set for a caller that accepts a busy reply while a free object is kept for others, typically
+        // because it is going to wait anyway.
         None if step.yields => PriorityRole::Waiting,
         None => PriorityRole::Outside,
     }
 }
 
-/// Encodes the caller's role as the script argument that `check_priority` in `priority.lua` calls `terms`.
+/// Encodes the caller's role as a script argument, which `check_priority` in `priority.lua` receives as `terms`.
 #[cfg(feature = "redis")]
 pub(crate) fn priority_terms(step: &Acquire) -> String {
     match role_of(step) {
@@ -61,12 +65,16 @@ pub(crate) fn priority_terms(step: &Acquire) -> String {
 
 /// Applies the priority to an acquire by a caller that is not the holder.
 ///
-/// `busy_reply` is the result of the earlier checks, and `None` if they would grant the object. The function returns
-/// the updated result. A free object is reported as busy during the turn of another process. A starving caller that
-/// finds the object busy claims the priority.
+/// `busy_reply` is what the acquire would reply without priorities: `Some` if the object is busy, and `None` for a
+/// grant. The function returns the reply to use, which differs in two cases:
+///
+/// - The object is busy, and the caller is starving. It claims the priority. If that succeeds, the reply tells it to
+///   retry soon enough to renew the priority.
+/// - The object is free, but it is the turn of another process. The reply is then busy until the turn ends.
 pub(crate) fn check_priority(store: &mut Store<'_>, step: &Acquire, busy_reply: Option<Busy>) -> Option<Busy> {
     let starving = match role_of(step) {
-        // Turns are off on a manual clock, where they would never end.
+        // A test may give the embedded engine a clock that moves only when the test advances it. A turn would never end
+        // by itself there, so priorities are off.
         _ if !store.has_timed_turns => return busy_reply,
         PriorityRole::Outside => return busy_reply,
         PriorityRole::Waiting => None,
@@ -84,6 +92,7 @@ pub(crate) fn check_priority(store: &mut Store<'_>, step: &Acquire, busy_reply: 
 
 /// Records or renews the priority of a starving process. Returns whether that process now has the priority.
 fn claim(store: &mut Store<'_>, step: &Acquire, starving: Starving) -> bool {
+    // Server times are in microseconds, while `waited` and `PRIORITY_TTL` are in milliseconds.
     let (now, mut record) = (store.now.server_time, YieldRecord::read(store, &step.target));
     let (id, since) = (u64::from(starving.id), now.saturating_sub(starving.waited * 1_000));
     // `turn_ends` is 0 until the turn has started. Until then, the same process may renew its priority, and one that
@@ -109,8 +118,8 @@ fn turn_left(store: &mut Store<'_>, step: &Acquire, starving: Option<Starving>) 
     let (now, mut record) = (store.now.server_time, YieldRecord::read(store, &step.target));
     let mut priority = record.priority.take()?;
     if starving.is_some_and(|starving| u64::from(starving.id) == priority.id) {
-        // This writes the record back without the priority, which `take` has removed. `extend` never shortens a TTL, so
-        // the minimal 1 ms keeps the current one.
+        // `take` has removed the priority from `record`, so writing the record back ends the priority. The key keeps
+        // its TTL, because `extend` uses the longer of that TTL and the 1 ms given here.
         record.extend(store, &step.target, 1);
         return None;
     }

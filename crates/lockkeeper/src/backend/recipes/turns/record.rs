@@ -1,8 +1,15 @@
-//! The yield record: the key that says for which waiters a free object is kept.
+//! The *yield record*: the helper key that stores the state of an object's yield and of its priority.
 //!
-//! Such a time is a *turn*, and the record stores the state of both kinds: the yield (`yielding.rs`) and the priority
-//! (`priority.rs`). Its value is the string `<ends> <polled>`. While a process has the priority, `<id> <since>
-//! <expires> <turn_ends>` follows. `record.lua` reads and writes the same format on Redis.
+//! Both rules keep some waiters from starving. For a short time after a release, they give others a busy reply although
+//! the object is free:
+//!
+//! - The yield (`yielding.rs`) does so for clients outside the server's queue.
+//! - The priority (`priority.rs`) does so for one process that keeps losing. That time is the process's *turn*.
+//!
+//! The key's value is a string of numbers, which are the fields of `YieldRecord` and `Priority`. It is `<ends>
+//! <polled>`, or `<ends> <polled> <id> <since> <expires> <turn_ends>` while a process has the priority.
+//!
+//! This file is the Rust model for the embedded engine. `record.lua` reads and writes the same format on Redis.
 
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::store::Store;
@@ -10,15 +17,19 @@ use crate::engine::{MAX_YIELD_US, Target};
 
 /// The longest time for which a polling client counts as waiting after one request, in milliseconds.
 ///
-/// Such a client gets no signals and has no queue entry. While it counts as waiting, releases now and then yield.
+/// A client *polls* if it retries on a timer because no signal wakes it. It has no queue entry, so its acquire notes in
+/// the record that it is waiting. Releases yield now and then during that time, so that it can find the lock free.
 pub(super) const MAX_POLLS_FOR: u64 = 60_000;
 
-/// How long a free object is kept for the process with the priority, in microseconds.
+/// The length of a turn: how long a free object is kept for the process with the priority, in microseconds.
 ///
-/// It covers a round trip to another continent.
+/// That is enough for a round trip to another continent.
 pub(super) const TURN_US: u64 = 250_000;
 
-/// How long a priority lasts after the last request of its process, or after the start of its turn, in milliseconds.
+/// How long a priority lasts, in milliseconds.
+///
+/// While the process waits, each of its requests restarts this time. Once its turn has started, the time counts from
+/// that start.
 pub(super) const PRIORITY_TTL: u64 = 2_000;
 
 /// The Lua version of this file. Each listed constant replaces the placeholder `${NAME}` there.
@@ -39,8 +50,9 @@ pub(super) struct YieldRecord {
 impl YieldRecord {
     /// Reads the record. The result is empty if the key is missing or invalid.
     ///
-    /// A time that is too far in the future was written before the server's clock stepped back. Such a record counts as
-    /// empty too, or it would keep the object from its waiters for too long.
+    /// Each stored time is at most a known duration ahead when it is written. A time further ahead shows that the
+    /// server's clock has stepped back since. Such a record counts as empty too. Otherwise, after a step of one hour, a
+    /// yield of a few milliseconds would block the waiters for that hour.
     pub(super) fn read(store: &mut Store<'_>, target: &Target) -> Self {
         let now = store.now.server_time;
         let text = store.text(target.yield_key()).map_or("", |text| text);
@@ -79,7 +91,7 @@ impl YieldRecord {
         store.put_text(target.yield_key(), &text, ttl);
     }
 
-    /// Like [`write`](Self::write), but keeps a longer TTL.
+    /// Like [`write`](Self::write), but never shortens the TTL that the key already has.
     pub(super) fn extend(&self, store: &mut Store<'_>, target: &Target, ttl: u64) {
         let ttl = store.ttl(target.yield_key()).unwrap_or(0).max(ttl);
         self.write(store, target, ttl);

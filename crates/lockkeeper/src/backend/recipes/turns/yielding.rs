@@ -1,16 +1,20 @@
-//! The yield, by which a contended mutex gives a turn to clients that it cannot hand off to or wake.
+//! The yield: now and then, a release leaves a contended mutex free for clients that are not in its queue.
 //!
 //! Among Lockkeeper's waiters, a contended mutex is handed off or acquired again at once, so it is hardly ever free.
 //! But some clients can acquire only a free lock: Redisson, spin locks, and loops of `SET NX` or `try_lock`. These
 //! *outside waiters* would starve. Most of them leave no trace on the server, so the scripts cannot look for them.
 //!
-//! So the scripts assume that outside waiters may exist whenever any client is known to wait. A release then
-//! occasionally *yields*: it leaves the lock free for an eighth of the time since the last yield. During the yield,
-//! Lockkeeper's own waiters get a busy reply, unless they poll.
+//! So the scripts assume that outside waiters may exist whenever any client is known to wait. That is so in two cases:
 //!
-//! A client is known to wait if it has a queue entry, or if its recent acquire said that it *polls*, that is, retries
-//! on a timer because no signal wakes it. If there is a queue, the next yield comes only after all entries that were
-//! made before the end of the last one have been served.
+//! - A client has an entry in the mutex's queue.
+//! - A recent acquire said that its caller *polls*, that is, retries on a timer because it cannot rely on signals.
+//!
+//! A release then occasionally *yields*: it leaves the lock free for an eighth of the time since the last yield. During
+//! the yield, Lockkeeper's own waiters get a busy reply. Those that poll are normally exempt, because they too depend
+//! on finding the lock free.
+//!
+//! If there is a queue, the next yield comes only after all entries that were made before the end of the last one have
+//! been served. So a queued waiter is delayed by at most one yield.
 //!
 //! The *yield record* is a helper key. It stores when the latest yield ends (`ends`), and until when some client polls
 //! (`polled`).
@@ -26,7 +30,9 @@ const MIN_YIELD_US: u64 = 5_000;
 /// A yield lasts for the time since the previous yield, divided by this number.
 const YIELD_RATIO: u64 = 8;
 
-/// TTL of the queue and of its yield record in milliseconds. It is longer than the time between two polls of a waiter.
+/// TTL of the mutex's queue and of its yield record, in milliseconds.
+///
+/// It is longer than the time between two requests of a queued waiter, so neither key expires while that waiter waits.
 pub(crate) const QUEUE_TTL: u64 = 10 * 60 * 1000;
 
 /// The same rules in Lua. Each of the constants above replaces its placeholder `${NAME}` there.
@@ -41,7 +47,7 @@ pub(crate) fn yield_terms(step: &Acquire) -> (bool, u64) {
         // A queued waiter always respects a yield, and its entry already shows that it waits.
         (true, 0)
     } else if step.target.hands_off_locally() {
-        // A caller that has no queue entry states both values in its step.
+        // A mutex, but the caller has no queue entry. The client has then chosen both values.
         (step.yields, step.polls_for.min(MAX_POLLS_FOR))
     } else {
         // Other objects have no hand-offs, and so need no yields.
@@ -73,8 +79,10 @@ pub(crate) fn record_poll(store: &mut Store<'_>, step: &Acquire) {
 
 /// Starts a yield if one is due, and returns its length in milliseconds. A release calls this.
 ///
-/// `head_since` is the arrival time of the first entry in the queue, if there is one. If no client is known to wait,
-/// the yield record is deleted, unless it has a priority.
+/// `head_since` is the arrival time of the first entry in the queue, if there is one.
+///
+/// If no client is known to wait, the yield record is deleted. The exception is a record that also stores the priority
+/// of a process (`priority.rs`), which shares this key.
 pub(crate) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u64>) -> Option<u64> {
     let (now, mut record) = (store.now.server_time, YieldRecord::read(store, target));
     let YieldRecord { ends, polled, .. } = record;
@@ -86,13 +94,15 @@ pub(crate) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u
         }
         return None;
     }
-    // The first release under contention does not yield. It only records the time from which the next yield is
-    // computed.
+    // `ends` is 0 at the first release under contention. There is no earlier yield from which to compute a length, so
+    // this release does not yield. It only stores the current time as `ends`.
     let mut length = 0;
     if ends > 0 {
         length = (now.saturating_sub(ends) / YIELD_RATIO).min(MAX_YIELD_US);
-        // No yield is due if it would be too short, or if the first entry has waited since before the last yield ended.
-        // Yields are also off on a manual clock, where they would never end.
+        // There is no yield in these cases:
+        // - It would be too short to be of use.
+        // - The first entry of the queue has already waited during the last yield.
+        // - The engine has a manual clock, which only a test advances. The yield would never end by itself.
         if length < MIN_YIELD_US || head_since.is_some_and(|since| since <= ends) || !store.has_timed_turns {
             return None;
         }

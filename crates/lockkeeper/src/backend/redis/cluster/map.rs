@@ -20,7 +20,8 @@ type SlotRange = (u16, u16, HostAndPort);
 pub(crate) struct SlotMap(Vec<SlotRange>);
 
 impl SlotMap {
-    /// Reads the map from one node, on a connection of its own. This is for tools that have no keeper.
+    /// Reads the map from one node, on a connection of its own. This is for code that runs outside a keeper's engine,
+    /// such as the checks in `doctor/`.
     pub(crate) async fn read(node: &RedisConfig) -> Result<Self, Error> {
         let reply = AdminConnection::open(node)
             .await?
@@ -29,7 +30,10 @@ impl SlotMap {
         Self::parse(&reply, node).map_err(connecting_error)
     }
 
-    /// The configuration of each master: its address, with all other settings from `seed`, a node that the URL lists.
+    /// Returns a configuration for connecting to each master.
+    ///
+    /// The map has only addresses. The other settings, such as the login and TLS, are copied from `seed`, a node that
+    /// the user's URL lists.
     pub(crate) fn masters_like(&self, seed: &RedisConfig) -> Vec<RedisConfig> {
         self.masters().iter().map(|(host, port)| seed.at(host, *port)).collect()
     }
@@ -74,7 +78,9 @@ impl SlotMap {
     }
 }
 
-/// Parses one range. A node may report an empty or unknown host, which then stands for the host of `source`.
+/// Parses one range of the reply, `[first slot, last slot, [host, port, ..], replicas..]`.
+///
+/// The master's host may be missing, empty or `?` (unknown). The host of `source`, the node that replied, is then used.
 fn parse_range(range: &Value, source: &RedisConfig) -> Option<SlotRange> {
     let [first, last, master] = range.as_sequence()?.first_chunk()?;
     let [host, port] = master.as_sequence()?.first_chunk()?;
@@ -94,12 +100,14 @@ pub(super) fn host_of(node: &RedisConfig) -> &str {
 pub(super) enum Redirect {
     /// The slot has a new master.
     Moved { slot: u16, to: HostAndPort },
-    /// The slot is being migrated to this node. Only this one request goes there, and the map stays as it is.
+    /// The slot is being migrated to the node at this address. Only the redirected request goes there, and the map
+    /// stays as it is.
     Ask(HostAndPort),
 }
 
 impl Redirect {
-    /// Parses an error such as `MOVED 3999 127.0.0.1:6381`. An empty host means `source_host`.
+    /// Parses an error such as `MOVED 3999 127.0.0.1:6381`. An empty host means `source_host`, the host of the node
+    /// that sent the error.
     pub(super) fn parse(error: &str, source_host: &str) -> Option<Self> {
         let mut words = error.split(' ');
         let kind = words.next()?;

@@ -77,15 +77,17 @@ fn in_slot(
     Box::pin(async move {
         let until = Instant::now() + timeout;
         let mut engine = shards.master_of(slot, until).await?;
-        // The engine may send a step on two connections (see `hedging.rs`). The second request can be redirected
-        // although the first has run without a reply. `after_unanswered` then adjusts the final result, so that an
-        // error, for example, does not claim that the step had no effect.
+        // A redirect alone does not prove that the step has not run. On a silent connection, the engine sends the step
+        // a second time (`hedging.rs`). The first request may then have run without a reply, and the second be
+        // redirected. `may_have_run` remembers this across redirects, and `after_unanswered` adjusts the final result.
+        // An error, for example, must then not claim that the step had no effect.
         let mut may_have_run = false;
         let result = 'redirects: {
             for _ in 0..MAX_REDIRECTS {
                 let timeout = until.saturating_duration_since(Instant::now());
                 let result = engine.perform(connection_kind, step.clone(), timeout).await;
-                // The error of the step, or else one from inside a reply to renewals, which has a result for each hold.
+                // A redirect is normally the error of the whole step. But a step that renews several holds has a result
+                // for each of them, so a redirect may also be inside its reply.
                 let error = result.as_ref().map_or_else(Some, renewal_error);
                 may_have_run |= error.is_some_and(|error| error.effect == Effect::Possible);
                 match error.and_then(|error| shards.redirect(&engine, &error.cause)) {
@@ -116,14 +118,15 @@ fn not_ready(detail: String) -> StepError {
 
 /// Performs a request about process records.
 ///
-/// A record is stored on the master of its own key's slot. The list of connected processes is merged from all masters,
-/// because a process may be connected to any of them.
+/// Each record is one key, so it is written and read on the master of that key's slot. The list of connected processes
+/// is merged from all masters, because a process may be connected to any of them.
 async fn processes(shards: Arc<Shards>, request: ProcessRequest, timeout: Duration) -> Result<ProcessList, StepError> {
     let shards = &*shards;
     let until = Instant::now() + timeout;
     let left = || until.saturating_duration_since(Instant::now());
     let id = match request {
-        // The keeper writes its own record. `template` is the configuration that all nodes share.
+        // A keeper writes only its own record. Its process id is in `template`, the configuration from which that of
+        // each node is made.
         ProcessRequest::Record(_) => shards.template.process,
         ProcessRequest::Read(id) => id,
         ProcessRequest::ListConnected => {
@@ -148,7 +151,7 @@ impl Engine for ClusterEngine {
     }
 
     fn ready(&self) -> BoxFuture<'_, Result<(), Error>> {
-        // Connecting and reading the map, with as much again to spare.
+        // Allow twice the time for connecting to a node and reading the slot map.
         let timeout = (self.shards.template.options.connect_timeout + MAP_TIMEOUT) * 2;
         Box::pin(async move { self.discover(timeout).await.map_err(connecting_error) })
     }
@@ -161,8 +164,9 @@ impl Engine for ClusterEngine {
 
     /// Scans the masters one after another.
     ///
-    /// The cursor remembers the masters from the start of the scan, and `server` is the index of the current one. If
-    /// that node has stopped being a master, the scan fails, because its position means nothing on another node.
+    /// The cursor contains the list of masters from the start of the scan, the index of the current one (`server`), and
+    /// that node's own `SCAN` cursor. If the node has stopped being a master, the scan fails, because its `SCAN` cursor
+    /// means nothing on the node that has replaced it.
     fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, timeout: Duration) -> Listing<'a> {
         let mut at: ScanPosition = cursor.position();
         Box::pin(async move {

@@ -1,8 +1,9 @@
 //! Keeps a Redis engine for each master of a cluster, and the slot map that says which one to use.
 //!
-//! The first map comes from the *seeds*, the nodes that the URL lists. After that, a background task reads the map
-//! again whenever a request suggests that it is out of date: after a `MOVED` error, or when a master fails. A failover
-//! takes some seconds, so the task then keeps polling for a while.
+//! The first map comes from the *seeds*, the nodes that the URL lists. After that, a background task *refreshes* the
+//! map, which means that it reads it again. It does so whenever an error suggests that the map is out of date, such as
+//! `MOVED` or an unreachable master. A failover takes some seconds, so the first refresh may still show the old master.
+//! The task therefore keeps polling for a while.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
@@ -31,8 +32,9 @@ use crate::error::Refusal;
 /// How long the slot map is polled after a refresh was requested, since a failover takes time.
 const MAP_POLL_DURATION: Duration = Duration::from_secs(10);
 
-/// The pause between two polls of the slot map. While the task is not polling, it wakes at the same interval to see
-/// whether the cluster engine was dropped.
+/// The pause between two polls of the slot map.
+///
+/// An idle refresh task also wakes at this interval, so that it ends soon after its `Shards` was dropped.
 const MAP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long one node may take to return the slot map.
@@ -40,15 +42,17 @@ pub(super) const MAP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The masters of a cluster, and the routing of slots to them.
 pub(super) struct Shards {
-    /// The configuration of every node, apart from its address.
+    /// The settings from which each node's engine is created. Only the address is replaced.
     pub(super) template: RedisConfig,
     pub(super) clock: Arc<dyn Clock>,
     /// The runtime on the keeper's thread.
     pub(super) keeper: Handle,
-    /// Notified when a connection to any master breaks.
+    /// Notified when a connection to any master breaks. The keeper then renews its holds at once, because that master
+    /// may have restarted without its data.
     pub(super) disconnections: Arc<Notify>,
     seeds: Vec<HostAndPort>,
-    /// Whether the cluster has sharded pub/sub. It is set before the first slot map.
+    /// Whether the servers have sharded pub/sub (`SPUBLISH`, `SSUBSCRIBE`), which came with Redis 7. It is set before
+    /// the first slot map is installed, so every master's engine is created with the right value.
     is_sharded: OnceLock<bool>,
     table: RwLock<RoutingTable>,
     /// Counts the changes of the slot map.
@@ -57,7 +61,9 @@ pub(super) struct Shards {
     refresh_wanted: Notify,
 }
 
-/// The way to a slot. Each route has a Redis engine of its own.
+/// The node to which a slot's requests go, and how they are sent.
+///
+/// Each route has a Redis engine of its own, so a master that is also importing a slot can have two.
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum SlotRoute {
     /// The slot is served by this master.
@@ -72,7 +78,8 @@ struct RoutingTable {
     /// The engines of the seeds, which are used to read the first slot map. Empty once there is a map.
     seed_engines: Vec<Arc<RedisEngine>>,
     engines: HashMap<SlotRoute, Arc<RedisEngine>>,
-    /// How many requests the removed engines have sent, so that the total never falls.
+    /// How many round trips the engines had made that were since removed from `engines`. Without this sum, the count
+    /// that `round_trips` reports would fall with each removal.
     past_round_trips: u64,
 }
 
@@ -120,7 +127,7 @@ impl Shards {
             // Report an error reply if there is one. A wrong password, for example, explains more than a seed that is
             // down.
             let most_telling = errors.into_iter().min_by_key(StepError::is_unanswered);
-            // Without any error there was no seed engine to query, which means that a map is already installed.
+            // No errors means that `seed_engines` was empty. Another caller has then installed the first map already.
             most_telling.map_or(Ok(()), Err)
         })
     }
@@ -142,7 +149,8 @@ impl Shards {
             if let Some(engine) = self.known_master(slot) {
                 return Ok(engine);
             }
-            // The seed engines are dropped with the first map. So there is a map, but it lacks this slot.
+            // `seed_engines` is emptied when the first map is installed. If it is empty, there is a map that lacks this
+            // slot, and it needs a refresh. Otherwise the first map has yet to be read.
             if self.read().seed_engines.is_empty() {
                 self.refresh_wanted.notify_one();
             } else {
@@ -161,6 +169,8 @@ impl Shards {
     }
 
     /// Identifies the master of a slot by a hash of its address. Returns 0 if the slot has no known master.
+    ///
+    /// The services track their traffic under this id, so that a silent master does not hold up requests to the others.
     pub(super) fn master_id(&self, slot: u16) -> u64 {
         let hash = |address| BuildHasherDefault::<DefaultHasher>::new().hash_one(address);
         self.read().map.master_of(slot).map_or(0, hash)
@@ -185,7 +195,8 @@ impl Shards {
         }
         let engine = self.new_engine(&route);
         if matches!(route, SlotRoute::Master(_)) {
-            // Starts connecting in the background, so that the first renewal and release need not wait for it.
+            // `reach` starts to open the engine's background connection, and goes on although its future is dropped.
+            // The first renewal or release then need not wait for that connection.
             drop(engine.reach());
         }
         table.engines.insert(route, Arc::clone(&engine));
@@ -225,7 +236,9 @@ impl Shards {
         }
     }
 
-    /// Replaces the slot map, and drops the engines of all nodes that are not masters in the new map.
+    /// Replaces the slot map, and keeps only the engines of its masters.
+    ///
+    /// The engines of `Importing` routes are dropped too. The next `ASK` error creates such an engine again.
     fn install(&self, map: SlotMap) {
         let routes: Vec<_> = map.masters().into_iter().map(SlotRoute::Master).collect();
         let mut table = self.write();
@@ -248,7 +261,8 @@ impl Shards {
         let mut queries = Vec::new();
         for route in addresses.into_iter().map(SlotRoute::Master) {
             let known = self.read().engines.get(&route).cloned();
-            // A node without an engine gets a temporary one.
+            // A seed that is not a master, or a master that was never used, has no engine. It gets one for this query
+            // only.
             let engine = known.unwrap_or_else(|| self.new_engine(&route));
             queries.push(async move { read_map(&engine, Instant::now() + MAP_TIMEOUT).await }.boxed());
         }
@@ -290,8 +304,11 @@ async fn query_seed(seed: &RedisEngine, until: Instant) -> Result<(SlotMap, bool
 async fn refresh_on_demand(shards: Weak<Shards>) {
     let mut poll_until = Instant::now();
     while let Some(shards) = shards.upgrade() {
-        // While polling, refresh after the interval, or earlier on request. Otherwise only a request causes a refresh,
-        // and it starts a new period of polling.
+        // There are three cases:
+        //
+        // - The task is polling. It refreshes after the interval, or earlier if `refresh_wanted` is notified.
+        // - It is idle, and `refresh_wanted` is notified. It refreshes, and starts a period of polling.
+        // - It is idle, and the interval passes. It only checks that the `Shards` still exists.
         let wanted = shards.refresh_wanted.notified();
         if Instant::now() < poll_until {
             let _ = timeout(MAP_POLL_INTERVAL, wanted).await;

@@ -3,7 +3,7 @@
 //! A [`Deployment`] is what a URL describes: one server, a cluster or a quorum. It has a [`RedisConfig`] for each
 //! server that the URL names. In this folder, *the driver* is the `redis` crate.
 //!
-//! [`url`] reads the configuration from a URL, and [`scrub`] removes its user names from error messages.
+//! [`url`] reads the configuration from a URL. [`scrub`] keeps the configured user names out of error messages.
 
 mod scrub;
 #[cfg(test)]
@@ -50,10 +50,11 @@ impl Deployment {
 #[derive(Debug)]
 pub(crate) struct QuorumConfig {
     pub(crate) nodes: Vec<RedisConfig>,
-    /// How long the grants of a restarted node do not count, because it may have lost locks.
+    /// The *quarantine*: how long after a node's restart its grants do not count towards a majority.
     ///
-    /// Those locks have expired by the end of this time, provided that it covers their leases. So the engine raises it
-    /// to the longest lease that it has requested.
+    /// A restarted node may have lost locks that are still held, and would grant them again. So the quarantine must
+    /// last until their leases have expired. This is the configured minimum. If the keeper requests a longer lease, the
+    /// quorum's engine uses that lease instead.
     pub(crate) quarantine: Duration,
 }
 
@@ -78,22 +79,23 @@ impl SentinelConfig {
 /// The address and settings of one Redis or Valkey server.
 #[derive(Clone)]
 pub(crate) struct RedisConfig {
-    /// The server's address. Behind sentinels it is only a placeholder.
+    /// The server's address. Behind sentinels it is only a placeholder, because they are asked for the real one.
     ///
-    /// The driver's `ConnectionInfo` also has room for a login, which is not used. The login comes from `options`.
+    /// The driver's `ConnectionInfo` can also hold a user and a password, but those are taken from `options`.
     pub(super) info: ConnectionInfo,
     pub(crate) database: i64,
     /// The prefix of all names. It is the same for all nodes of a deployment.
     pub(crate) prefix: Prefix,
     sentinels: Option<SentinelConfig>,
     pub(crate) options: ConnectOptions,
-    /// The id of the keeper that uses this configuration.
+    /// The id of the keeper that uses this configuration. It is part of the names of the keeper's connections, and of
+    /// the key of its process record.
     pub(crate) process: ProcessId,
-    /// Set if the server is a node of a quorum: how long its grants do not count after a restart.
+    /// A copy of `QuorumConfig::quarantine`. It is `Some` for each node of a quorum, and `None` in other deployments.
     pub(crate) quorum_quarantine: Option<Duration>,
     /// Whether the user has declared that this node of a quorum loses no write in a crash. It then needs no quarantine.
     pub(crate) durable: bool,
-    /// Whether the user configured the server as a node of a cluster.
+    /// Whether the URL is that of a cluster. If it is not, the error for a `MOVED` reply suggests such a URL.
     pub(crate) of_cluster: bool,
     /// How many replicas must confirm each grant and renewal.
     pub(crate) replicas: u32,
@@ -112,7 +114,9 @@ impl RedisConfig {
         self.replicas == 0 && self.quorum_quarantine.is_none()
     }
 
-    /// Returns the configuration for another server of the same deployment. It keeps the driver's TLS settings.
+    /// Returns the configuration for another server of the same deployment, such as a master that the sentinels name.
+    ///
+    /// The result has a fixed address and no sentinels. All other settings stay, including those for TLS.
     pub(crate) fn at(&self, new_host: &str, new_port: u16) -> Self {
         let mut address = self.info.addr().clone();
         match &mut address {
@@ -126,8 +130,9 @@ impl RedisConfig {
         }
     }
 
-    /// Returns a copy whose description in error messages includes the address of `master`, as the sentinels announced
-    /// it.
+    /// Returns a copy for error messages, whose `server()` also names the address of the master.
+    ///
+    /// `master` is the configuration with the address that the sentinels have announced.
     ///
     /// A sentinel may announce an address that this client cannot reach, such as one inside a container network. A
     /// message with only the sentinel's address would send the user to the wrong server.

@@ -16,7 +16,7 @@ use crate::connect::url::{Login, ServerUrl, UrlParameters, decode, invalid, quor
 use crate::connect::{ConnectOptions, TlsSettings};
 use crate::error::Error;
 
-/// The URL parameters that Redis has in addition to the common ones, in the order of the documentation.
+/// The URL parameters that Redis has in addition to those of all stores. Keep them in the order of the guide.
 pub(super) const PARAMETERS: [&str; 6] = ["prefix", "replicas", "quarantine", "durable", "sentinel-login", "db"];
 
 const DEFAULT_PORT: u16 = 6379;
@@ -30,7 +30,10 @@ const DEFAULT_SENTINEL_PORT: u16 = 26379;
 const DEFAULT_QUORUM_QUARANTINE: Duration = Duration::from_secs(32);
 
 impl Deployment {
-    /// Parses the URL of any deployment. A quorum may also be given as one complete URL for each node.
+    /// Parses the URL of any deployment.
+    ///
+    /// A quorum has two forms: `quorum://a,b,c`, and `quorum:redis://a redis://b redis://c` with a whole URL for each
+    /// node.
     pub(crate) fn from_url(url: &str) -> Result<Self, Error> {
         let Some(urls) = quorum_urls(url) else {
             return Self::from_parts(ServerUrl::parse(url, &PARAMETERS)?)?.without_stray_quarantine();
@@ -41,7 +44,8 @@ impl Deployment {
 
     fn from_parts(url: ServerUrl<'_>) -> Result<Self, Error> {
         let scheme = url.scheme.clone();
-        // A scheme is `protocol+form`, as in `rediss+cluster`. `unix` and `quorum` are short for `redis+unix` and
+        // A scheme is `protocol+form`, as in `rediss+cluster`, where the form names the deployment. A scheme without
+        // `+` gets the form "one server", except that `unix` and `quorum` are short for `redis+unix` and
         // `redis+quorum`.
         let (protocol, form) = match &*scheme {
             "unix" | "quorum" => ("redis", &*scheme),
@@ -70,7 +74,7 @@ impl Deployment {
     }
 
     /// Builds the configuration from a user's `redis::Client`, with its address, certificates, credentials and
-    /// database.
+    /// database. Lockkeeper's own settings come from `parameters`, a query string such as `replicas=1`.
     #[cfg(feature = "redis-1")]
     pub(crate) fn from_client(client: &redis::Client, parameters: &str) -> Result<Self, Error> {
         let info = client.get_connection_info();
@@ -87,7 +91,8 @@ impl Deployment {
             user: settings.username().map(str::to_owned),
             password: settings.password().map(str::to_owned),
         };
-        // The empty list means that there are no undocumented parameters. An error may quote an unknown one.
+        // An error may quote the name of an unknown parameter. That is risky only in a whole URL, where a piece of the
+        // password could be taken for a parameter. The empty list below is for undocumented parameters.
         let may_quote = true;
         let parameters = UrlParameters::parse(parameters, &["prefix", "replicas", "quarantine"], &[], may_quote)?;
         let is_tls_setting = |name: &&str| name.starts_with("tls-") && parameters.get(name).is_some();
@@ -161,7 +166,7 @@ impl RedisConfig {
             durable: parameters.flag("durable")?,
             of_cluster: false,
             replicas: (parameters.read("replicas", "a number", |count| count.parse().ok())?).unwrap_or(0),
-            // The cluster engine sets these two for each of its nodes.
+            // Whether to use sharded pub/sub, and to send `ASKING`. Only the cluster engine turns these on.
             sharded: false,
             asking: false,
         })
@@ -179,8 +184,8 @@ fn each_host(url: ServerUrl<'_>, is_encrypted: bool) -> Result<Vec<RedisConfig>,
                     "a server listens on a wildcard address, but a client needs a real one",
                 ));
             }
-            // The address is plain TCP even with TLS, because the `redis` crate may have been built without TLS.
-            // Lockkeeper encrypts the stream itself before it passes it on.
+            // The `redis` crate may have been built without TLS. So it gets a plain TCP address even for `rediss://`.
+            // Lockkeeper opens and encrypts the stream itself, and gives the crate the finished stream.
             let address = ConnectionAddr::Tcp(host, port);
             nodes.push(RedisConfig::at_address(address, url.path, &url, is_encrypted)?);
         }
@@ -234,6 +239,8 @@ fn behind_sentinels(url: &ServerUrl<'_>, is_encrypted: bool) -> Result<RedisConf
     })
 }
 
+/// Builds a cluster's configuration. The *seeds* are the hosts in the URL, from which the client learns the other
+/// nodes.
 fn cluster(mut seeds: Vec<RedisConfig>) -> Result<Deployment, Error> {
     for seed in &mut seeds {
         if seed.database != 0 {
@@ -244,7 +251,9 @@ fn cluster(mut seeds: Vec<RedisConfig>) -> Result<Deployment, Error> {
     Ok(Deployment::Cluster(seeds))
 }
 
-/// Checks that the nodes can form a quorum, and gives all of them the longest quarantine that was configured.
+/// Checks that the nodes can form a quorum, and builds its configuration.
+///
+/// If each node has its own URL, their quarantines may differ. All nodes then get the longest one, which is the safest.
 fn quorum(mut nodes: Vec<RedisConfig>) -> Result<Deployment, Error> {
     if nodes.len() < 3 || nodes.len().is_multiple_of(2) {
         return Err(invalid("a quorum needs an odd number of nodes, at least 3"));

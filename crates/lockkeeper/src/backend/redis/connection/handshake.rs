@@ -1,9 +1,14 @@
 //! Opens a [`Connection`].
 //!
-//! After the login, the *handshake* sends a few commands in one round trip. `HELLO` shows whether the server is new
-//! enough, `CLIENT SETNAME` names the connection, and `TIME` gives a first estimate of the server's clock. Behind
-//! sentinels, `ROLE` confirms that the server is a master. A node of a quorum is then also asked for its uptime, to
-//! detect restarts.
+//! After the login, the *handshake* sends these commands in one round trip:
+//!
+//! - `HELLO` shows whether the server is new enough.
+//! - `CLIENT SETNAME` names the connection.
+//! - `TIME` gives a first estimate of the server's clock, from which the client computes use-bys.
+//! - `ROLE`, sent only with Sentinel, confirms that the server is a master.
+//!
+//! A node of a quorum may have lost its locks in a restart. So unless it is configured as durable, a second request
+//! asks for its uptime.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -29,11 +34,11 @@ static NEXT_ID: AtomicU64 = AtomicU64::new(0);
 impl Connection {
     /// Opens a connection, which the current runtime will drive.
     ///
-    /// Getting the credentials and connecting each have the connect timeout.
+    /// The connect timeout applies twice: first to fetching the credentials, and then to connecting and the handshake.
     pub(crate) fn open(server: &Arc<Server>) -> ReplyFuture<'_, Self> {
-        // A broken connection may mean that the server has restarted, so it is reported to `server.disconnections`,
-        // which makes the keeper check its holds. A failed attempt to connect means no such thing, so the handler is
-        // armed only once the connection is open.
+        // If an open connection breaks, the server may have restarted and lost its locks. So `on_push` notifies
+        // `server.disconnections`, which makes the keeper check its holds. A failed attempt to connect must not cause
+        // that check. So this cell stays empty, and `on_push` does nothing, until the connection is open.
         let disconnections = Arc::new(OnceLock::<Arc<Notify>>::new());
         let once_open = Arc::clone(&disconnections);
         let on_push = move |push: PushInfo| {
@@ -53,11 +58,12 @@ impl Connection {
         let timeout = connect_timeout(server);
         let opening = move |config: RedisConfig| async move {
             let endpoint = server.endpoint().await?;
-            // From here on, error messages also name the address that the sentinels have announced.
+            // With Sentinel, add the master's address to the configuration, so that error messages can name it.
             let config = config.announcing(&endpoint.config);
             tokio::select! {
                 biased;
-                // An endpoint is the master's address. It is retired when the sentinels report another master.
+                // `endpoint` stands for one master's address. Give up if the sentinels report another master meanwhile,
+                // which *retires* the endpoint.
                 () = endpoint.retired.wait() => Err(StepError::not_sent(MASTER_CHANGED)),
                 result = Self::handshake(server, &config, &endpoint, on_push) => result,
             }
@@ -75,7 +81,7 @@ impl Connection {
             let config = server.config.with_login(&login);
             let started = Instant::now();
             let opened = time::timeout(timeout, opening(config)).await;
-            // The next attempt derives its timeout from this duration.
+            // If this attempt was slow, the next one gets a longer timeout (see `connect_timeout`).
             server.connect_pace.note(started.elapsed());
             opened.map_err(timed_out)?
         })
@@ -97,6 +103,7 @@ impl Connection {
             }
             on_push(push);
         };
+        // Combine the master's address with the credentials for this connection.
         let target = endpoint.config.with_login(&config.options.login);
         let mut driver = connect(&target, config, Box::new(on_push)).await?;
 
@@ -132,7 +139,7 @@ impl Connection {
         if config.learns_uptime() {
             let until = Instant::now() + connect_timeout(server);
             match connection.request(redis::cmd("INFO").arg("server"), until).await {
-                // The request got no reply, so the connection is of no use.
+                // "Not final" means that the request went unanswered. The connection is then of no use.
                 Err(error) if !error.is_final() => return Err(error),
                 // If the server refuses `INFO`, that error is stored in place of the uptime. The connection is still
                 // usable.
@@ -145,7 +152,8 @@ impl Connection {
 
 /// The timeout for connecting. It grows beyond the configured one if the previous attempt was slow.
 ///
-/// That growth is bounded in proportion to a lease. No particular lock is involved here, so the default lease is used.
+/// `connect_pace` takes a lease only to cap that growth. A connection serves locks with any lease, so the default lease
+/// is passed.
 fn connect_timeout(server: &Server) -> Duration {
     server
         .connect_pace
@@ -154,8 +162,8 @@ fn connect_timeout(server: &Server) -> Duration {
 
 /// Sets a flag when it is dropped.
 ///
-/// It lives in the task of the `redis` crate that drives the connection. So the flag is set when that task ends,
-/// whether the connection broke or the runtime shut down.
+/// The push handler owns this value, and the `redis` crate keeps that handler in the task that drives the connection.
+/// So the flag is set when that task ends, whether the connection broke or the runtime shut down.
 struct SetOnDrop(Arc<AtomicBool>);
 
 impl Drop for SetOnDrop {

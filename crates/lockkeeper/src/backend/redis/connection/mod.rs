@@ -4,7 +4,8 @@
 //! use it at once. It adds what every step needs: it loads a missing script, classifies error replies, and counts
 //! replies so that callers can tell whether it is silent. It never reconnects, which is the job of `reconnecting.rs`.
 //!
-//! [`handshake`] opens a connection, and [`sharding`] finds out whether its address stands for several servers.
+//! [`handshake`] opens a connection. [`sharding`] finds out whether its address is a proxy that spreads the keys over
+//! several servers.
 //!
 //! Most futures here are boxed, so that they are compiled once and do not enlarge the futures of their callers.
 
@@ -51,13 +52,15 @@ pub(super) struct Connection {
     /// Identifies the connection within this process.
     pub(super) id: u64,
     pub(super) server: Arc<Server>,
-    /// The address of the server. It is *retired* when the sentinels report another master.
+    /// The address of the server. When the sentinels report another master, this endpoint is marked as `retired`, and
+    /// the connection then counts as closed.
     pub(super) endpoint: Arc<Endpoint>,
     /// The estimate of the server's clock, from which requests get their use-by.
     pub(super) offset: ServerOffset,
     /// Whether the server accepted `CLIENT SETNAME`, so that `CLIENT LIST` shows this keeper.
     pub(super) is_named: bool,
-    /// Whether the server has refused a script because its keys were in different slots.
+    /// Whether the server has refused a script because its keys were in different hash slots. A sharding proxy may do
+    /// that, although the URL is not that of a cluster.
     has_refused_slots: AtomicBool,
     driver: DriverConnection,
     closed: Arc<AtomicBool>,
@@ -70,7 +73,8 @@ impl Connection {
         self.replies.load(Ordering::Relaxed)
     }
 
-    /// Whether the connection broke, lost its runtime, or leads to a former master.
+    /// Whether the connection is unusable: it broke, the tokio runtime that drove it has shut down, or its server is no
+    /// longer the master.
     pub(super) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire) || self.endpoint.retired.initialized()
     }
@@ -82,9 +86,12 @@ impl Connection {
 
     /// Runs a script with `EVALSHA`, and sends its source if the server lacks it. The caller enforces the timeout.
     pub(super) async fn evaluate(&self, script: &Script, command: &Cmd, follow_ups: &FollowUps<'_>) -> RepliesResult {
-        // A script that grants a lock also uses the *clock key*, which all names share for their fencing tokens. A
-        // server that requires all keys of a script to be in one slot therefore refuses the first try. `send` records
-        // that, so the second try uses a clock key in the lock's own slot, and ends the loop.
+        // A script that grants a lock also uses the *clock key*, one key that all names share to keep their fencing
+        // tokens rising. That key is usually in another hash slot than the lock. If the server requires all keys of a
+        // script to be in one slot (`checks_slots`), the call must use a clock key in the lock's slot instead.
+        //
+        // For a cluster, that is known in advance. A sharding proxy reveals it only by refusing the call. `send` notes
+        // that refusal, and the loop then runs a second and last time, with the rewritten call.
         loop {
             let checks_slots = self.checks_slots();
             let in_slot = checks_slots.then(|| self.call_in_slot(script, command));
@@ -106,9 +113,11 @@ impl Connection {
         let keys = keys_of(call);
         let mut copy = Cmd::with_capacity(call.args_iter().len(), words_of(call).map(<[u8]>::len).sum());
         copy.arg("EVALSHA");
-        // A script has a second variant for sharded pub/sub, with another hash.
+        // A script has two variants with different SHA-1 hashes, for ordinary and for sharded pub/sub. `.1` is the hash
+        // of the variant that this server needs.
         copy.arg(script.variant(self.server.config.sharded).1).arg(keys.len());
         for key in &keys {
+            // What follows `CLOCK_KEY` in the key is the keeper's prefix for its names, which the new key keeps.
             match key.strip_prefix(CLOCK_KEY) {
                 Some(prefix) => copy.arg(clock_key_beside(keys[0], prefix)),
                 None => copy.arg(key),
@@ -141,8 +150,11 @@ impl Connection {
                     result => return result,
                 }
             }
-            // Loading has not helped. The user lacks the permission for `SCRIPT`, or a proxy sends that command to
-            // another server, or the script cache keeps being flushed.
+            // Loading has not helped, so send the script's source with the call. Possible causes are:
+            //
+            // - The login lacks the permission for `SCRIPT`.
+            // - A proxy sends `SCRIPT LOAD` to another server than the call.
+            // - The script cache keeps being flushed.
             let whole_call = script.whole_call(command, config.sharded);
             match self.send(&whole_call, follow_ups()).await {
                 Err(error) if is_script_missing(&error) => Err(not_loaded(script)),
@@ -174,7 +186,8 @@ impl Connection {
 
     /// Sends `PING`, and returns when any reply arrives, even an error. Never returns if the connection is broken.
     ///
-    /// Callers use this as a sign of life, so a failure must not look like a reply.
+    /// Callers take the return as a sign of life, and race it against a timeout or a new connection. If it also
+    /// returned after a failure, a broken connection would look alive.
     pub(super) async fn ping(&self) {
         let mut driver = self.driver.multiplexed.clone();
         let reply = driver.send_packed_command(&redis::cmd("PING")).await;
@@ -186,7 +199,8 @@ impl Connection {
     /// Sends a command and its follow-ups with no other command in between.
     fn send<'a>(&'a self, command: &'a Cmd, follow_ups: Vec<Cmd>) -> BoxFuture<'a, RepliesResult> {
         Box::pin(async move {
-            // A cluster's node accepts a request for a slot that is still migrating to it only after `ASKING`.
+            // While a cluster moves a slot, the receiving node accepts a command for that slot only right after
+            // `ASKING`. `asking` is set if this connection is for such redirected commands.
             let asking = self.server.config.asking;
             let (reply, rest) = if follow_ups.is_empty() && !asking {
                 let mut driver = self.driver.multiplexed.clone();
@@ -228,7 +242,8 @@ impl Connection {
 
     /// Waits for the driver's reply. Behind sentinels, it fails early if another server becomes the master.
     ///
-    /// The compiler stores `reply` twice in this future. To keep it small, the hot path passes a pinned reference.
+    /// An async function stores a future that it gets by value twice: as its parameter, and while it awaits it. So
+    /// `send` passes a pinned reference for a single command, the common case, which keeps this future small.
     async fn round_trip<T>(&self, reply: impl Future<Output = RedisResult<T>>) -> Result<T, StepError> {
         self.server.count_request();
         if !self.server.config.has_sentinels() {

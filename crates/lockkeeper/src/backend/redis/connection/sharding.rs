@@ -5,14 +5,20 @@
 //!
 //! The *probe* detects it. The client writes a key with a random name, and then looks for that key with many scripts
 //! that each have a different random first key. If one of them does not find it, that script has run on another server.
-//! Ordinary locks work without the probe, because each acquire is a script for one name. It has only two users. One is
-//! the *doctor*, which checks a deployment. The other is a keeper with `replicas=`, whose `WAIT` would reach only one
-//! of the servers.
 //!
-//! Slots also matter for the *clock key*, a key that many names share, and from which scripts take their fencing
-//! tokens. Scripts use one such key until the server refuses a script, possibly the probe, because its keys are in
-//! different slots. From then on they use the clock key of their own slot. All keepers must use the same key for a
-//! name, or its tokens could fall. So outside a cluster, only the server's own refusal causes this switch.
+//! Ordinary locks work without the probe, because each acquire is a script for one name. It has only two users:
+//!
+//! - The *doctor*, which checks a deployment.
+//! - A keeper with `replicas=` in its URL. It has its grants confirmed with `WAIT`, a command without a key, which a
+//!   proxy might send to another server than the grant.
+//!
+//! What a connection learns here also selects the *clock key*, which scripts use to keep their fencing tokens rising.
+//! Normally many names share one clock key, so it is in another slot than most locks. If the server refuses any script
+//! for that reason, the probe included, the connection switches to a separate clock key for each slot.
+//!
+//! All keepers must use the same clock key for a name, or its tokens could fall. So outside a cluster, only such a
+//! refusal causes the switch, because every keeper gets it. A probe that merely finds several servers does not, because
+//! most keepers never run one.
 
 use std::sync::atomic::Ordering;
 
@@ -29,9 +35,10 @@ pub(crate) static PROBE: Script = Script::new("probe", &[], include_str!("probe.
 /// The prefix of the keys that a probe uses.
 pub(crate) const PROBE_PREFIX: &str = "lockkeeper_probe:";
 
-/// How many scripts look for the probe's key, each routed by another random key.
+/// How many scripts look for the probe's key. Each has another random first key, its *route*.
 ///
-/// If a server has a hundredth of all keys, only one probe in 20,000 misses it.
+/// Even a server with only a hundredth of all keys is almost certain to get one: the chance that none of the routes
+/// leads to it is about 1 in 20,000.
 const ROUTES: usize = 1_000;
 
 /// The script's reply on a server that has the probe's key.
@@ -67,7 +74,8 @@ impl Connection {
         if self.server.config.has_sentinels() {
             return Ok(Sharding::None);
         }
-        // An earlier probe or renewal has already revealed such a proxy.
+        // An earlier probe may have revealed a proxy that spreads the keys. So may a renewal: its script, sent with the
+        // keys of many holds, reported a hold as lost that was still there when renewed alone.
         if self.server.is_spread() {
             return Ok(Sharding::ByProxy);
         }
@@ -77,11 +85,12 @@ impl Connection {
 
     /// Runs the probe in one round trip: writes a key, looks for it on all routes, and removes it.
     async fn probe_round(&self) -> Result<Sharding, StepError> {
-        // The seed comes from the system, because a simulation or the application may have seeded the thread's
-        // generator. Two clients could then choose the same key.
+        // The seed comes from the operating system. The thread's generator may have been given a fixed seed, by a
+        // simulation or by the application, and two clients could then choose the same key.
         let mut random = fastrand::Rng::with_seed(u64::from_ne_bytes(crate::base::random::bytes()));
         let key = probe_key(random.u64(..));
-        // These calls are pipelined right behind the write: all the lookups, and then the removal.
+        // These calls are pipelined right behind the write: all the lookups, and then the removal. They are built by a
+        // closure because `evaluate` sends them again if it must first load the script.
         let follow_ups = || {
             let mut routes = fastrand::Rng::with_seed(random.get_seed());
             let finds = (0..ROUTES).map(|_| probe_call(&probe_key(routes.u64(..)), &key, "find").1);
@@ -100,8 +109,9 @@ impl Connection {
             self.has_refused_slots.store(true, Ordering::Relaxed);
             return Ok(Sharding::BySlot);
         }
-        // The final removal found both the key and the script, so they existed throughout. A request that missed the
-        // key (reply 0) or the script must have run on another server.
+        // A lookup may have found no key (reply 0), or a server that lacks the script (`NOSCRIPT`). That alone could
+        // also mean that the key has expired, or that the script cache was flushed. But if the final removal found
+        // both, they existed throughout on the key's server. The lookup must then have run on another one.
         if replies.last() == Some(&FOUND) && (replies.contains(&Value::Int(0)) || errors.iter().any(is_script_missing))
         {
             self.server.note_spread();

@@ -1,7 +1,8 @@
 //! Optimistic updates: read keys, decide, and write only if the keys are unchanged.
 //!
-//! This is a public alternative to a lock, built on `WATCH` and `MULTI`. It uses no scripts and none of the objects.
-//! This file has the API and the retries, and `transaction` performs one attempt.
+//! Applications can use this for their own Redis keys, instead of protecting those keys with a lock. It is built on
+//! `WATCH` and `MULTI`, and is independent of Lockkeeper's locks and scripts. This file has the public API and the
+//! retries, and `transaction.rs` performs one attempt.
 
 mod transaction;
 
@@ -33,7 +34,7 @@ impl Changes {
 
     /// Writes a value that expires after `life`.
     ///
-    /// The expiry is set in whole milliseconds, and is at least one.
+    /// `life` is rounded up to whole milliseconds, and to at least one.
     pub fn set_for(&mut self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>, life: Duration) {
         let ttl_ms = whole_milliseconds(life).max(1);
         self.push("SET", (key.into(), value.into(), "PX", ttl_ms));
@@ -98,18 +99,21 @@ impl Updates {
 
     /// Reads `keys`, calls `decide`, and writes its changes unless a key changed.
     ///
-    /// `decide` gets the values in the order of `keys`, with `None` for a missing key. After a conflict it is called
-    /// again with the new values, following an exponential backoff. The result is that of its last call.
+    /// `decide` gets the values in the order of `keys`, with `None` for a missing key. If another client changes one of
+    /// `keys` before the write, that is a *conflict*, and nothing is written. The update then pauses, with exponential
+    /// backoff, and calls `decide` again with the new values. It returns the result of the last call of `decide`.
     ///
-    /// Changes may also write other keys, which are not watched. On a cluster all keys must be in one slot.
+    /// `decide` may also write keys that are not in `keys`, but another client's change to those is no conflict. On a
+    /// cluster, all keys that are read or written must be in one slot.
     ///
     /// # Cancelling
-    /// A dropped future leaves no `WATCH` behind. Its last attempt may or may not have been written.
+    /// A dropped future leaves no `WATCH` behind. The changes of its last attempt may or may not have been written.
     ///
     /// # Errors
-    /// [`Error::AttemptsExhausted`] if every attempt had a conflict. [`Error::WrongKind`] if a key is not a string.
-    /// [`Error::Unreachable`] or [`Error::Refused`], whose [`effect`](Error::effect) says whether the changes may have
-    /// been written.
+    /// - [`Error::AttemptsExhausted`] if every attempt had a conflict.
+    /// - [`Error::WrongKind`] if a key is not a string.
+    /// - [`Error::Unreachable`] or [`Error::Refused`], whose [`effect`](Error::effect) says whether the changes may
+    ///   have been written.
     pub async fn update<K: AsRef<[u8]>, T>(
         &self,
         keys: &[K],

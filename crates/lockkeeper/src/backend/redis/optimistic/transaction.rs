@@ -1,9 +1,11 @@
-//! One attempt of an optimistic update.
+//! One attempt of an optimistic update, with which an application changes its own Redis keys without a lock.
 //!
-//! `begin` sends `WATCH` and `GET`, and `commit` writes the caller's changes with `MULTI` and `EXEC`. `WATCH` applies
-//! to a whole connection, so each attempt takes a connection of its own from a pool.
+//! `begin` sends `WATCH` and `GET`. The application then computes its changes, and `commit` writes them with `MULTI`
+//! and `EXEC`. If another client has changed a watched key in between, nothing is written, and `mod.rs` makes a new
+//! attempt. `WATCH` applies to a whole connection, so each attempt takes a connection of its own from a pool.
 //!
-//! The futures are boxed. Their caller is generic, so they would otherwise be compiled again in the user's crate.
+//! `begin` and `commit` return boxed futures, to save compile time. The public function that calls them is generic, so
+//! the user's crate would otherwise compile their bodies again.
 
 use futures_util::future::BoxFuture;
 use redis::{Cmd, Pipeline, ServerError, Value};
@@ -19,10 +21,11 @@ use crate::error::{Effect, Error};
 
 /// A connection that watches keys, and the values that it has read from them.
 ///
-/// Only [`commit`](Self::commit) returns the connection to the pool. Dropping the transaction closes the connection,
-/// which also ends the `WATCH`.
+/// Only [`commit`](Self::commit) returns the connection to the pool, once `EXEC` or `UNWATCH` has ended the `WATCH`.
+/// Dropping the transaction closes the connection instead, so that no later attempt inherits its watched keys.
 pub(super) struct Transaction {
     connection: Connection,
+    /// The value of each key, in the order of the keys. `None` for a missing key.
     pub(super) values: Vec<Option<Vec<u8>>>,
 }
 
@@ -69,7 +72,9 @@ impl Transaction {
         Ok(this)
     }
 
-    /// Writes the changes, if any. Returns `false` without writing if a watched key has changed.
+    /// Writes the changes, and returns `true`. Returns `false` without writing if a watched key has changed.
+    ///
+    /// Without changes, it returns `true` and does not check the watched keys.
     #[inline]
     pub(super) fn commit(self, pool: &Pool, changes: Vec<Cmd>) -> BoxFuture<'_, Result<bool, Error>> {
         Box::pin(async move {
@@ -95,8 +100,8 @@ impl Transaction {
                     Some(error) => return Err(self.refused(error, Effect::Possible)),
                     None => true,
                 },
-                // The server refused a queued command, and so ran none. That command's error says more than
-                // `EXECABORT`.
+                // The server refused a command while it queued them after `MULTI`, and so ran none. `EXEC` then replies
+                // only `EXECABORT`, so report the error of that earlier command, which names the cause.
                 Some(Value::ServerError(aborted)) => {
                     return Err(self.refused(first_error(&replies).unwrap_or(aborted), Effect::None));
                 }
@@ -118,7 +123,8 @@ impl Transaction {
         failed(server_refused(&self.connection.server.config, error).cause, effect)
     }
 
-    /// Looks up the type of a key that is not a string, for the error message.
+    /// The error for a key on which `GET` has failed with `WRONGTYPE`. It asks the server for the key's type, to name
+    /// it.
     async fn wrong_kind(&self, key: &[u8]) -> Error {
         let replies = self.send(redis::pipe().cmd("TYPE").arg(key), Effect::None).await;
         Error::WrongKind {

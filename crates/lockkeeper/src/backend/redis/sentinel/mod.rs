@@ -4,9 +4,10 @@
 //! client asks all sentinels that the URL lists, and uses the address that a majority of them reports. The handshake
 //! then checks that this server really is a master.
 //!
-//! [`watch`] subscribes to the sentinels' announcements, so that the client learns of a failover at once. A failover
-//! *retires* the old master's [`Endpoint`], which represents its address: the client stops using its connections, and
-//! stops waiting for their replies.
+//! Each connection belongs to an [`Endpoint`], which stands for one master. When a lookup finds a new master, the old
+//! endpoint is *retired*: the client stops using its connections, and stops waiting for their replies. So that this
+//! happens right after a failover, [`watch`] subscribes to the sentinels' announcements, and starts a lookup for each.
+//! A *lookup* is one round of asking all sentinels.
 
 mod watch;
 
@@ -35,7 +36,8 @@ pub(super) struct Sentinels {
     /// The connection settings of each sentinel.
     members: Vec<RedisConfig>,
     state: Mutex<MasterState>,
-    /// Notified when a sentinel announced a failover, or an announcement may have been missed.
+    /// Makes [`watch`] start a lookup. It is notified when a sentinel announces a failover, and after each new
+    /// subscription, because an announcement may have been missed before it.
     recheck: Notify,
     /// Counts the changes of master.
     pub(super) failovers: tokio::sync::watch::Sender<u64>,
@@ -45,9 +47,12 @@ pub(super) struct Sentinels {
 #[derive(Default)]
 struct MasterState {
     master: Option<(HostAndPort, Arc<Endpoint>)>,
-    /// The number for the next lookup. A lookup is one round of asking the sentinels, and several can overlap.
+    /// The number for the next lookup. Lookups are numbered because several can overlap, and end in any order.
     next_lookup: u64,
-    /// Lookups with a lower number began before the current master was found. Their result must not replace it.
+    /// Lookups with a lower number began before the current master was found, and must not replace it.
+    ///
+    /// For example, lookup 1 collects its votes just before a failover, but is slow to finish. Lookup 2 finds the new
+    /// master first. Without this rule, lookup 1 would switch the client back to the old one.
     stale_below: u64,
     /// The new master that a sentinel has announced, until a majority confirms it. Only [`watch`] uses this field.
     announced: Option<HostAndPort>,
@@ -113,7 +118,8 @@ impl Sentinels {
     /// Builds the error for a lookup without a majority. A vote is `None` if that sentinel does not know the master's
     /// name.
     fn no_majority(&self, votes: &[Option<HostAndPort>], failures: &[StepError]) -> StepError {
-        // If a majority has refused the request, for example for a wrong password, report that. A retry would not help.
+        // If a majority has replied with an error, for example for a wrong password, return that error. The error below
+        // would report an unreachable server, which callers retry, although a retry would not help.
         let is_refusal = |error: &&StepError| matches!(error.cause, Cause::Refused(..));
         if failures.iter().filter(is_refusal).count() >= self.group.majority()
             && let Some(error) = failures.iter().find(is_refusal)
@@ -195,7 +201,9 @@ impl Sentinels {
     }
 }
 
-/// Asks each sentinel for `SENTINEL MASTER`, and returns its address with its reply. The doctor uses this.
+/// Sends `SENTINEL MASTER` to each sentinel, and returns each sentinel's address with its reply.
+///
+/// The doctor (`doctor/`) uses this to check the deployment's settings.
 ///
 /// Returns `None` if the configuration has no sentinels.
 pub(crate) async fn ask_each(config: &RedisConfig) -> Option<Vec<(String, Result<Value, StepError>)>> {

@@ -1,8 +1,10 @@
 //! Learns of a failover as soon as a sentinel announces it.
 //!
 //! Without this, the client would keep using the old master until a request fails there. So it subscribes to the
-//! announcements of every sentinel. One sentinel may be wrong, so an announcement does not change the master. It only
-//! triggers a new lookup, in which a majority of the sentinels must agree.
+//! announcements of every sentinel.
+//!
+//! One sentinel may be wrong, so an announcement alone does not switch the client to a new master. It only triggers a
+//! *lookup*: the client asks all sentinels for the master's address, and adopts the one that a majority reports.
 
 use std::sync::Arc;
 
@@ -21,7 +23,7 @@ use crate::base::timeouts::PING_INTERVAL;
 /// The channel on which a sentinel announces a failover.
 const FAILOVER_CHANNEL: &str = "+switch-master";
 
-/// How many lookups one announcement triggers at most, while the other sentinels do not confirm it yet.
+/// The most lookups that one announcement triggers.
 const MAX_LOOKUPS: u32 = 30;
 
 impl Sentinels {
@@ -34,16 +36,18 @@ impl Sentinels {
         spawn(keeper, Arc::clone(self).verify_announcements());
     }
 
-    /// Looks up the master after each announcement, and retries until a majority confirms the announced address.
+    /// Looks up the master after each announcement, until the client uses the announced address.
     ///
-    /// The announcing sentinel may also be cut off from the others and wrong, so the retries are limited.
+    /// One lookup may not be enough, because the other sentinels can learn of a failover later than the one that
+    /// announces it. But they may also never agree, if that sentinel is cut off and wrong. So the lookups stop after
+    /// `MAX_LOOKUPS`.
     async fn verify_announcements(self: Arc<Self>) {
         loop {
             self.recheck.notified().await;
             let mut backoff = Backoff::new();
             for _ in 0..MAX_LOOKUPS {
-                // `endpoint` is the lookup. If a majority reports a new master, it also switches the client to that
-                // master.
+                // `endpoint` performs the lookup. Its result is not needed here, because it switches the client to the
+                // majority's master by itself.
                 if let Err(error) = self.endpoint().await {
                     tracing::debug!(?error, "no majority of the sentinels");
                 }
@@ -55,7 +59,9 @@ impl Sentinels {
         }
     }
 
-    /// Whether an announced master differs from the current one. An announcement that matches is cleared.
+    /// Whether a sentinel has announced a master that the client does not use yet.
+    ///
+    /// If the client does use the announced master, a majority has confirmed it, and the announcement is forgotten.
     fn has_unverified_announcement(&self) -> bool {
         let state = &mut *lock(&self.state);
         if let Some((current, _)) = &state.master {
@@ -64,6 +70,7 @@ impl Sentinels {
         state.announced.is_some()
     }
 
+    /// Keeps a subscription to one sentinel, and subscribes again with a backoff whenever it fails or ends.
     async fn stay_subscribed(self: Arc<Self>, sentinel: RedisConfig) {
         let mut backoff = Backoff::new();
         loop {
@@ -75,8 +82,9 @@ impl Sentinels {
         }
     }
 
-    /// Subscribes to one sentinel, and returns when that connection is lost. Returns `Some(())` then, or `None` if
-    /// subscribing failed.
+    /// Subscribes to one sentinel, and records its announcements for as long as the connection lasts.
+    ///
+    /// Returns `None` if subscribing failed, and `Some(())` when a working subscription has lost its connection.
     async fn subscribe(self: &Arc<Self>, sentinel: &RedisConfig) -> Option<()> {
         let disconnected = Arc::new(Notify::new());
         let sentinels = Arc::downgrade(self);
@@ -100,7 +108,8 @@ impl Sentinels {
         let mut driver = timeout(self.query_timeout(), subscribing).await.ok()??;
         // A failover may have been announced before the subscription took effect, so look up the master again.
         self.recheck.notify_one();
-        // A connection can also die without any notice. So until it reports a disconnection, ping it regularly.
+        // A connection can also die silently, as when a firewall drops it. So ping the sentinel regularly, and treat a
+        // missing reply like a reported disconnection.
         while timeout(PING_INTERVAL, disconnected.notified()).await.is_err() {
             let reply = timeout(
                 self.query_timeout(),

@@ -1,9 +1,12 @@
 //! How a contender adds, finds and removes its entries.
 //!
-//! The contender's list `entries` must cover everything that the owner id has on the servers. That is hard after a
-//! write without a reply, which may have added an entry or may still add one. The contender is then *unresolved*.
-//! Before it *leaves* the queue, which means removing all its entries, it calls `Session::settle`. That stops the write
-//! for good, so a read then shows which entries exist.
+//! A *contender* is the background task that owns the entries of one owner id. It must know all of them, because the
+//! session's heartbeats would keep a forgotten entry alive, and that entry would block the name. It lists them in its
+//! field `entries`.
+//!
+//! A write without a reply may have added an entry, or may still add one. The list may then be incomplete, and the
+//! contender is *unresolved*. To resolve that, it calls `Session::settle`, after which the write can never take effect.
+//! A read then shows for certain which entries exist.
 
 use std::slice::from_ref;
 
@@ -22,6 +25,8 @@ impl Contender {
         self.set_standing(Standing::Idle);
         if self.is_unresolved {
             self.session.settle().await?;
+            // On PostgreSQL, a read can show an entry as gone whose removal a crash would still undo. The contender
+            // would then have forgotten an entry that comes back.
             let must_be_durable = true;
             let snapshot = self.read(must_be_durable).await?;
             self.entries = self.own_entries(&snapshot);
@@ -36,11 +41,12 @@ impl Contender {
             return Ok(true);
         }
         let removed = self.session.remove(&entries).await;
-        // A removal that has failed may still run later. If these entries became a hold in the meantime, it would end
-        // that hold unnoticed. So the contender gives them up: in the state `Idle` it neither waits nor holds, and only
-        // removes what is left.
+        // A removal that has failed may still run later. Suppose that the contender kept waiting with these entries,
+        // and got the lock. The late removal would then end that hold unnoticed. So the contender becomes `Idle`: it
+        // neither waits nor holds, and only removes the entries that are left.
         let removed = removed.inspect_err(|_| self.set_standing(Standing::Idle))?;
-        // Show the services that the store is replying, so that they do not take a burst for silence.
+        // In a burst, other requests may wait long for their replies. This reply shows the services that the store is
+        // only slow, and not down.
         self.engine.note_reply();
         let is_removed = |own: &Entry| entries.iter().any(|gone| gone.key == own.key);
         self.entries.retain(|own| !is_removed(own));
@@ -71,7 +77,8 @@ impl Contender {
     pub(in crate::backend::session) fn note_entries(&mut self, snapshot: &Snapshot) {
         let mut found = self.own_entries(snapshot);
         for entry in &mut found {
-            // Keep the earlier copy of a known entry, because only the commit that added it reports its token reliably.
+            // Keep the earlier copy of a known entry. It may come from the commit that added the entry, which reports
+            // the fencing token. Later reads may leave that token out.
             if let Some(known) = self.entries.iter().find(|own| own.key == entry.key) {
                 entry.clone_from(known);
             }
@@ -79,8 +86,9 @@ impl Contender {
         self.entries = found;
     }
 
-    /// Reads the name. The snapshot may have only the entries that matter to this owner id. `must_be_durable` requires
-    /// that no crash or failover can undo what the read returns.
+    /// Reads the name. Of a long queue, the snapshot may have only the entries that matter to this owner id.
+    ///
+    /// With `must_be_durable`, no crash or failover can undo what the read returns.
     pub(super) async fn read(&mut self, must_be_durable: bool) -> Result<Snapshot, StepError> {
         let read = NameChange {
             must_be_durable,
@@ -89,12 +97,14 @@ impl Contender {
         Ok(self.commit_in_session(&read).await?.1)
     }
 
-    /// Commits a change. In the snapshot, it disguises any entries that the owner id has left in an earlier, lost
-    /// session.
+    /// Commits a change, and disguises the owner id's entries from earlier sessions in the resulting snapshot.
     ///
-    /// Such an entry disappears when its own session expires, however long the current session lasts. So it must never
-    /// become a hold. In the snapshot, its owner id is therefore replaced with its key, and the contender waits for it
-    /// like for any other caller's entry.
+    /// Suppose that a waiter loses its session, and continues in a new one. Its old entry stays in the queue until the
+    /// servers expire the old session, and may reach the front. It must not become a hold, because it would disappear
+    /// at that expiry, while the new session still made the guard look valid.
+    ///
+    /// So in the snapshot, that entry gets its key as a made-up owner id. The contender then waits for it like for any
+    /// other caller's entry.
     async fn commit_in_session(&mut self, change: &NameChange) -> Result<(bool, Snapshot), StepError> {
         let mut committed = self.session.commit(from_ref(change)).await?;
         let mut snapshot = committed.snapshots.remove(0);
@@ -111,8 +121,11 @@ impl Contender {
         snapshot.entries.iter().filter(is_own).cloned().collect()
     }
 
-    /// Whether the entry belongs to the current session. `has_added` judges by the entry's key. An entry that has moved
-    /// here from a waiter's shorter session may still have its old key, so it is recognized by being in `entries`.
+    /// Whether the entry belongs to the contender's current session.
+    ///
+    /// An entry's key normally shows which session has added it, and `has_added` checks that. But a waiter's entry may
+    /// have moved here from its waiting session, and still have its old key. Such an entry is recognized by being in
+    /// `entries`.
     fn is_in_session(&self, entry: &Entry) -> bool {
         self.session.has_added(entry) || self.entries.iter().any(|own| own.key == entry.key)
     }

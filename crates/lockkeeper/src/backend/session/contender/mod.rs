@@ -9,9 +9,11 @@
 //! - removes the entries of a hold when its lease expires without a renewal;
 //! - retries a removal until the entries are certainly gone.
 //!
-//! The engine sends the contender the steps of its owner id through a channel. Between steps, a waiting contender
-//! watches the entry ahead of its own, and signals the waiter when the lock is granted. The rules for acquiring are in
-//! `lock.rs` and `semaphore.rs`, as further methods of `Contender`.
+//! The engine sends the contender the steps of its owner id through a channel. Between steps, a contender that waits
+//! watches the entry ahead of its own. When the lock is granted, it signals the *waiter*, the caller's side of the
+//! wait, which then retries its acquire step to collect the grant.
+//!
+//! The rules for acquiring are in `session/lock.rs` and `session/semaphore.rs`, as further methods of `Contender`.
 
 mod entries;
 mod waiting_session;
@@ -38,13 +40,14 @@ use crate::engine::{Acquire, Acquired, Busy, Released, RemovalNotice, Renewed, S
 
 /// For how long a retried acquire gets the last result from memory, without a request.
 ///
-/// When the contender signals a waiter, it has just learned the result. The waiter's retry falls within this time.
+/// When a watch ends, the contender learns the result and signals the waiter. The waiter retries at once, and a request
+/// for that retry would only fetch the same result again.
 const RESULT_TTL: Duration = Duration::from_millis(100);
 
 /// How long a holder waits before it starts to watch its own entries, after the grant or after a failed watch.
 ///
-/// The watch reveals a forced release, but starting it costs a read. Most holds end sooner, and save that read. With a
-/// short lease, the watch starts after a third of the lease instead.
+/// The watch shows when an operator frees the lock by force, but starting it costs a read. Most holds end before this
+/// delay, and so save that read. If a third of the lease is shorter, the first watch starts after that time instead.
 const WATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// How many holders of one keeper may start their watches at a time. A burst of such reads would delay the heartbeats.
@@ -72,10 +75,12 @@ pub(super) struct ContenderHandle {
 
 /// When the lease of a hold ends, or `None` while the owner id has no hold. The engine and the contender share it.
 ///
-/// A background renewal, which is the keeper's automatic one, only raises this time. It needs no request, because
-/// heartbeats keep the entries alive and a watch reports their removal. The renewal does not go through the contender's
-/// channel either. It would have to wait its turn there, and the contender may be stuck in a read on a silent
-/// connection.
+/// The servers know only the session's timeout. The contender enforces the lease of each hold, by removing its entries
+/// at this time.
+///
+/// So the keeper's automatic renewal needs no request, and only raises this time. Heartbeats keep the entries alive,
+/// and a watch reports their removal. That renewal also bypasses the contender's channel, where it could be stuck
+/// behind a read on a silent connection.
 #[derive(Debug, Default)]
 pub(super) struct LeaseEnd(Mutex<Option<Moment>>);
 
@@ -121,8 +126,8 @@ pub(super) struct Contender {
     pub(super) step: Acquire,
     /// The session of the entries.
     pub(super) session: SessionUse,
-    /// Whether `session` is a shorter one [only for waiting](waiting_session). The entries must then move to the
-    /// session of the lease before the grant is reported.
+    /// Whether `session` is a shorter one [only for waiting](waiting_session). Before a grant is reported, the entries
+    /// must then move to a session whose timeout matches the caller's lease.
     must_move: bool,
     /// The entries that the owner id is known to have on the servers.
     pub(super) entries: Vec<Entry>,
@@ -134,11 +139,11 @@ pub(super) struct Contender {
     /// Whether a write has failed with an unknown outcome. It may have added entries that `entries` lacks, or may still
     /// do so.
     is_unresolved: bool,
-    /// Whether a try has found the lock busy, but its request had already timed out, so that the caller missed the
-    /// reply.
+    /// Whether a try has found the lock busy, but the caller's step had timed out before that reply was ready.
     ///
-    /// A retry that is already in the channel then gets that busy reply from memory. Finding a lock busy can take
-    /// several round trips. If each retry started again on a slow server, they might all time out.
+    /// If the caller's retry is already in the channel, it gets the busy reply from memory. Finding a lock busy can
+    /// take several round trips. On a slow server, each retry that started from the beginning could time out in the
+    /// same way.
     has_unread_busy: bool,
     /// When the contender will remove its entries, unless a renewal has raised `lease_end` by then. `Moment::MAX` means
     /// never, here and in `next_check`.
@@ -182,7 +187,10 @@ pub(super) async fn run(
     }
 }
 
-/// The lease that the caller has asked for, without the extra time that covers local hand-offs.
+/// The lease that the caller has asked for, which selects the session.
+///
+/// `step.lease` can be longer. It includes `extra_ms` for the hand-off budget, so that a caller which gets the lock by
+/// a local hand-off still has a full lease.
 const fn lease_of(step: &Acquire) -> Duration {
     Duration::from_millis(step.lease.saturating_sub(step.extra_ms))
 }
@@ -257,8 +265,9 @@ impl Contender {
                 }
                 return self.wake_waiter();
             }
-            // A waiter without a watch depends on its caller's next step, but the caller's future may never be polled
-            // again. So remove the entry if no step comes within one session timeout.
+            // After its watch has failed, a waiting contender does nothing until the next step. That step may never
+            // come, because the caller's future may never be polled again, and the entry would then block the queue. So
+            // remove the entry if no step comes within one session timeout.
             if self.watch.is_none() && self.expires == Moment::MAX {
                 self.expires = self.engine.now().plus(self.session.proof().timeout);
             }
@@ -286,7 +295,8 @@ impl Contender {
         let is_known = match self.standing {
             Standing::Idle | Standing::Waiting { .. } if self.has_unread_busy => true,
             Standing::Idle => false,
-            // A recent busy result is reused if a watch will report changes, and it has no time that could be stale.
+            // A recent busy result is reused only if a watch will report any change. One with a `time_left` is not
+            // reused, because that time has shrunk since.
             Standing::Waiting { busy, .. } => is_fresh && self.watch.is_some() && busy.time_left.is_none(),
             Standing::Holding(_) => is_fresh || self.check_entries().await?,
         };
@@ -298,8 +308,8 @@ impl Contender {
         }
         Ok(match &self.standing {
             Standing::Idle => {
-                // The entries of the grant have just been removed. No watch will wake the waiter, so make it retry at
-                // once.
+                // The lock was granted, but its entries were found to be gone, for example during the move above.
+                // Report it as busy. No watch is left to wake the waiter, so signal it to retry at once.
                 self.wake_waiter();
                 Acquired::Busy(Busy::until(None))
             }
@@ -310,8 +320,8 @@ impl Contender {
                 self.lease_end.raise(self.expires);
                 Acquired::InSession {
                     first_token: tokens.first,
-                    // Never report more tokens than the step has asked for. More tokens would allow more local
-                    // hand-offs, and a fixed lease has extra time only for those that were requested.
+                    // Never report more tokens than the step has asked for. Each token allows one more local hand-off.
+                    // A fixed lease is never renewed, and its `extra_ms` covers only the hand-offs that were planned.
                     block: tokens.size.min(self.step.block),
                     since,
                     session: Arc::clone(self.session.proof()),
@@ -323,8 +333,12 @@ impl Contender {
 
     /// Asks the servers for the object, and updates the standing.
     ///
-    /// A queued waiter keeps its position after a transient error. After other errors, the entries are removed: at
-    /// once, or by the timer in `serve` if a write has an unknown outcome.
+    /// What happens to the entries after an error depends on the case:
+    ///
+    /// - After a transient error, a queued waiter keeps its entry, and so its position.
+    /// - Otherwise, if a write has an unknown outcome, the error is returned at once. The timer in `serve` removes the
+    ///   entries later.
+    /// - In all other cases, the entries are removed before the error is returned.
     async fn contend(&mut self) -> Result<(), StepError> {
         // First remove anything that an earlier attempt has left.
         if matches!(self.standing, Standing::Idle) {
@@ -352,8 +366,10 @@ impl Contender {
 
     /// The *stamp* of a reply: a number that orders the waiters of a name like their entries in the queue.
     ///
-    /// The services use it to let only the earliest local waiter poll. It is 0 unless the owner id is queued and has a
-    /// watch that will wake it.
+    /// Waiters also poll, in case a watch misses a change. Of one process's waiters for a name, only the one with the
+    /// lowest stamp does so (`service/wait_queue/poll_order.rs`).
+    ///
+    /// The stamp is 0 if the owner id is not queued, or has no watch that would wake it.
     fn stamp(&self) -> u64 {
         let entry = self
             .entries
@@ -401,8 +417,9 @@ impl Contender {
             return;
         };
         match event {
-            // The entry ahead is gone and no other is ahead, so the lock is granted. The tokens are those that the
-            // store has fixed when it added the entry, or else those for the revision of that removal.
+            // The entry ahead is gone and no other is ahead, so the lock is granted. If the store assigned fencing
+            // tokens when it added this contender's entry, the hold gets those. Otherwise they are computed from the
+            // revision of the removal.
             Ok(WatchEvent::FirstRemoved { revision, none_ahead }) if is_next || none_ahead => {
                 let fixed = self.entries.first().and_then(|entry| entry.token);
                 self.set_standing(Standing::Holding(
@@ -436,10 +453,12 @@ impl Contender {
     async fn check_entries(&mut self) -> Result<bool, StepError> {
         let must_be_durable = false;
         let mut snapshot = self.read(must_be_durable).await?;
-        // Count this read as a reply of the store. Each new holder makes such a read, and in a burst the later acquires
-        // wait behind them. If the reads did not count, those acquires would take the store for silent, and time out.
-        // `read` does not note replies itself, because it also runs after a failed write. A store that serves reads but
-        // cannot commit would then look merely slow for ever.
+        // Tell the services that the store has replied. Each new holder makes this read, and in a burst the later
+        // acquires wait behind those reads. If the reads did not count as replies, those acquires would take the store
+        // for silent, and time out.
+        //
+        // This call cannot be in `read`, which also runs after each failed write. A store that serves reads but cannot
+        // commit would then keep replying, and would never count as unreachable.
         self.engine.note_reply();
         if self.own_entries(&snapshot).len() < self.entries.len() {
             // Confirm the loss with a durable read, one whose result no failover can undo. After a PostgreSQL failover,
@@ -461,10 +480,11 @@ impl Contender {
         if is_held && self.step.target.spec.kind == ObjectKind::Semaphore {
             self.release_permits().await?;
         }
-        // The contender keeps retrying the removal after a failure. So the error must say that the release may take
-        // effect, and the caller's retry may find nothing left to release.
+        // If the removal fails, the contender keeps retrying it in the background. The release may thus still take
+        // effect, so the error must have the effect `Possible`.
         let all_existed = self.leave().await.map_err(|error| StepError::possible(error.cause))?;
-        // `Some(0)` reports a released hold with no pub/sub receivers, and `None` that there was no hold.
+        // `Some` reports that a hold was released, and `None` that there was none. The number counts the pub/sub
+        // receivers of the release on Redis, and is always 0 here.
         Ok(Released::of((is_held && all_existed).then_some(0)))
     }
 }

@@ -6,8 +6,13 @@
 //! A holder needs the long session, so that its hold survives an outage, but a waiter does not. So the caller waits in
 //! a session of at most 30 seconds. When its turn comes, one transaction moves its entry to the session of its lease.
 //!
-//! There are two exceptions. ZooKeeper cannot move entries, and a caller may want more permits than one transaction can
-//! move. Such callers wait in the session of their lease.
+//! Two kinds of callers wait in the session of their lease anyway:
+//!
+//! - Callers on ZooKeeper, which cannot move an entry to another session.
+//! - Callers that want more permits of a semaphore than one transaction can move. Each permit is an entry.
+//!
+//! The code is part of the *contender*, the background task that owns the entries of one owner id. Its `Standing` says
+//! whether that owner id is `Holding`, `Waiting` or `Idle`. An idle contender removes any entries that it has left.
 
 use std::slice::from_ref;
 use std::time::Duration;
@@ -22,12 +27,15 @@ use crate::engine::StepError;
 use crate::error::Effect;
 
 impl Contender {
-    /// Like [`request`](Self::request), but a caller with a long lease waits in a shorter session.
+    /// Acquires the object or joins its queue, like [`request`](Self::request). But a caller with a long lease waits in
+    /// a shorter session.
     ///
-    /// It first tries once in the session of its lease, without waiting, so that a free lock needs no move.
+    /// Such a caller first tries once in the session of its lease, without waiting, so that a free lock needs no move.
+    /// If the lock is busy, it changes to the shorter session, and sets `must_move` as a reminder to move its entries
+    /// back at the grant.
     pub(super) async fn request_in_short_session(&mut self) -> Result<Standing, StepError> {
         if let Some(timeout) = self.shorter_timeout() {
-            // Without `waiting`, the step is a try.
+            // `step.waiting` asks to wait in the queue. Take it out for one request, which makes that request a try.
             let waiting = self.step.waiting.take();
             let tried = self.request().await;
             self.step.waiting = waiting;
@@ -48,26 +56,29 @@ impl Contender {
         (may_change && timeout < lease_of(&self.step)).then_some(timeout)
     }
 
-    /// Moves the entries of a grant to the session of the caller's lease. If one of them is gone, the grant is given
-    /// up.
+    /// Moves the entries of a grant to the session of the caller's lease.
+    ///
+    /// If one of the entries is gone, for example after a forced release, the grant is given up and the standing
+    /// becomes `Idle`.
     pub(super) async fn move_to_lease_session(&mut self) -> Result<(), StepError> {
         let target = self.engine.session(lease_of(&self.step)).await?;
         let Committed { is_applied, snapshots } = self.commit_move(&*target).await?;
         self.engine.note_reply();
-        // A retry of the move fails its condition if the first request has already moved the entries. The snapshot then
-        // shows them in `target`.
+        // `is_applied` is false if the old entries no longer existed. The move may still have succeeded: an earlier
+        // request for it ran, but its reply was lost. The snapshot then shows the entries in `target`.
         let is_moved = |entry: &Entry| entry.belongs_to(&self.step.owner) && target.has_added(entry);
         let has_moved = is_applied || snapshots[0].entries.iter().any(is_moved);
         let granted = self.entries.len();
         if has_moved {
-            // If a failover undoes the move, the old session must remove the entries that come back.
+            // A PostgreSQL failover can undo the move. The old entries are then back, and the old session's heartbeats
+            // would keep them alive. This note lets that session recognize and remove them.
             self.session.note_moved(&self.entries);
             self.session = target;
             self.must_move = false;
             self.watch = None;
             self.note_entries(&snapshots[0]);
         }
-        // `Idle` gives up the grant. The contender then removes the entries that are left.
+        // Give up the grant if the move has failed, or if fewer entries are left than were granted.
         if !has_moved || self.entries.len() < granted {
             self.set_standing(Standing::Idle);
         }
@@ -76,8 +87,9 @@ impl Contender {
 
     /// Commits the move in the session `target`, and retries it until its outcome is known.
     ///
-    /// If this returns an error, the entries cannot end up in a live `target`: the move was ruled out, or `target` is
-    /// lost.
+    /// The caller must not be left with entries in `target` that it does not know of, because the heartbeats would keep
+    /// them alive. So this returns an error in only two cases: the move certainly has not run and never will, or
+    /// `target` is lost, and its entries expire with it.
     async fn commit_move(&mut self, target: &dyn Session) -> Result<Committed, StepError> {
         let step = &self.step;
         let change = NameChange::moving(&step.target.name, &step.owner, &self.entries, step.candidate.as_ref());
@@ -91,9 +103,9 @@ impl Contender {
             && self.engine.is_alive(target)
         {
             if !error.is_transient() {
-                // Retrying may never succeed, for example on a server that is out of space. So give up the grant, and
-                // remove the old entries. If they all still existed, the move has not run. It cannot run later either,
-                // because it requires the old entries to exist.
+                // The error is permanent, as on a server that is out of space, so retries may never reveal the outcome.
+                // Give up the grant, and find out by removing the old entries. If they all still existed, the move has
+                // not run, and it cannot run later because it needs them. Otherwise it may have run, so keep retrying.
                 self.set_standing(Standing::Idle);
                 if self.session.remove(&change.remove).await == Ok(change.remove.len()) {
                     break;
@@ -106,8 +118,8 @@ impl Contender {
                 Err(error) => Err(error),
             };
         }
-        // If the error remains because `target` is lost, a delayed move could still put the entries into that session,
-        // where they would expire unnoticed. So they must never become a hold.
+        // After an error, give up the grant. This matters if `target` is lost: a delayed move could still put the
+        // entries into that session. They would expire with it, while a holder went on relying on them.
         result.inspect_err(|_| self.set_standing(Standing::Idle))
     }
 }

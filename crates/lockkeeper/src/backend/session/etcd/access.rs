@@ -3,13 +3,13 @@
 //! The engine uses them through the trait `NameAccess`, for example for inspections and forced releases. A session
 //! passes its own removals to this module too.
 //!
-//! A removal is normally a transaction, which deletes the entry's key only if the key still belongs to that entry. The
-//! check is needed because a keeper reuses a few keys, its *slots*, for one entry after another. The key's value tells
-//! those entries apart. A *foreign* entry is one of another library, such as etcd's Go client.
+//! A key can outlast an entry, because a keeper reuses a few keys, its *slots*, for one entry after another. A late
+//! removal of an old entry must not delete its successor. So a removal is normally a transaction, which deletes the key
+//! only if it still belongs to that entry (`still_exists`).
 //!
 //! These calls must also work when etcd is *full*, which means that its database has reached its space quota. A full
-//! etcd grants no lease, so no session can be opened. Older versions then also refuse the transaction of a removal, but
-//! still accept a plain deletion. So a removal falls back to reading the key and then deleting it.
+//! etcd cannot open a session. Older versions then also refuse the transaction of a removal, but still accept a plain
+//! deletion. So a removal falls back to reading the key and then deleting it.
 
 use std::sync::Arc;
 
@@ -37,7 +37,8 @@ impl NameAccess for EtcdClient {
         self.read_name(name, is_inspection).boxed()
     }
 
-    /// Reads several names, without conditions. `may_lag` allows the read to miss the latest writes of other clients.
+    /// Reads several names for a caller that only observes them. With `may_lag`, the result may miss the latest writes
+    /// of other clients.
     fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>> {
         Box::pin(async move {
             Ok(self
@@ -48,7 +49,7 @@ impl NameAccess for EtcdClient {
     }
 
     fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
-        // Without entries to watch, any change of the name counts.
+        // `watch` takes the entries whose changes end the wait. An empty list means any change of the name.
         self.watch(seen, Vec::new())
     }
 
@@ -59,13 +60,16 @@ impl NameAccess for EtcdClient {
     fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize> {
         Box::pin(async move {
             let mut removed = 0;
-            // Each removal is a nested transaction, whose own operation also counts against etcd's limit.
+            // A chunk is one transaction, with a nested transaction for each entry. etcd counts the outer operations
+            // together with those of one nested transaction, here its one deletion. So a chunk has one entry less than
+            // the limit.
             for chunk in entries.chunks(MAX_OPERATIONS - 1) {
                 removed += match self.remove_chunk(chunk).await {
                     // An earlier chunk has removed entries, so the call has had an effect.
                     Err(error) if removed > 0 => return Err(StepError::possible(error.cause)),
                     result => usize::try_from(result?).unwrap_or(0),
                 };
+                // These entries are gone, so their slots can be used for new entries.
                 for entry in chunk {
                     self.slots.free(StoredKey::of(entry));
                 }
@@ -98,17 +102,21 @@ impl EtcdClient {
         }
     }
 
-    /// Removes one entry, and returns 1 if it existed. The request may share a transaction with others (see
-    /// `group.rs`).
+    /// Removes one entry, and returns 1 if it existed.
+    ///
+    /// The removal may be sent in one transaction with the concurrent requests of other callers (`group.rs`).
     async fn remove_one(&self, entry: &Entry) -> Result<i64, StepError> {
-        // `prefix` is the start of all keys of the entry's name.
+        // `transact` must be told which names the request concerns. It identifies a name by the prefix of its keys.
         let (prefix, _) = self.root.split(entry.key.as_bytes()).unwrap_or_default();
         match self.transact(&[prefix], removal(entry)).await {
             Ok(response) => Ok(response.succeeded.into()),
             Err(error) if is_full(&error) => match self.delete(entry).await? {
-                // The key is gone, but the failed transaction may have deleted it: etcd can apply the write that
-                // exceeds its quota, and still reply with an error. So report that error instead of "not found". `free`
-                // returns true only the first time, so a retry does report "not found".
+                // The fallback found the entry gone. But the failed transaction may itself have deleted it: etcd can
+                // apply the write that exceeds its quota, and still reply with an error. Returning 0 would then wrongly
+                // say that the entry had been lost before, so return the error.
+                //
+                // `free` is true only while the entry still has its slot. So this happens once, and a retry does return
+                // 0.
                 0 if self.slots.free(StoredKey::of(entry)) => Err(error),
                 deleted => Ok(deleted),
             },
@@ -118,11 +126,12 @@ impl EtcdClient {
 
     /// Removes an entry from a full server: reads its key, and deletes the key if it still belongs to this entry.
     ///
-    /// The two requests are not atomic. That is safe while the server is full, because no new entry can take the key
+    /// The two requests are not atomic. That is safe while the server stays full, because no new entry can take the key
     /// between them.
     async fn delete(&self, entry: &Entry) -> Result<i64, StepError> {
         let stored = StoredKey::of(entry);
         let found = self.read(RangeRequest::key(stored.key)).await?.kvs.pop();
+        // The same three cases as in `still_exists`.
         let is_same = |found: KeyValue| match stored.value {
             Some(value) => found.value == value.as_bytes(),
             None => !entry.is_foreign || found.create_revision == entry.position,
@@ -130,8 +139,8 @@ impl EtcdClient {
         if !found.is_some_and(is_same) {
             return Ok(0);
         }
-        // This deletion has no condition. If it were delayed, it could delete a later entry with the same key. So the
-        // keeper stops reusing its present keys.
+        // This deletion has no condition. If it were delayed until the server has space again, it could delete a later
+        // entry in the same slot. So the keeper abandons all its slots, and gives later entries new keys.
         self.slots.reset();
         let key = stored.key.to_owned();
         Ok(self.write(DeleteRequest { key }).await?.deleted)
@@ -153,10 +162,14 @@ const fn is_full(error: &StepError) -> bool {
 pub(super) fn still_exists(entry: &Entry) -> Compare {
     let StoredKey { key, value } = StoredKey::of(entry);
     match value {
+        // The key is one of a keeper's slots. Each entry in a slot has a different value.
         Some(value) => Compare::has_value(key, value),
-        // Go's client uses the same key again for its next entry. An entry's position is its key's create revision.
+        // The entry is *foreign*: it belongs to another library, such as etcd's Go client, which uses the same key
+        // again for its next entry. The revision at which the key was created tells the two apart, and `position` holds
+        // that revision.
         None if entry.is_foreign => Compare::created_at(key, entry.position),
-        // Lockkeeper's other keys are used only once, except that all marks of a job share one.
+        // The entry is Lockkeeper's, but not in a slot. Such a key is used only once, so its existence is enough. A
+        // job's mark is the exception: each new mark of the job overwrites the same key.
         None => Compare::exists(key),
     }
 }

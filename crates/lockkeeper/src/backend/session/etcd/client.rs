@@ -1,11 +1,16 @@
 //! The etcd client: sends requests to one member of the cluster, and switches to another if that member fails.
 //!
-//! A slow reply may mean that the whole cluster is overloaded, and then switching would not help. It may also mean that
-//! this member is frozen or cut off from the others. To tell the two apart, the client runs a *search*. It first sends
-//! the current member a *probe*, a small read that needs a majority. If the probe is slow too, the client also opens
-//! new connections. It switches only if one of those responds first.
+//! A *member* is one etcd server. A slow reply may mean that the whole cluster is overloaded, and then switching would
+//! not help. It may also mean that this member is frozen or cut off from the others. To tell the two apart, the client
+//! runs a *search*:
+//!
+//! 1. It sends the current member a *probe*: a small read that succeeds only if the member can reach a majority.
+//! 2. If the probe fails or is slow too, the client also opens new connections.
+//! 3. It switches only if one of those responds before the probe does.
 //!
 //! A connection that the client gives up is *retired*, which fails all its requests and watches.
+//!
+//! A *session* is one of Lockkeeper's, with its session timeout. All sessions of a keeper share one client.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -44,17 +49,21 @@ pub(super) struct EtcdClient {
     pub(super) root: KeyRoot,
     pub(super) round_trips: AtomicU64,
     pub(super) this: Weak<Self>,
-    /// The writes that wait to share a transaction with others. Such writes form a *group*.
+    /// The writes that wait to be sent. Several of them are sent as one transaction, a *group* (`group.rs`).
     pub(super) grouping: Mutex<Grouping<QueuedWrite>>,
     /// The running watches.
     pub(super) feeds: Arc<Feeds>,
-    /// The keys that this client reuses for new entries, and which of them are in use.
+    /// The keys for new entries, and which of them are in use. The client reuses a few keys under each name, because
+    /// deleted keys slow down etcd's reads (`slots.rs`).
     pub(super) slots: SlotTable,
     /// The shortest and the longest timeout of all sessions so far. Both start at the default lease.
+    ///
+    /// The shortest decides how soon the client looks for another member. The longest bounds how far the timeouts of
+    /// requests and of connecting can grow.
     timeouts: Mutex<(Duration, Duration)>,
     /// How long recent requests took. On a slow cluster, the reply timeout grows with this time.
     reply_pace: ReplyPace,
-    /// How long the last attempt to connect took, which raises the connect timeout in the same way.
+    /// How long the last attempt to connect took. After a slow attempt, the next one gets a longer timeout.
     connect_pace: ReplyPace,
     in_flight: Semaphore,
     current: Mutex<Option<Arc<MemberConnection>>>,
@@ -68,7 +77,7 @@ pub(super) struct QueuedWrite {
     pub(super) request: RequestOp,
     /// The key prefixes of the names that it touches.
     pub(super) prefixes: Vec<String>,
-    /// How much of a group's capacity the write takes, in operations.
+    /// The number of etcd operations that the write counts for. A group can hold only a limited number.
     pub(super) size: usize,
     pub(super) reply: ReplySender<TxnResponse>,
 }
@@ -100,14 +109,17 @@ impl EtcdClient {
         (*shortest, *longest) = (timeout.min(*shortest), timeout.max(*longest));
     }
 
-    /// How long the client waits for a reply before it probes the member, and again before it tries other members. The
-    /// delay shrinks with the shortest session timeout, so that a switch comes before that session expires.
+    /// How long a reply may take before the client starts a search, and a probe before it tries other members.
+    ///
+    /// With a short session timeout, the delay is shorter too. The client must have switched to a working member before
+    /// that session expires for lack of heartbeats.
     fn hedge_delay(&self) -> Duration {
         hedge_delay(self.config.options.response_timeout.min(lock(&self.timeouts).0 / 4))
     }
 
-    /// How long the client waits for a reply before it gives up the connection. On a slow cluster this time grows,
-    /// within a bound that depends on the longest session timeout.
+    /// How long the client waits for a reply before it retires the connection.
+    ///
+    /// After slow replies this time grows, but not beyond an eighth of the longest session timeout (see `ReplyPace`).
     pub(super) fn reply_timeout(&self) -> Duration {
         self.reply_pace
             .silence_timeout(self.config.options.response_timeout, lock(&self.timeouts).1)
@@ -127,8 +139,11 @@ impl EtcdClient {
 
     /// Sends a request, and retries it at most once on a new connection.
     ///
-    /// The retry happens only if the member has failed within the response timeout, and the request certainly had no
-    /// effect.
+    /// The retry needs all of these:
+    ///
+    /// - The error is a fault of the member or its connection, so another member may succeed.
+    /// - The request certainly had no effect.
+    /// - Less than the response timeout has passed since this call began.
     async fn call<R: Rpc>(&self, request: R, is_write: bool) -> Result<R::Response, StepError> {
         let mut retry_until = Some(Instant::now() + self.config.options.response_timeout);
         loop {
@@ -138,7 +153,8 @@ impl EtcdClient {
             let sent = Instant::now();
             let error = match self.supervise(&connection, connection.call(&request).boxed()).await {
                 Ok(response) => {
-                    // Only a write may shorten the timeout again, because a quick read says nothing about the disks.
+                    // `supervise` has only raised the recorded time, if at all. A write may also lower it, and with it
+                    // the reply timeout. A read may not, because reads can be quick while writes wait for slow disks.
                     if is_write {
                         self.reply_pace.note(sent.elapsed());
                     }
@@ -156,9 +172,11 @@ impl EtcdClient {
         }
     }
 
-    /// Runs requests on a connection with the reply timeout, and retires the connection if its member fails.
+    /// Awaits `requests`, which use `connection`, for at most the reply timeout. Retires the connection if its member
+    /// fails.
     ///
-    /// While the reply is overdue, it searches for a better member, and fails early if the cluster has a new leader.
+    /// If the reply takes longer than `hedge_delay`, this also runs searches. It fails before the timeout if a search
+    /// retires the connection, or shows that the cluster has a new leader.
     pub(super) async fn supervise<T>(
         &self,
         connection: &MemberConnection,
@@ -170,8 +188,9 @@ impl EtcdClient {
         let timeout = self.reply_timeout();
         let term = connection.term();
         let sent = Instant::now();
-        // A request that the member has forwarded to the old leader never gets a reply. Each search probes the member,
-        // which reveals a new Raft term, and so a new leader.
+        // A member forwards requests to the cluster's leader. If that leader fails, they never get a reply, although
+        // the member itself is healthy. Each new leader has a higher Raft *term*, and the probe of each search updates
+        // `connection.term()`. So a changed term shows that further waiting is pointless.
         let leader_changed = async {
             sleep(self.hedge_delay()).await;
             while connection.term() == term {
@@ -216,15 +235,16 @@ impl EtcdClient {
                 return result.clone();
             }
             let current = lock(&self.current).clone();
-            // Reuse the auth token only if the last search succeeded. A rebuilt cluster may never respond to an old
-            // token.
+            // A new connection can save its login by reusing the auth token. Do that only if the last search succeeded.
+            // The cluster may have been rebuilt, and may then never respond to a request with an old token.
             let token = last_search.as_ref().and_then(|(last, _)| last.as_ref().ok()?.token());
             // Two candidates race, and the first `Ok` wins. Candidate 0 probes the current connection. Candidate 1
             // opens a new one, and starts only if the probe has failed or is slow.
             let attempt = |candidate| match candidate {
                 0 => check_member(current.clone()).map_ok(Ok).boxed(),
                 // `map(Ok)` wraps even a failure to connect in `Ok`. So that failure ends the race too, and the search
-                // does not keep waiting for the probe.
+                // does not keep waiting for the probe. The race's result is thus nested, which is why the probe's
+                // success gets a second `Ok` as well.
                 _ => self.connect(current.as_deref(), token.clone()).map(Ok).boxed(),
             };
             let race = Race::staggered(self.hedge_delay()).run(2, attempt);
@@ -246,8 +266,8 @@ impl EtcdClient {
             .connect_pace
             .connect_timeout(self.config.options.connect_timeout, longest);
         if old.is_some_and(|old| !old.is_retired()) {
-            // The old member may only be slow. A failure to connect ends the search, and with it the probe of that
-            // member. So do not time out before the probe's reply is overdue.
+            // The old member may only be slow, and its probe is still running. If connecting timed out first, the
+            // search would fail and drop that probe. So give the new connection as long as a reply may take.
             timeout = timeout.max(self.reply_timeout());
         }
         let search = HostSearch {
@@ -255,8 +275,8 @@ impl EtcdClient {
             previous: old.map(|old| &old.address),
             first: 0,
             stagger: self.hedge_delay().min(self.config.options.connect_timeout / 4),
-            // An attempt that began during an outage may hang even after the outage has ended. Start further attempts
-            // early enough that the shortest session does not expire in the meantime.
+            // An attempt that began during an outage may hang even after the outage has ended. So further attempts
+            // start after this time, which is early enough that the shortest session does not expire meanwhile.
             retry_after: (shortest / 8).max(NO_REPLY_AFTER),
             timeout,
         };
@@ -264,8 +284,9 @@ impl EtcdClient {
         let result = search.run(open).await;
         self.connect_pace.note(started.elapsed());
         if let Some(old) = old.filter(|old| result.is_ok() && !old.is_retired()) {
-            // After a stall of the whole cluster, both connections respond at about the same time. Give the old one a
-            // moment to win the race, so that its requests and watches are not failed needlessly.
+            // After a stall of the whole cluster, the old and the new connection respond at about the same time. Wait a
+            // moment before retiring the old one. If its probe succeeds meanwhile, `search` drops this future, and the
+            // old connection keeps its requests and watches.
             sleep(self.hedge_delay() / 2).await;
             old.retire(Cause::no_reply(
                 "reply",

@@ -31,8 +31,9 @@ const MAX_RESPONSE_BYTES: usize = 64 << 20;
 const TLS_PORT_ADVICE: &str = " (check that this is etcd's client port, and whether it requires tls-cert=FILE)";
 const PLAIN_PORT_ADVICE: &str = " (check that this is etcd's client port; if it expects TLS, use etcds://)";
 
-/// The token from a login, or `None` without authentication. It is valid on all members. It is marked as sensitive, so
-/// `Debug` hides it.
+/// The token that etcd returns for a login, and that each request then carries. `None` without authentication.
+///
+/// It has nothing to do with fencing tokens. All members accept it. It is marked as sensitive, so `Debug` hides it.
 pub(super) type AuthToken = Option<AsciiMetadataValue>;
 
 #[derive(Debug)]
@@ -49,7 +50,10 @@ pub(super) struct MemberConnection {
 }
 
 impl MemberConnection {
-    /// Connects, logs in unless `token` is valid, and checks that the member reaches a majority.
+    /// Connects, and checks that the server is a member that reaches a majority.
+    ///
+    /// `token` is that of an earlier connection, if any. The new connection logs in only if it has no token, or if the
+    /// member rejects it.
     pub(super) async fn open(
         config: Arc<SessionConfig>,
         address: HostAddress,
@@ -76,10 +80,10 @@ impl MemberConnection {
 
     /// Checks the member with a linearizable read, which succeeds only if a majority confirms the leader.
     ///
-    /// Returns the Raft term of that leader, or a later term.
+    /// Returns the Raft term of that leader, or a later term. `lease.rs` compares terms to notice a change of leader.
     pub(super) async fn probe(&self) -> Result<u64, StepError> {
-        // Any key that the user may read will do. `fence(0)` is `lockkeeper_session:0` below the URL's path, which no
-        // session uses.
+        // Any key that the user may read will do, even a missing one. `fence(0)` builds such a key:
+        // `lockkeeper_session:0` below the URL's path.
         let read = RangeRequest::key(&KeyRoot::new(&self.config.root).fence(0));
         let term = self.call(&read).await?.header.raft_term;
         self.term.fetch_max(term, Ordering::Relaxed);
@@ -88,17 +92,19 @@ impl MemberConnection {
 
     /// Fails if the server is etcd's gRPC proxy instead of a member.
     ///
-    /// The proxy renews leases by itself, and may reply to a keep-alive with the result of an earlier one. Its replies
-    /// therefore cannot prove that a session is alive. To recognize it, the client creates a watch with an id of its
-    /// own choice. A member uses that id, but the proxy ignores it.
+    /// The proxy renews leases by itself, and may reply to a keep-alive (etcd's heartbeat) with the result of an
+    /// earlier one. Its replies therefore cannot prove that a session is alive.
+    ///
+    /// To recognize the proxy, the client creates a watch with an id of its own choice. A member uses that id, but the
+    /// proxy ignores it. The watched key does not matter.
     async fn reject_proxy(&self) -> Result<(), StepError> {
         let create = Some(WatchCreateRequest {
             key: KeyRoot::new(&self.config.root).fence(0).into(),
             watch_id: 1,
             ..WatchCreateRequest::default()
         });
-        // The proxy stops replying when the stream of requests ends. So `sender` stays alive until this function
-        // returns.
+        // Dropping `sender` would end the stream of requests, and the proxy would then stop replying. So it stays alive
+        // until this function returns.
         let (sender, requests) = mpsc::unbounded_channel();
         drop(sender.send(WatchRequest { create, cancel: None }));
         let first = async { self.watch(requests).await?.message().await };
@@ -119,7 +125,7 @@ impl MemberConnection {
         self.term.load(Ordering::Relaxed)
     }
 
-    /// The current token, which a new connection can reuse to save a login.
+    /// The current token, which a new connection can reuse to save a login. `None` also while a login is under way.
     pub(super) fn token(&self) -> AuthToken {
         self.token.try_lock().ok()?.clone()
     }
@@ -176,8 +182,8 @@ impl MemberConnection {
         };
         *token = match self.send(request, None).await {
             Ok(response) => response.token.parse().ok(),
-            // This is not an error, because an operator gives the clients their passwords before enabling
-            // authentication.
+            // The client has a password, but the cluster needs none. That is no error, because an operator who
+            // introduces authentication must give the clients their passwords first.
             Err(status) if status.message().ends_with("authentication is not enabled") => None,
             Err(status) => return Err(StepError::none(self.error(&status).cause)),
         };
@@ -188,8 +194,10 @@ impl MemberConnection {
     /// Converts a gRPC status. If the server may not be etcd at all, it adds advice about the port.
     pub(super) fn error(&self, status: &Status) -> StepError {
         let mut error = status::to_error(&self.address.to_string(), status);
-        // The port accepted the connection, but has never responded like etcd: the term is still 0, so no probe has
-        // succeeded. And a status with a source comes from the transport, not from a server's reply.
+        // The advice is added if all of these hold:
+        // - The error is `Unreachable`.
+        // - The term is still 0, so this port has never replied to a `probe`.
+        // - The status has a source, so it comes from the transport and not from a server's reply.
         if let (Cause::Unreachable(detail), 0, Some(_)) = (&mut error.cause, self.term(), status.source()) {
             detail.push_str(match self.config.options.tls {
                 Some(_) => TLS_PORT_ADVICE,

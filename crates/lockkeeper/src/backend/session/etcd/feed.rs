@@ -1,12 +1,13 @@
-//! The watch stream of a client, which keeps one [mirror](super::mirror) current for each watched name.
+//! The watch stream of an etcd client, which keeps one [mirror](super::mirror) current for each watched name.
 //!
-//! A mirror is a local copy of a name's keys. A *feed* is one etcd watch together with its mirror. All feeds of a
-//! client share one gRPC stream, which runs while there are any. If the stream breaks, all mirrors end, and the next
-//! subscriber starts a new stream.
+//! A mirror is a local copy of a name's keys. The local waiters and holders of that name are its *subscribers*, and
+//! wait on it for changes. A *feed* is one etcd watch together with its mirror. All feeds of a client share one gRPC
+//! stream, which runs while there are any. If the stream breaks, all mirrors *end*: every wait on them fails. The next
+//! subscriber then starts a new stream.
 //!
-//! etcd could start a watch at the revision (its counter of writes) of an earlier read, but it serves such a watch only
-//! every 100 ms. So each watch starts at the present, and the mirror's keys are read once the server has confirmed the
-//! watch.
+//! The usual way to fill a mirror would be to read the keys, and then to watch from the revision (etcd's counter of
+//! writes) of that read. But etcd serves a watch that starts in the past only every 100 ms. So the order is reversed:
+//! the watch starts at the present, and the keys are read once the server has confirmed the watch.
 
 use std::convert::Infallible;
 use std::mem;
@@ -30,8 +31,7 @@ use crate::base::timeouts::PING_INTERVAL;
 impl Feeds {
     /// Returns the mirror of a name, and starts a watch for it if necessary. All keys of the name start with `prefix`.
     ///
-    /// The mirror *ends* if the stream breaks, or if the server cancels any watch on the stream. All waits on it then
-    /// fail.
+    /// The mirror ends if the stream breaks, or if the server cancels any watch on the stream.
     pub(super) fn subscribe(self: &Arc<Self>, client: &Arc<EtcdClient>, prefix: &str) -> Arc<KeyMirror> {
         let table = &mut *lock(&self.0);
         if let Some(feed) = table.feed_of(prefix) {
@@ -70,7 +70,7 @@ impl Feeds {
         if let Ok(connection) = client.connection().await {
             tokio::select! {
                 Err(status) = self.receive(&client, &connection, requests) => tracing::debug!(%status, "the watch stream ended"),
-                // The client has given up this connection.
+                // The client has stopped using the connection that carries this stream.
                 _ = connection.retired() => {}
                 () = self.keep_up(&client) => {}
             }
@@ -93,10 +93,14 @@ impl Feeds {
         Err(Status::unavailable("closed by the server"))
     }
 
-    /// The stream's periodic upkeep: cancels unused watches, and checks the connection if the stream is silent.
+    /// Cancels unused watches and checks the stream, once in each `PING_INTERVAL`.
     ///
-    /// Returns when the stream should end: no watch is left, or the stream is silent and seems broken. It seems broken
-    /// if a mirror has waited in vain for events, or if no member of the cluster responds.
+    /// Returns when the stream should end, which is in these cases:
+    ///
+    /// - No watch is left.
+    /// - The stream was silent for the whole interval, and a mirror has ended. Silence alone is normal, because the
+    ///   watched keys may not have changed. But the mirror may have ended because it missed events.
+    /// - The stream was silent for the whole interval, and no member (server) of the cluster responds.
     async fn keep_up(&self, client: &EtcdClient) {
         loop {
             sleep(PING_INTERVAL).await;
@@ -124,9 +128,13 @@ impl FeedTable {
     fn deliver(&mut self, client: &Arc<EtcdClient>, response: WatchResponse) -> Result<(), Status> {
         self.has_responded = true;
         let feed = self.feeds.get(&response.watch_id);
-        // The server has cancelled a watch: the stream's auth token has expired, or a compaction has removed events
-        // that the watch had yet to report. A new stream fixes both. A watch that was refused at its start is also
-        // marked as `created`. A watch that this client has cancelled has no feed any more, and is no error.
+        // `canceled` has three meanings:
+        // - With `created`, the server has refused a new watch, for example because the stream's auth token has
+        //   expired.
+        // - For a watch that still has a feed, the server has ended it, for example because a compaction has deleted
+        //   events that the watch had yet to report.
+        // - Otherwise it only confirms a cancellation by `cancel_unused`, which has already removed the feed.
+        // In the first two cases, the error ends the stream, so that the next subscriber starts a new one.
         if response.canceled && (response.created || feed.is_some()) {
             return Err(Status::cancelled(response.cancel_reason));
         }
@@ -149,7 +157,8 @@ impl FeedTable {
     /// Cancels the watches without subscribers. Returns whether any are left.
     fn cancel_unused(&mut self) -> bool {
         self.feeds.retain(|&watch_id, feed| {
-            // The feed itself has one reference to the mirror, so any further one is a user's.
+            // A feed is kept if it got a subscriber since the last check (`is_recent`), or still has one. The feed
+            // itself has one reference to the mirror, so any further one means that the mirror is in use.
             let is_used = mem::take(&mut feed.is_recent) || Arc::strong_count(&feed.mirror) > 1;
             if let (false, Some(requests)) = (is_used, &self.requests) {
                 let cancel = Some(WatchCancelRequest { watch_id });

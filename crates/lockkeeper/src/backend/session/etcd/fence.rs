@@ -3,10 +3,14 @@
 //! A frozen member of the cluster may pass on a transaction long after the client has given up on it. That transaction
 //! could add an entry that no task knows of.
 //!
-//! So each session has a *fence key*, and each of its transactions has the condition that this key has not been written
-//! since the revision (etcd's counter of writes) that the client last saw. To invalidate all earlier transactions, the
-//! client simply writes the key. The key does not exist until the session first needs to do that. This fence has
-//! nothing to do with fencing tokens.
+//! So each session has a *fence key*. The client remembers the *revision* (etcd's counter of writes) at which that key
+//! was last written. Each transaction of the session has the condition that the key has not been written since. To
+//! invalidate all earlier transactions, the client simply writes the key.
+//!
+//! For example, a transaction requires "not written after revision 7", and goes unanswered. The client then writes the
+//! key at revision 20. If the transaction arrives later, its condition fails, and it writes nothing.
+//!
+//! The key does not exist until the session first needs to write it. This fence has nothing to do with fencing tokens.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -14,28 +18,36 @@ use super::client::EtcdClient;
 use super::messages::{Compare, RangeRequest, RequestOp, TxnRequest, TxnResponse};
 use crate::engine::StepError;
 
-/// How often a transaction is sent at most, if it keeps failing because other requests have written the fence key.
+/// The maximum number of times that one transaction is sent.
+///
+/// A write of the fence key invalidates all transactions in flight, also those whose callers are still waiting. Such a
+/// transaction is sent again with the new revision.
 const MAX_SENDS: usize = 4;
 
 /// The fence of one session. All transactions that write in the session go through it.
 #[derive(Debug)]
 pub(super) struct SessionFence {
     key: String,
-    /// The id of the session's current etcd lease, which is replaced after each leader election. Each write that has a
-    /// lease gets the current one at the moment when it is sent.
+    /// The id of the etcd lease that stands for the session: etcd deletes the keys that are attached to it when it
+    /// expires. The session takes a new lease whenever the cluster has elected a new leader (`lease.rs` says why).
     lease: AtomicI64,
     /// The revision at which the fence key was last known to be written, or 0 if it never was.
     written: AtomicI64,
-    /// The highest value of `written` with which a transaction went unanswered, or -1 if none did. If it equals
-    /// `written`, the fence key has not been written since, so that transaction can still take effect.
+    /// The highest value of `written` with which a transaction went unanswered, or -1 if none did.
+    ///
+    /// If the two fields are equal, that transaction's condition may still hold, so it could still take effect. Once
+    /// `written` is higher, it cannot.
     unanswered: AtomicI64,
 }
 
-/// A drop guard for one transaction. It records the transaction as unanswered, unless `finish` has seen a final result:
-/// a reply, or an error after which the transaction cannot run any more.
+/// Records a transaction in `SessionFence::unanswered` when it is dropped, so that a cancelled call is recorded too.
+///
+/// It records nothing if `finish` has seen a reply, or an error after which the transaction cannot run any more.
 struct FencedRequest<'a> {
     fence: &'a SessionFence,
+    /// The revision in the transaction's condition on the fence key.
     written: i64,
+    /// Whether the transaction may still run.
     is_open: bool,
 }
 
@@ -75,8 +87,10 @@ impl SessionFence {
     /// Sends a fenced transaction: the `writes` run if all `conditions` hold, and the `reads` run afterwards in any
     /// case.
     ///
-    /// `prefixes` are the key prefixes of all names that the transaction touches. If the fence key has been written in
-    /// the meantime, the transaction is sent again.
+    /// If the transaction fails because the fence key has been written in the meantime, it is sent again.
+    ///
+    /// `prefixes` are the key prefixes of all names that the transaction touches. The client combines concurrent
+    /// transactions into one request, and needs them to keep two for the same name apart (`group.rs`).
     pub(super) async fn transact(
         &self,
         client: &EtcdClient,
@@ -97,7 +111,8 @@ impl SessionFence {
                 .await;
             request.finish(&result);
             let mut response = result?;
-            // If the fence key is unchanged, one of the caller's own conditions has failed, and a retry would not help.
+            // After a failure, `learn` returns the fence key's current revision. If that is unchanged, one of the
+            // caller's own conditions has failed, and a retry would not help.
             if response.succeeded || self.learn(&mut response) <= written {
                 return Ok(response);
             }
@@ -105,7 +120,7 @@ impl SessionFence {
         Err(StepError::not_sent("other requests of the session keep failing"))
     }
 
-    /// Invalidates all transactions that went unanswered.
+    /// Invalidates all transactions that went unanswered. It sends nothing if none of them can still take effect.
     pub(super) async fn settle(&self, client: &EtcdClient) -> Result<(), StepError> {
         if self.unanswered.load(Ordering::Relaxed) == self.written.load(Ordering::Relaxed) {
             self.invalidate(client).await?;
@@ -115,8 +130,9 @@ impl SessionFence {
 
     /// Invalidates all transactions that were sent so far, by writing the fence key.
     ///
-    /// This write has the fence's condition too. So if it is delayed until after a newer write of the key, it fails.
-    /// Otherwise it would needlessly invalidate the transactions that were sent since.
+    /// This write may itself be delayed, until after a later call has written the key. It would then needlessly
+    /// invalidate the transactions that were sent since. So it has the same condition as they do, and fails in that
+    /// case.
     pub(super) async fn invalidate(&self, client: &EtcdClient) -> Result<(), StepError> {
         let written = self.written.load(Ordering::Relaxed);
         // Also read the key, to learn its new revision. There are no further conditions or reads.
@@ -130,7 +146,8 @@ impl SessionFence {
     fn request(&self, written: i64, conditions: &[Compare], writes: &[RequestOp], reads: &[RequestOp]) -> TxnRequest {
         let conditions = [conditions, &[Compare::not_written_after(&self.key, written)]].concat();
         let mut success = [writes, reads].concat();
-        // Replace each write's lease with the current one. A lease of 0 means that the key has none.
+        // The session's lease may have been replaced since the caller built these writes, so attach them to the current
+        // one. A write with the lease 0 is for a key that outlives the session, and stays as it is.
         let puts = success.iter_mut().filter_map(|write| write.put.as_mut());
         puts.filter(|put| put.lease != 0)
             .for_each(|put| put.lease = self.lease());

@@ -5,10 +5,11 @@
 //!
 //! A write must have the same result in a group as it has alone:
 //!
-//! - Each write is a nested transaction, with its own conditions. They include its [fence](super::fence), the
-//!   condition with which its session can stop it if it goes unanswered.
-//! - A group has at most one write for each name. All writes of a group get the same revision, and revisions serve as
-//!   queue positions and fencing tokens, so two writes of one name must not share one.
+//! - Each write is a nested transaction with its own conditions, so it succeeds or fails by itself. One of them is its
+//!   [fence](super::fence), a condition that the session can make false to stop a delayed write.
+//! - A group has at most one write for each name. etcd numbers its transactions with *revisions*, so all writes of a
+//!   group get the same one. Revisions serve as queue positions and fencing tokens, and two entries of one name would
+//!   then be tied.
 //! - If the server refuses a whole group, each write is sent again alone.
 
 use std::sync::Arc;
@@ -33,21 +34,29 @@ use crate::error::Effect;
 /// grouping saves.
 const MAX_SENDERS: usize = 8;
 
-/// The most operations in one group. etcd's limit also counts the operations within a nested transaction, so half of it
-/// is left for those.
+/// The most operations (reads and writes of single keys or ranges) in one group.
+///
+/// etcd adds the length of the group to that of its longest nested transaction, and the sum must not exceed
+/// `MAX_OPERATIONS`. Each of the two is at most the group's number of operations, so half the limit is always safe.
 const GROUP_CAPACITY: usize = MAX_OPERATIONS / 2;
 
-/// A large write counts as one operation for each this many bytes.
+/// Limits a group's bytes too: a write counts as at least one operation for each 2,048 bytes of its size.
 ///
-/// That keeps a group below 512 KiB, which etcd's gRPC layer always accepts. A group may still exceed a low
-/// `--max-request-bytes`. But then etcd itself refuses it, and unlike the error of the gRPC layer, that one counts as
-/// proof that nothing was written. So the writes can be sent again alone.
+/// A request can be too large in two ways:
+///
+/// - etcd's gRPC layer rejects it. That error does not count as proof that nothing was written, so the writes could not
+///   be sent again. This constant prevents that case. It keeps a group below 512 KiB, which the gRPC layer always
+///   accepts.
+/// - etcd itself refuses it, because of a low `--max-request-bytes`. That error does prove it, and the writes are then
+///   sent again alone.
 const BYTES_PER_OPERATION: usize = 2_048;
 
 #[derive(Default)]
 struct WriteGroup {
     writes: Vec<QueuedWrite>,
+    /// The key prefixes of the names that the writes touch. Each name has one prefix, so a prefix stands for its name.
     prefixes: HashSet<String>,
+    /// The number of operations, to compare with `GROUP_CAPACITY`.
     size: usize,
 }
 
@@ -91,8 +100,9 @@ impl EtcdClient {
     fn enqueue(&self, write: QueuedWrite) {
         let mut grouping = lock(&self.grouping);
         let mut size = write.size;
-        // If this write cannot join the writes that are already waiting, their group is complete. Waiting longer would
-        // gain nothing, so an extra sender starts, beyond `MAX_SENDERS`.
+        // Writes wait only so that their group can grow. If this write cannot join those that are waiting, because of
+        // its size or a shared name, their group can grow no further. So an extra sender starts for them: `usize::MAX`
+        // lifts the limit of `MAX_SENDERS` for this call.
         let completes_group = grouping.waiting.iter().rev().any(|other| {
             size += other.size;
             size > GROUP_CAPACITY || other.prefixes.iter().any(|prefix| write.prefixes.contains(prefix))
@@ -122,6 +132,7 @@ impl EtcdClient {
     /// alone.
     async fn send_group(&self, writes: Vec<QueuedWrite>) -> Vec<QueuedWrite> {
         let requests = writes.iter().map(|write| write.request.clone()).collect();
+        // Older servers check no permissions inside nested transactions, unless the request is built this way.
         match self.write(TxnRequest::authorised(requests)).await {
             Ok(whole) => {
                 for (write, response) in writes.into_iter().zip(whole.responses) {

@@ -1,8 +1,11 @@
 //! The format of Lockkeeper's keys on etcd: builds the keys and values of new entries, and parses those that are read.
 //!
-//! The entries and the record of a name lie under the *prefix* `NAME/`. If the URL has a path, that path and a slash
-//! come first. For example, with the URL `etcd://host/locks`, a holder of the mutex `order` has a key such as
-//! `/locks/order/9f3c-0`.
+//! In this file, a *lease* is an etcd lease, which implements a session, and a *revision* is a value of etcd's counter
+//! of writes. *Go's client* is etcd's official Go client, whose `concurrency` package shares these locks.
+//!
+//! The entries and the record of a name lie under the name's *prefix* `NAME/`. If the URL has a path, that path and a
+//! slash come first. For example, with the URL `etcd://host/locks`, a holder of the mutex `order` has a key such as
+//! `/locks/order/9f3c-0`. The terms in this table are explained below it.
 //!
 //! | what | key | value | attached to the lease of |
 //! |---|---|---|---|
@@ -12,26 +15,32 @@
 //! | a record | `NAME/lockkeeper_record` | its text | none; the session for a vacant barrier |
 //! | a session's fence (`fence.rs`) | `lockkeeper_session:LEASE` | empty | the session |
 //!
-//! In this file, a *lease* is an etcd lease, which implements a session. The "text" of a candidate is what observers of
-//! the election see, and that of a process is its host, pid and program. A barrier is *vacant* if it has no
-//! participants and is not broken. A session writes its *fence* key to stop its unanswered transactions.
+//! - A *process* is a keeper's process record, and its text is the host, pid and program.
+//! - The text of a candidate is what the observers of its election see.
+//! - A barrier is *vacant* if it has no participants and is not broken. No caller needs its record then.
+//! - A session writes its *fence* key to stop its unanswered transactions from taking effect.
 //!
-//! The *description* of an entry is `LEASE-NUMBER-ROLE-OWNER`, where `ROLE` is a word such as `mutex` or `reader`, and
-//! `OWNER` is the owner id. `LEASE` is the first lease of the session that added the entry, and `NUMBER` is unique in
-//! that session. So no two entries have the same description. `LEASE` only identifies the session: after etcd has
-//! elected a new leader, or the entry has moved to another session, the key is attached to a different lease.
+//! The *description* of an entry is `LEASE-NUMBER-ROLE-OWNER`. No two entries have the same description.
 //!
-//! `KEEPER` is a random id of the keeper, and `SLOT` is a small number. The keeper [reuses these keys](super::slots)
-//! for later entries. The engine needs a unique [`Entry::key`], so for such an entry that field is `KEY=VALUE`. A
-//! candidate cannot use a slot, because its value must be its text, which etcd's Go client shows as the leader.
+//! - `LEASE` identifies the session that has added the entry, by that session's first lease. The key may be attached to
+//!   another lease later, because a session replaces its lease when etcd elects a new leader, and because an entry can
+//!   move to another session.
+//! - `NUMBER` is unique in that session.
+//! - `ROLE` is a word such as `mutex` or `reader`.
+//! - `OWNER` is the owner id.
 //!
-//! An entry's position in the queue is the create revision of its key (etcd's counter of writes when the key was
-//! created), as in the Go client's `concurrency` package. An upgrade or downgrade must keep the position of an older
-//! entry. Its description therefore has `ROLE@POSITION` in place of `ROLE`.
+//! A key that ends with `KEEPER-SLOT` is a *slot*. `KEEPER` is a random id of the keeper, and `SLOT` is a small number.
+//! The keeper [reuses these keys](super::slots) for later entries, because each deleted key slows down etcd's reads
+//! until a compaction. But [`Entry::key`] must never be reused, so for an entry in a slot that field is `KEY=VALUE`. A
+//! candidate cannot use a slot, because its value must be its text, which Go's client shows as the leader.
 //!
-//! Readers and writers lie in the *folders* `NAME/read/` and `NAME/write/`, like those of Go's experimental `RWMutex`.
-//! Even so, that `RWMutex` cannot share a name with Lockkeeper. It orders keys by their last write, and attaching a key
-//! to a new lease counts as a write.
+//! An entry's position in the queue is the revision at which its key was created, as in Go's client. An upgrade or
+//! downgrade of a read-write lock replaces an entry with a new one, which must keep the old position. The new
+//! description therefore has `ROLE@POSITION` in place of `ROLE`.
+//!
+//! Readers and writers lie in the *folders* `NAME/read/` and `NAME/write/`, like those of the experimental `RWMutex` of
+//! Go's client. Even so, that `RWMutex` cannot share a name with Lockkeeper. It orders keys by their last write, and
+//! attaching a key to a new lease counts as a write. The two libraries could thus disagree about the order.
 
 use super::messages::KeyValue;
 use crate::backend::session::path::{escape, unescape};
@@ -95,8 +104,8 @@ impl KeyRoot {
 
     /// The start of the keys of all names that begin with `start`.
     pub(super) fn prefix_of_names(&self, start: &str) -> String {
-        // The names `.` and `..` are escaped, but other names that start with dots are not. Without the trailing dots,
-        // the prefix covers both cases.
+        // Suppose that `start` is `.`. The name `.` is stored as `%2E`, but the name `.a` as it is, so their keys have
+        // no common start. Dropping the trailing dots gives a shorter prefix that covers both.
         self.0.clone() + &escape(start.trim_end_matches('.'))
     }
 
@@ -211,7 +220,10 @@ impl ParsedKey {
     }
 }
 
-/// Interprets a key that lies under the `prefix` of a name. Any key with a lease can be an entry of another library.
+/// Interprets a key that lies under the `prefix` of a name.
+///
+/// A key that has a lease but not Lockkeeper's format counts as an entry of another library. A key without a lease is
+/// unrelated, unless it is the record.
 pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
     let key = String::from_utf8(stored.key).unwrap_or_default();
     let text = String::from_utf8_lossy(&stored.value).into_owned();
@@ -227,8 +239,13 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
     // Lockkeeper's own entry has its description in the value if the key is a slot, and otherwise in the key.
     let in_slot = is_slot(last).then(|| parse_own(&text)).flatten();
     let own = in_slot.or_else(|| parse_own(last));
-    // Only readers and writers belong in a folder. Any other key that lies deeper below the prefix is not an entry of
-    // this name. It may belong to a keeper whose URL has a longer path.
+    // Two kinds of keys lie too deep below the prefix to be entries of this name:
+    //
+    // - a key with a further slash, other than that of `read/` or `write/`;
+    // - Lockkeeper's own key in one of those two folders, if it is not a reader or a writer.
+    //
+    // Both may belong to a keeper whose URL has a longer path. For example, `/locks/order/read/9f3c-0` is also the key
+    // of a mutex named `read` under the path `/locks/order`.
     let has_no_folder = own.is_some_and(|(role, ..)| !matches!(role, Role::Reader | Role::Writer));
     if last.contains('/') || (has_no_folder && last != rest) {
         return ParsedKey::Unrelated;
@@ -246,7 +263,8 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
         is_foreign: own.is_none(),
         role,
         position: position.unwrap_or(stored.create_revision),
-        // A candidate's tokens are fixed when its key is created. Other holders get theirs at the grant.
+        // A candidate's fencing tokens follow from the revision that created its key. Other entries have none yet:
+        // theirs follow from the revision at their grant.
         token: (role == Role::Candidate).then_some(TokenBlock::of_transaction(stored.create_revision.cast_unsigned())),
         text: (in_slot.is_none() && !text.is_empty()).then(|| text.clone()),
         session: None,

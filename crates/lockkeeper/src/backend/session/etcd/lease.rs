@@ -1,7 +1,11 @@
 //! Renews the etcd lease of a session, and decides which replies prove that the session is alive.
 //!
-//! A holder's deadline depends on that proof. A successful keep-alive is not enough, for two reasons. (A *term* is
-//! Raft's number for the reign of one leader.)
+//! In this file, a *lease* is etcd's object of that name, and not the lease of a lock. It has a timeout, which each
+//! *keep-alive* request restarts. When it expires or is revoked, etcd deletes the keys that are attached to it. A
+//! *term* is Raft's number for the reign of one etcd leader.
+//!
+//! A holder's deadline depends on the proof that its session is alive. A successful keep-alive is not enough for that,
+//! for two reasons.
 //!
 //! First, a leader renews a lease without asking the other members, even after they have replaced it. So each
 //! keep-alive is sent together with a read that needs a majority, and counts only if both report the same term. Any
@@ -38,8 +42,10 @@ const MAX_TTL_SECONDS: u64 = 9_000_000_000;
 #[derive(Debug)]
 pub(super) struct SessionLease {
     pub(super) proof: Arc<SessionProof>,
-    /// Sends the session's transactions, each with a condition by which `invalidate` can stop it from running later. It
-    /// also stores the id of the current lease.
+    /// Sends the session's transactions, and stores the id of the current lease.
+    ///
+    /// It adds a condition to each transaction. After `fence.invalidate`, that condition fails for all transactions
+    /// that were sent before, so a delayed one can no longer take effect.
     pub(super) fence: SessionFence,
     clock: Arc<dyn Clock>,
     /// Locked during a renewal.
@@ -49,7 +55,8 @@ pub(super) struct SessionLease {
 /// When the current lease was granted, and which leases it replaces.
 #[derive(Debug)]
 struct LeaseOrigin {
-    /// The term in which the current lease was granted, or an earlier one.
+    /// The term in which the current lease was granted. It is read before the grant, so it may be too low. That only
+    /// causes a needless replacement of the lease.
     term: u64,
     /// The earlier leases that may still have keys, oldest first.
     replaced: Vec<i64>,
@@ -59,7 +66,7 @@ impl SessionLease {
     pub(super) async fn open(client: &EtcdClient, timeout: Duration, clock: Arc<dyn Clock>) -> Result<Self, StepError> {
         let term = client.connection().await?.term();
         let sent = Moment::of(&*clock);
-        // `read` is for any request that changes no key and is safe to retry, as the grant of a lease is.
+        // Despite its name, `read` sends any request that changes no key and is safe to retry. Granting a lease is one.
         let lease = client.read(grant(timeout)).await?;
         let (timeout, replaced) = (Duration::from_secs(lease.ttl.max(0).cast_unsigned()), Vec::new());
         Ok(Self {
@@ -91,7 +98,7 @@ impl SessionLease {
         for &old in &origin.replaced {
             self.move_keys(client, old, term).boxed().await?;
         }
-        // Only with all keys on the current lease does the renewal extend the proof.
+        // Extend the proof only after the move. Until then, a former leader could delete keys by revoking an old lease.
         self.proof.confirm(sent);
         for old in take(&mut origin.replaced) {
             // No entry is left on this lease. If revoking it fails, it just expires.
@@ -110,8 +117,10 @@ impl SessionLease {
         Ok(())
     }
 
-    /// Moves all keys of an old lease to the current one. They keep their create revisions, which are their positions
-    /// in the queues.
+    /// Moves all keys of an old lease to the current one.
+    ///
+    /// A key's position in a lock's queue is the revision at which it was created. The move does not change that
+    /// revision, so holders and waiters keep their order.
     async fn move_keys(&self, client: &EtcdClient, old: i64, term: u64) -> Result<(), StepError> {
         // A transaction that is still on its way could add a key to the old lease.
         self.fence.invalidate(client).await?;
@@ -122,8 +131,9 @@ impl SessionLease {
             return Err(leader_changed());
         }
         self.require_alive(found.granted_ttl > 0)?;
-        // Each move is a nested transaction, whose own operation also counts against etcd's limit. Its condition skips
-        // a key that has been deleted or reused since the listing.
+        // Each key is moved by a nested transaction, whose condition skips the key if it has left the old lease since
+        // the listing, as by a deletion. etcd limits the operations of a transaction, and counts the nested write as
+        // one more. So a chunk has one key less than that limit.
         for keys in found.keys.chunks(MAX_OPERATIONS - 1) {
             let move_key = |key: &String| {
                 let put = RequestOp::change_lease(key.clone(), self.fence.lease());
@@ -132,9 +142,12 @@ impl SessionLease {
             let moves = keys.iter().map(move_key).collect();
             client.write(TxnRequest::of(moves)).await?;
         }
-        // Check that the old lease has outlasted the move. If it had expired, it could have deleted keys before they
-        // were moved. Attaching a key to the old lease fails in that case, so write an otherwise unused key, named
-        // after the new lease. Revoking the lease would show the same, but could not be retried after a lost reply.
+        // If the old lease has expired during the move, etcd has deleted the keys that were not moved yet, and the
+        // session has lost entries. So check that the old lease still exists, by attaching a key to it. That write
+        // fails if the lease is gone. The key is otherwise unused, and is named after the new lease.
+        //
+        // Revoking the old lease would also show whether it existed. But after a lost reply, the retry would find it
+        // gone in either case.
         let check = RequestOp::put(client.root.fence(self.fence.lease()), "", old);
         client.write(TxnRequest::of(vec![check])).await.map(drop)
     }

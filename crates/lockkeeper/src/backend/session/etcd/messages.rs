@@ -1,7 +1,17 @@
 //! The protobuf messages of etcd's gRPC API, written by hand with only the fields that Lockkeeper uses.
 //!
 //! The tags are those of etcd's `rpc.proto` and `kv.proto`, which document the fields. A `oneof` is written as several
-//! optional fields, which have the same encoding.
+//! optional fields, which have the same encoding. A nested message is marked `required` only so that its Rust type is
+//! not an `Option`.
+//!
+//! The names are etcd's own:
+//!
+//! - A *lease* is what Lockkeeper calls a session. It has an id and a TTL in seconds. When it expires or is revoked,
+//!   etcd deletes the keys that are attached to it.
+//! - A *revision* is etcd's counter of writes. A key's `create_revision` is the one at which it was created, and its
+//!   `mod_revision` the one at which it was last written.
+//! - A *range* is the keys from `key` up to, but not including, `range_end`. With an empty `range_end`, it is `key`
+//!   alone.
 
 use prost::Message;
 
@@ -28,7 +38,8 @@ rpcs! {
     "KV/Txn": TxnRequest => TxnResponse,
     "Lease/LeaseGrant": GrantRequest => LeaseResponse,
     "Lease/LeaseRevoke": RevokeRequest => (),
-    // The keep-alive is a streaming method, but the client ends the stream after one request.
+    // In etcd's API, the keep-alive is a stream of requests and responses. The client opens a stream for each
+    // heartbeat, and ends it after one request, so it works like the other methods.
     "Lease/LeaseKeepAlive": KeepAliveRequest => LeaseResponse,
     "Lease/LeaseTimeToLive": TimeToLiveRequest => TimeToLiveResponse,
     "Auth/Authenticate": AuthenticateRequest => AuthenticateResponse,
@@ -60,6 +71,7 @@ pub(super) struct KeyValue {
     pub(super) lease: i64,
 }
 
+/// Reads the keys in a range.
 #[derive(Clone, Message)]
 pub(super) struct RangeRequest {
     #[prost(bytes, tag = "1")]
@@ -86,6 +98,7 @@ pub(super) struct RangeResponse {
     pub(super) header: ResponseHeader,
     #[prost(message, repeated, tag = "2")]
     pub(super) kvs: Vec<KeyValue>,
+    /// Whether `limit` has left out further keys.
     #[prost(bool, tag = "3")]
     pub(super) more: bool,
     /// The number of all keys in the range, including those that the limit or a filter has left out of `kvs`.
@@ -101,6 +114,7 @@ pub(super) struct PutRequest {
     pub(super) value: String,
     #[prost(int64, tag = "3")]
     pub(super) lease: i64,
+    /// Keeps the key's present value, so that the request changes only its lease.
     #[prost(bool, tag = "5")]
     pub(super) ignore_value: bool,
 }
@@ -117,8 +131,10 @@ pub(super) struct DeleteResponse {
     pub(super) deleted: i64,
 }
 
-/// A condition of a transaction. `target` selects the key's field, and `result` the operator. `txn.rs` names their
-/// values.
+/// A condition of a transaction, such as "the key's `mod_revision` equals 7".
+///
+/// `target` selects which property of the key is compared, and the optional field of that name has the value to compare
+/// it with. Despite its name, `result` is the operator, such as equal or less. `txn.rs` has constants for both.
 #[derive(Clone, Message)]
 pub(super) struct Compare {
     #[prost(int32, tag = "1")]
@@ -139,6 +155,7 @@ pub(super) struct Compare {
     pub(super) range_end: Vec<u8>,
 }
 
+/// One operation of a transaction. Exactly one field is set.
 #[derive(Clone, Message)]
 pub(super) struct RequestOp {
     #[prost(message, optional, tag = "1")]
@@ -161,6 +178,7 @@ pub(super) struct ResponseOp {
     pub(super) txn: Option<TxnResponse>,
 }
 
+/// A transaction. If all conditions in `compare` hold, etcd runs `success`, and otherwise `failure`.
 #[derive(Clone, Message)]
 pub(super) struct TxnRequest {
     #[prost(message, repeated, tag = "1")]
@@ -181,12 +199,14 @@ pub(super) struct TxnResponse {
     pub(super) responses: Vec<ResponseOp>,
 }
 
+/// Creates a lease, which opens a session. This is unrelated to the grant of a lock.
 #[derive(Clone, Message)]
 pub(super) struct GrantRequest {
     #[prost(int64, tag = "1")]
     pub(super) ttl: i64,
 }
 
+/// Ends a lease, and deletes its keys.
 #[derive(Clone, Message)]
 pub(super) struct RevokeRequest {
     #[prost(int64, tag = "1")]
@@ -199,6 +219,7 @@ pub(super) struct KeepAliveRequest {
     pub(super) id: i64,
 }
 
+/// The response to both `GrantRequest` and `KeepAliveRequest`, which have these fields in common.
 #[derive(Clone, Message)]
 pub(super) struct LeaseResponse {
     #[prost(message, required, tag = "1")]
@@ -209,6 +230,7 @@ pub(super) struct LeaseResponse {
     pub(super) ttl: i64,
 }
 
+/// Asks how much time a lease has left. With `keys`, the response also lists the keys that are attached to it.
 #[derive(Clone, Message)]
 pub(super) struct TimeToLiveRequest {
     #[prost(int64, tag = "1")]

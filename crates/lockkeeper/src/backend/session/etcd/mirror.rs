@@ -2,10 +2,13 @@
 //!
 //! All local waiters and holders of the name share one mirror. It serves two purposes:
 //!
-//! - It implements their watches, and wakes only those callers whose watched entries have changed.
-//! - It replaces reading a long queue from the server. A request then fetches only a *census*, which is mainly the
-//!   number of keys. The caller waits until the mirror has caught up with that census, and reads the keys from the
-//!   mirror.
+//! - Callers wait on it for the removal of certain entries (`KeyMirror::watch`). So one etcd watch serves them all, and
+//!   a change wakes only the callers that it concerns.
+//! - It saves reading a long queue from the server. A request then fetches only a *census*: the number of the name's
+//!   keys, and the revision at which they were counted. The caller waits until the mirror agrees with that census, and
+//!   reads the keys from the mirror.
+//!
+//! A *revision* is a value of etcd's counter of writes, which all keys share.
 
 use std::mem::take;
 use std::sync::Mutex;
@@ -36,8 +39,8 @@ pub(super) struct KeyMirror {
 #[derive(Debug, Default)]
 struct MirroredKeys {
     phase: MirrorPhase,
-    /// The revision (etcd's counter of writes) of `keys`, or 0 until they are loaded. Only a change of this name raises
-    /// it.
+    /// The revision up to which `keys` is current, or 0 until they are loaded. After that, only a change of this name
+    /// raises it.
     revision: i64,
     /// The revision of this client's last write under the name. A read waits until the mirror includes that write.
     written: i64,
@@ -73,8 +76,10 @@ pub(super) struct KeyCensus {
     /// A revision at which the name is known to have changed, or 0 if none is known. The mirror must reach at least
     /// this revision.
     ///
-    /// If that was the name's last write, only deletions can have followed, and each lowers the number of keys. So a
-    /// mirror that has reached this revision is current as soon as it has the right number of keys.
+    /// The number of keys is not enough, because a mirror that has missed one addition and one deletion has the right
+    /// number too. So the request normally sets this field to the name's latest write. Only deletions can have followed
+    /// that, and each lowers the number of keys. A mirror that has reached this revision is thus current as soon as it
+    /// has the right number of keys.
     pub(super) changed: i64,
 }
 
@@ -102,7 +107,8 @@ impl KeyMirror {
                 return;
             };
             let early = take(early);
-            // Clearing `wakers` below drops their senders, which makes all watchers check the loaded keys.
+            // Callers may already be waiting in `watch`. Clearing `wakers` below wakes them, so that they check the
+            // loaded keys.
             (state.phase, state.revision) = (MirrorPhase::Live, revision);
             keys.into_iter().for_each(|stored| state.insert(&self.prefix, stored));
             state.wakers.clear();
@@ -111,8 +117,10 @@ impl KeyMirror {
         self.apply(early);
     }
 
-    /// Applies events of the watch, and skips those that the keys already include. One call must have all events of a
-    /// revision.
+    /// Applies events of the etcd watch, and skips those that the keys already include.
+    ///
+    /// One transaction can cause several events with the same revision. They must all come in one call, because a later
+    /// call would skip the rest as already included.
     pub(super) fn apply(&self, events: Vec<KeyEvent>) {
         let state = &mut *lock(&self.state);
         if let MirrorPhase::Loading(early) = &mut state.phase {
@@ -143,7 +151,8 @@ impl KeyMirror {
         lock(&self.state).check().is_err()
     }
 
-    /// Whether the name has more keys than a request reads directly, so that reads depend on this mirror.
+    /// Whether the name has more than `SHORT_QUEUE` keys. Reads then take the keys from this mirror, instead of
+    /// fetching them from the server.
     pub(super) fn is_long(&self) -> bool {
         lock(&self.state).keys.len() > SHORT_QUEUE
     }
@@ -171,15 +180,18 @@ impl KeyMirror {
     ) -> Result<(i64, Vec<KeyValue>), StepError> {
         let changed = census.changed.max(lock(&self.state).written);
         let read = |state: &MirroredKeys| {
+            // A mirror at or past the census's revision is current. One with a lower revision may be current too, if
+            // only other names have changed since. The number of keys then decides (see `KeyCensus`).
             let agrees = state.revision >= census.revision || usize::try_from(census.keys) == Ok(state.keys.len());
             (state.revision >= changed && agrees).then(|| (state.revision, state.copy(excerpt_for)))
         };
         self.catch_up(reply_timeout, read).await
     }
 
-    /// Waits until `read` returns a value, which depends on events that are known to be on their way.
+    /// Calls `read` after each change of the mirror, until it returns a value.
     ///
-    /// If no event arrives within `reply_timeout`, the stream has stalled, and the mirror ends.
+    /// `read` must wait only for changes that the server has already made, so that their events are on their way. If no
+    /// event arrives within `reply_timeout`, the etcd watch has therefore stalled, and the mirror ends.
     async fn catch_up<T>(
         &self,
         reply_timeout: Duration,
@@ -206,7 +218,7 @@ impl KeyMirror {
 
     /// Waits until one of the `watched` entries is gone. They all existed at the revision `seen`.
     ///
-    /// Without entries, it waits for any change after `seen`.
+    /// If `watched` is empty, it waits for any change of the name after `seen`.
     pub(super) async fn watch(&self, seen: i64, watched: &[Entry]) -> Result<WatchEvent, StepError> {
         loop {
             let progress = self.progress.notified();
@@ -253,7 +265,9 @@ impl MirroredKeys {
         self.keys.values().filter_map(|(_, entry)| entry.as_ref())
     }
 
-    /// Copies the keys. If all of them are entries, an excerpt for the given owner id is enough.
+    /// Copies the keys, or only the excerpt for the owner id `excerpt_for`.
+    ///
+    /// An excerpt consists of entries. So if the name also has another key, such as a record, all keys are copied.
     fn copy(&self, excerpt_for: Option<&Owner>) -> Vec<KeyValue> {
         match excerpt_for.filter(|_| self.entries().count() == self.keys.len()) {
             Some(owner) => {
@@ -264,7 +278,7 @@ impl MirroredKeys {
         }
     }
 
-    /// The event that ends a watch of these entries, or `None` if the watch must go on.
+    /// The event with which `KeyMirror::watch` returns, or `None` if it must keep waiting.
     ///
     /// A waiter watches the entry ahead of it and then its own, and a holder watches only its own entries. So the last
     /// of `watched` is always the caller's.
@@ -275,9 +289,10 @@ impl MirroredKeys {
         let Some(own) = watched.last() else {
             return Some(WatchEvent::Changed);
         };
-        // A key that exists may belong to a later entry, because both Lockkeeper and etcd's Go client reuse keys.
-        // Lockkeeper's later entry has another value, which is part of `Entry::key`. That of the Go client has another
-        // position in the queue.
+        // An entry can be gone although its key exists, because a later entry may reuse the key:
+        //
+        // - Lockkeeper's later entry has another value. `Entry::key` includes the value, and so differs.
+        // - A later entry of etcd's Go client, which shares these locks, has another position in the queue.
         let is_gone = |entry: &Entry| {
             let now = self
                 .keys
@@ -285,11 +300,14 @@ impl MirroredKeys {
                 .and_then(|(_, now)| now.as_ref());
             now.is_none_or(|now| now.key != entry.key || now.position != entry.position)
         };
-        // If no entry is gone, the watch goes on. If any but the first is gone, the caller must read the name again.
+        // If no entry is gone, `?` returns `None`. If only the first is gone, which for a waiter is the entry ahead,
+        // the event is `FirstRemoved`. If a later one is gone, the caller has lost an entry of its own, and must read
+        // the name again.
         if watched.iter().rposition(is_gone)? > 0 {
             return Some(WatchEvent::Changed);
         }
-        // `none_ahead` lets a waiter take the lock without another read. It is set only for a mutex or an election.
+        // `none_ahead` says that the waiter is now first in the queue, so that it can take the lock without another
+        // read. It is set only for a waiter of a mutex or an election, which watches exactly two entries.
         let is_exclusive = watched.len() == 2 && matches!(own.role, Role::Mutex | Role::Candidate);
         Some(WatchEvent::FirstRemoved {
             revision: self.revision.cast_unsigned(),

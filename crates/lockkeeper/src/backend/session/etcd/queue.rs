@@ -1,11 +1,17 @@
 //! Turns the reads of a transaction into snapshots, without transferring long queues.
 //!
-//! If each of a thousand waiters read the whole queue, the traffic would grow with the square of its length. So a
-//! transaction reads only the first few keys of each name, and the number of keys. If the name has more keys, they are
-//! taken from its [mirror](super::mirror), a local copy that a watch keeps current.
+//! Each waiter for a name has a key under that name's prefix. If each of a thousand waiters read all those keys, the
+//! traffic would grow with the square of the queue's length. So a transaction reads only the first few keys of each
+//! name, and the number of keys. If the name has more keys, they are taken from its [mirror](super::mirror), a local
+//! copy that a watch keeps current.
 //!
-//! The mirror may be behind. So the reader first waits until it agrees with a *census*: the number of keys that the
-//! server has reported, and the revision (etcd's counter of writes) at which it has counted them.
+//! The mirror may be behind the server. So the reader first waits until the mirror agrees with a *census*, which has:
+//!
+//! - the number of keys that the server has reported;
+//! - the *revision*, etcd's counter of writes, at which the server counted them;
+//! - if known, the revision of the name's latest write.
+//!
+//! A `NameChange` is the part of a transaction that concerns one name. It may also be a mere read.
 
 use std::sync::Arc;
 
@@ -23,18 +29,21 @@ use crate::base::name::Name;
 use crate::engine::StepError;
 
 impl EtcdClient {
+    /// Returns the mirror of a name, and starts one if there is none.
     fn mirror(&self, name: &Name) -> Arc<KeyMirror> {
         let this = self.this.upgrade().expect("the client is in use");
         self.feeds.subscribe(&this, &self.root.prefix(name))
     }
 
-    /// Implements `Session::watch` with the name's mirror.
+    /// Waits until one of the `entries` changes after the snapshot `seen`. Without entries, any change of the name
+    /// counts.
     pub(super) fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
         let (name, revision) = (seen.name.clone(), seen.revision.cast_signed());
         Box::pin(async move { self.mirror(&name).watch(revision, &entries).await })
     }
 
-    /// Performs changes that only read. The result says whether the `conditions` hold.
+    /// Reads the names of `changes`, none of which writes anything. In the result, `is_applied` says whether the
+    /// `conditions` hold.
     pub(super) async fn read_names(
         &self,
         changes: &[NameChange],
@@ -64,8 +73,10 @@ impl EtcdClient {
         self.committed(changes, is_applied, revision, found.collect()).await
     }
 
-    /// The request for the first keys of a name. If the queue is known to be long, the mirror will supply the keys, so
-    /// the request asks for only one.
+    /// The request for the first keys of a name, and for their number.
+    ///
+    /// If the queue is known to be long, the mirror will supply the keys, and only the number is needed. The request
+    /// then asks for one key, because etcd takes a limit of 0 to mean all keys.
     pub(super) fn first_keys(&self, prefix: &str) -> RangeRequest {
         let is_long = self.feeds.existing(prefix).is_some_and(|mirror| mirror.is_long());
         RangeRequest {
@@ -90,7 +101,8 @@ impl EtcdClient {
             let writes_record = matches!(change.record, Some(Some(_)));
             is_applied && (writes_record || !change.add.is_empty() || !change.remove.is_empty())
         };
-        // Later reads from a mirror must wait until it includes this write.
+        // Tell the mirrors of this write, so that later reads wait for it. Otherwise this keeper could read a state
+        // from before its own write.
         for change in changes.iter().filter(|change| has_changed(change)) {
             let mirror = self.feeds.existing(&self.root.prefix(&change.name));
             mirror.inspect(|mirror| mirror.note_write(revision));
@@ -99,9 +111,10 @@ impl EtcdClient {
         let is_inspection = false;
         for (change, found) in changes.iter().zip(found) {
             let mut snapshot = self.snapshot(&change.name, revision, found.kvs, is_inspection).await;
-            // If the name has more keys, take them from the mirror. The exception is a try whose condition `if_empty`
-            // (the name has no keys) has failed. It only needs to know that the lock is busy, so the first keys are
-            // enough.
+            // `more` means that the server has sent only some of the name's keys, so all are taken from the mirror.
+            //
+            // A try on a busy lock is the exception. A try sets the condition `if_empty`, that the name has no keys. If
+            // that has failed, the caller only needs to know that the lock is busy, which the first keys show.
             if found.more && !(change.if_empty && !is_applied && has_only_locks(&snapshot)) {
                 let census = KeyCensus {
                     revision,
@@ -110,10 +123,12 @@ impl EtcdClient {
                 };
                 let mut read = self.read_mirror(change, census).boxed().await;
                 if read.as_ref().is_err_and(StepError::is_transient) {
-                    // Retry once. The mirror has ended, and its new stream may use another member or a new login.
+                    // The mirror's watch has failed. Retry once, because a new watch may reach another etcd server, or
+                    // use a fresh login.
                     read = self.read_mirror(change, census).boxed().await;
                 }
-                // If the transaction has written anything, the error must not claim that it had no effect.
+                // The transaction itself has already run. If it may have written anything, a failure of this read must
+                // not be reported as having no effect. (`has_changed` leaves out the deletion of a record.)
                 let writes = |change: &NameChange| has_changed(change) || change.record.is_some();
                 let (revision, keys) = match read {
                     Err(error) if changes.iter().any(writes) => return Err(StepError::possible(error.cause)),
@@ -130,9 +145,13 @@ impl EtcdClient {
     async fn read_mirror(&self, change: &NameChange, mut census: KeyCensus) -> Result<(i64, Vec<KeyValue>), StepError> {
         let (mirror, timeout) = (self.mirror(&change.name), self.reply_timeout());
         let mirrored = mirror.revision(timeout).await?;
-        // The mirror may be behind although it has the right number of keys, if one key was added and another removed.
-        // So ask the server for the newest write that the mirror lacks, and wait for that too. That is unnecessary if
-        // the caller accepts an old state (`may_lag`), or has just made the newest write itself (`changed` is not 0).
+        // The mirror may be behind although it has the right number of keys, if it has missed one addition and one
+        // removal. So ask the server for the name's newest write after `mirrored`, and wait for that write too. This
+        // request is unnecessary in three cases:
+        //
+        // - The caller accepts an old state (`may_lag`).
+        // - The caller's own transaction made the newest write, so the census has its revision (`changed` is not 0).
+        // - The mirror has already reached the revision of the census.
         if !change.may_lag && census.changed == 0 && mirrored < census.revision {
             let newest = RangeRequest::newest_after(&mirror.prefix, mirrored);
             let found = self.read(newest).await?;
@@ -142,14 +161,15 @@ impl EtcdClient {
                 changed: found.kvs.first().map_or(0, |newest| newest.mod_revision),
             };
         }
+        // With `excerpt_for`, the mirror may return only the entries that matter to that owner id.
         mirror.read(census, change.excerpt_for.as_ref(), timeout).await
     }
 }
 
 /// Whether the first keys of a name are enough to report it as busy.
 ///
-/// That is so if they are all entries of locks. A semaphore, a latch or a barrier may have expired, and then the caller
-/// needs all keys to delete it.
+/// That is so if they are all entries of locks. Otherwise they belong to a semaphore, a barrier or a latch (which has
+/// only a record). Such an object may have expired, and the caller then needs all its keys to delete it.
 fn has_only_locks(some: &Snapshot) -> bool {
     let is_lock = |entry: &Entry| !matches!(entry.role.kind(), ObjectKind::Semaphore | ObjectKind::Barrier);
     some.record.is_none() && some.entries.iter().all(is_lock)

@@ -1,7 +1,14 @@
 //! Reads all keys of a name from etcd, parses keys into a snapshot, and lists names.
 //!
-//! These reads fetch every key, page by page. They serve inspections and other calls without a session, and they load a
-//! *mirror*, the local copy of a name's keys that a watch keeps current. Acquires use the cheaper reads in `queue.rs`.
+//! These reads fetch every key of a name, page by page. They have two uses:
+//!
+//! - Calls that only look at a name and need no session, such as an inspection.
+//! - Loading a *mirror*, the local copy of a name's keys that a watch keeps current (`feed.rs`).
+//!
+//! Acquires use the cheaper reads in `queue.rs`.
+//!
+//! In this file, a *lease* is etcd's own: the object with a TTL that implements a session. Each entry's key is attached
+//! to one, and is deleted when it expires.
 
 use std::time::Duration;
 
@@ -15,13 +22,15 @@ use crate::backend::session::snapshot::{Entry, MAX_TIMED_ENTRIES, ObjectRecord, 
 use crate::base::name::Name;
 use crate::engine::{Cursor, Page, StepError};
 
-/// How many keys one request reads. The server counts all remaining keys for each page, so small pages would cost it
-/// more.
+/// How many keys one request reads. Each reply also reports how many keys the whole remaining range has, and the server
+/// must count them. With small pages, it would do that more often.
 const KEYS_PER_PAGE: i64 = 1_000;
 
 impl EtcdClient {
-    /// Reads the whole state of a name. An inspection also reports the entries' etcd leases, and for the first few the
-    /// time that they have left.
+    /// Reads the whole state of a name.
+    ///
+    /// With `is_inspection`, the snapshot also has the lease of each entry, and the time left of the first
+    /// `MAX_TIMED_ENTRIES` entries.
     pub(super) async fn read_name(&self, name: &Name, is_inspection: bool) -> Result<Snapshot, StepError> {
         let (revision, keys) = self.read_keys(&self.root.prefix(name)).await?;
         Ok(self.snapshot(name, revision, keys, is_inspection).await)
@@ -35,8 +44,8 @@ impl EtcdClient {
         request.limit = KEYS_PER_PAGE;
         loop {
             let page = self.read(request.clone()).await?;
-            // 0 asks for the newest state. Read all later pages at the revision of the first, so that they fit
-            // together.
+            // The first request has the revision 0, which asks for the newest state. Read all later pages at the
+            // revision of its reply, so that writes in between do not show in only some of the pages.
             if request.revision == 0 {
                 request.revision = page.header.revision;
             }
@@ -69,8 +78,9 @@ impl EtcdClient {
                     entries.push((Entry { session, ..entry }, lease));
                 }
                 ParsedKey::Record(found) => record = Some(found),
-                // The prefix has data of another application. Report it as a record of the kind `string`. No object
-                // accepts that kind, so callers get an error instead of using the name.
+                // Another application has stored a key under this name's prefix. A record's first word is its kind, so
+                // report a made-up record of the kind `string`. No object has that kind. Callers therefore get an error
+                // about the wrong kind, instead of using the name.
                 ParsedKey::Unrelated => {
                     record.get_or_insert_with(|| ObjectRecord {
                         text: "string ".to_owned(),
@@ -81,6 +91,7 @@ impl EtcdClient {
         }
         entries.sort_by_key(|(entry, _)| entry.position);
         if is_inspection {
+            // The mark of a job is stored as an entry too, but belongs to no session, so it is left out.
             let timed = entries
                 .iter_mut()
                 .filter(|(entry, _)| entry.role != Role::Mark)
@@ -90,6 +101,7 @@ impl EtcdClient {
             drop(try_join_all(lookups).await);
         }
         Snapshot {
+            // This counts the permits that are left out of `entries`, and a full read leaves out none.
             older_permits: 0,
             name: name.clone(),
             revision: revision.cast_unsigned(),
@@ -100,8 +112,8 @@ impl EtcdClient {
 
     async fn set_time_left(&self, entry: &mut Entry, lease: i64) -> Result<(), StepError> {
         let lease = self.read(TimeToLiveRequest { id: lease, keys: false }).await?;
-        // The server rounds down to whole seconds, so add one. The result is capped, because a leader that was just
-        // replaced reports more time than the lease was granted for.
+        // The server rounds the TTL down to whole seconds, so add one. The result is capped at the lease's full length
+        // (`granted_ttl`), because a leader that was just replaced reports more than that.
         let seconds = lease.ttl.saturating_add(1).min(lease.granted_ttl);
         entry.time_left = Some(Duration::from_secs(seconds.max(0).cast_unsigned()));
         Ok(())
@@ -110,7 +122,8 @@ impl EtcdClient {
     /// Returns one page of the names that begin with `start`.
     pub(super) async fn list_names(&self, start: &str, cursor: Cursor) -> Result<Page, StepError> {
         let mut request = RangeRequest::prefix(&self.root.prefix_of_names(start));
-        // Start at the cursor. The server refuses an empty key, so the lowest start is one zero byte.
+        // Start at the prefix or at the cursor, whichever is later. Both may be empty, but the server refuses an empty
+        // key, so the lowest start is one zero byte.
         request.key = request.key.max(cursor.position()).max(vec![0]);
         (request.limit, request.keys_only) = (KEYS_PER_PAGE, true);
         let page = self.read(request).await?;
@@ -118,8 +131,8 @@ impl EtcdClient {
         let mut names: Vec<_> = names.collect();
         names.dedup();
         let next = page.kvs.last().filter(|_| page.more).map(|last| {
-            // The next page starts after the last name's whole prefix. That skips the rest of a long queue, or of
-            // another application's keys.
+            // If the page's last key is under some name, the next page starts after all keys of that name. That skips
+            // the rest of a long queue, or of another application's keys. Otherwise it starts just after that key.
             Cursor::at::<Vec<u8>>(match self.root.split(&last.key) {
                 Some((prefix, _)) => end_of(prefix),
                 None => [&last.key[..], &[0]].concat(),

@@ -1,12 +1,18 @@
 //! A session on etcd: implements the trait `Session`, and turns the engine's changes into etcd transactions.
 //!
-//! A session is an etcd lease (`lease.rs`), which is replaced after each leader election. Each transaction that writes
-//! goes through the session's *fence* (`fence.rs`). That adds a condition by which the transaction can be stopped if it
-//! gets no reply.
+//! This file relies on three others:
 //!
-//! Each entry has a unique *description*, with its session, a number, its role and its owner id (`keys.rs`). Most
-//! entries store that as the value of a *slot*, one of a few keys that the keeper reuses (`slots.rs`). The others have
-//! it in their key.
+//! - `lease.rs`: A session is an etcd *lease*, and etcd deletes the keys attached to a lease when it expires. After a
+//!   leader election, the session moves its keys to a new lease, because the former leader might revoke the old one.
+//! - `fence.rs`: A transaction that got no reply could still run much later. So the session's *fence* adds a condition
+//!   to each transaction that writes, and `settle` makes that condition false for all that were sent before.
+//! - `slots.rs`: etcd keeps deleted keys in its index, so a new key for each entry would make a name ever slower to
+//!   read. Most entries therefore use a *slot*, one of a few keys that the keeper reuses. A table in memory records
+//!   which slots are in use.
+//!
+//! Each entry has a unique *description*, which consists of its session, a number, its role and its owner id. An entry
+//! in a slot stores the description as its value. An entry that needs its value for something else, such as an
+//! election's candidate, has the description in its key.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,7 +41,8 @@ pub(super) struct EtcdSession {
     pub(super) client: Arc<EtcdClient>,
     /// Has its own connection, so that no other request can delay a heartbeat or make it fail.
     heartbeat_client: Arc<EtcdClient>,
-    /// The session's first lease, which identifies the session in the description of each entry.
+    /// The id of the session's first lease. It identifies the session in descriptions, even after that lease has been
+    /// replaced.
     id: i64,
     lease: SessionLease,
     /// The number in the description of the next entry.
@@ -81,15 +88,16 @@ impl EtcdSession {
             return client.read_names(changes, conditions).await;
         }
         let has_conditions = !conditions.is_empty();
-        // Each new entry requires that its slot's key does not exist, which etcd expresses as a create revision of 0.
-        // The create revision is an entry's position in the queue. Overwriting a key keeps it, so the new entry would
-        // get the old one's position.
+        // An entry's position in the queue is its key's *create revision*: etcd's counter of writes when the key was
+        // created. Overwriting a key keeps that revision, so a new entry would inherit the old one's position. Each new
+        // entry therefore requires that its slot's key does not exist, which etcd expresses as a create revision of 0.
         conditions.extend(in_slots.iter().map(|(key, _)| Compare::created_at(key, 0)));
         let prefixes = Vec::from_iter(prefixes.iter().map(String::as_str));
         let reads = Vec::from_iter(prefixes.iter().map(|prefix| RequestOp::read(client.first_keys(prefix))));
         let result = fence.transact(client, &prefixes, &conditions, &writes, &reads).await;
         match &result {
             Ok(response) if response.succeeded => {
+                // The removed entries free their slots. A move keeps its keys, so it frees none.
                 let removed = changes
                     .iter()
                     .filter(|change| !change.is_move)
@@ -98,8 +106,9 @@ impl EtcdSession {
                     client.slots.free(StoredKey::of(entry));
                 }
             }
-            // The changes have no conditions of their own, so a slot's key already existed. Either a restored backup
-            // has brought back an old entry, or this request has run twice. The retry uses new keys.
+            // A condition has failed, and the only ones were those on the slots. So a slot's key already existed.
+            // Either a restored backup has brought back an old entry, or this request has run twice. `reset` switches
+            // to keys that were never used, so that the retry does not fail in the same way.
             Ok(_) if !has_conditions => {
                 client.slots.reset();
                 return Err(StepError::possible(Cause::Unreachable(
@@ -128,9 +137,9 @@ impl EtcdSession {
         let TransactionPlan { writes, in_slots, .. } = plan;
         let removed = change.remove.iter().map(|entry| StoredKey::of(entry).key);
         if change.is_move {
-            // A move brings entries from a waiter's shorter session into this one. It keeps the keys, and only attaches
-            // them to this session's lease. With new keys, etcd's Go client would take the deletion of the old key for
-            // a release, and the new key for a new waiter.
+            // When a waiter's turn comes, a *move* brings its entries from the short session in which it has waited
+            // into this one. The move keeps the keys, and only attaches them to this session's lease. With new keys,
+            // etcd's Go client would take the deletion of the old key for a release, and the new key for a new waiter.
             return writes.extend(removed.map(|key| RequestOp::change_lease(key.to_owned(), self.id)));
         }
         writes.extend(removed.clone().map(RequestOp::delete));
@@ -144,8 +153,9 @@ impl EtcdSession {
                 continue;
             }
             let mut key = slots.take(&folder, &description);
-            // The new entry got the key of an entry that this change removes, because a forced release had already
-            // freed that slot. etcd refuses a transaction that writes one key twice, so switch to new keys.
+            // An entry that this change removes normally still has its slot. But a forced release may have freed it in
+            // the table, and `take` may then return that very key. etcd refuses a transaction that both deletes and
+            // writes one key, so switch to keys that were never used.
             if removed.clone().any(|removed| removed == key) {
                 slots.reset();
                 key = slots.take(&folder, &description);
@@ -177,6 +187,7 @@ struct TransactionPlan {
     in_slots: Vec<(String, String)>,
 }
 
+/// Adds the conditions of one change. `prefix` is the common start of all keys of its name.
 fn add_conditions(conditions: &mut Vec<Compare>, prefix: &str, change: &NameChange) {
     if change.if_empty {
         conditions.push(Compare::nothing_under(prefix));
@@ -231,8 +242,8 @@ impl Session for EtcdSession {
 
     fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>> {
         Box::pin(async {
-            // The reply about a lease's TTL also lists its keys, whose values are then read. `supervise` applies the
-            // timeouts.
+            // Ask for the lease's TTL, because that reply also lists the keys attached to the lease. Then read their
+            // values. `supervise` awaits a request under the client's timeouts.
             let (client, id) = (&self.client, self.lease.fence.lease());
             let (connection, request) = (client.connection().await?, TimeToLiveRequest { id, keys: true });
             let found = client.supervise(&connection, connection.call(&request).boxed()).await?;
@@ -251,7 +262,8 @@ impl Session for EtcdSession {
     }
 
     fn heartbeat(&self) -> SessionFuture<'_, ()> {
-        // Also probe the connection for ordinary requests. Otherwise it could break unnoticed while the keeper is idle.
+        // Heartbeats have their own connection, so the one for ordinary requests could break unnoticed while the keeper
+        // is idle. `search` checks that connection, and finds another member if necessary.
         let client = Arc::clone(&self.client);
         task::spawn(&Handle::current(), async move { drop(client.search().await) });
         self.with_lease(self.lease.renew(&self.heartbeat_client)).boxed()

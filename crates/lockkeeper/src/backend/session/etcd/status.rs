@@ -15,7 +15,10 @@ use crate::error::Refusal;
 const LEASE_NOT_FOUND: &str = "requested lease not found";
 const NO_LEADER: &str = "no leader";
 
-/// Whether logging in again may help: the auth token has expired, or the users or permissions have changed.
+/// Whether logging in again may help.
+///
+/// A login yields an *auth token*, which later requests carry. These errors mean that the token has expired, was issued
+/// before a change of the users or permissions, or is missing.
 pub(super) fn needs_login(status: &Status) -> bool {
     let texts = [
         "invalid auth token",
@@ -26,11 +29,14 @@ pub(super) fn needs_login(status: &Status) -> bool {
     texts.iter().any(|text| status.message().ends_with(text))
 }
 
-/// Whether the server does not know the etcd lease of the request, for example because its session has expired.
+/// Whether the server does not know the etcd lease that the request names.
+///
+/// An *etcd lease* is how etcd stores a session, so this usually means that the session has expired.
 pub(super) fn is_lease_gone(error: &StepError) -> bool {
     matches!(&error.cause, Cause::Refused(_, text) if text.contains(LEASE_NOT_FOUND))
 }
 
+/// Whether the member has rejected the request because it knows of no leader, as during an election.
 pub(super) fn has_no_leader(error: &StepError) -> bool {
     matches!(&error.cause, Cause::Unreachable(text) if text.ends_with(NO_LEADER))
 }
@@ -40,13 +46,15 @@ pub(super) fn is_member_fault(error: &StepError) -> bool {
     error.is_unanswered() || matches!(error.cause, Cause::Tls(..))
 }
 
+/// The error for a reply that lacks a part which the request asked for. The request may have run.
 pub(super) fn incomplete_reply() -> StepError {
     StepError::possible(Cause::Unreachable("the reply is incomplete".to_owned()))
 }
 
 /// Converts the failure of a request to `member`.
 pub(super) fn to_error(member: &str, status: &Status) -> StepError {
-    // A status with a source comes from the connection, not from a reply of the server.
+    // tonic also reports a failed connection as a `Status`. Only such a status has an underlying error as its `source`.
+    // One without it is taken to be the server's reply.
     if let Some(source) = status.source() {
         return transport_error(member, source);
     }
@@ -68,7 +76,8 @@ pub(super) fn to_error(member: &str, status: &Status) -> StepError {
         (Code::PermissionDenied, _) => denied(
             "grant the user's role readwrite on the prefix in the URL, or else on the prefixes NAME/ and lockkeeper_",
         ),
-        // The write that exceeds the quota may still be applied.
+        // etcd's database has reached its size quota. The write that exceeded the quota may have been applied despite
+        // this error.
         (_, "mvcc: database space exceeded") => StepError::possible(refused(
             Refusal::OutOfMemory,
             "run etcdctl compaction, defrag and alarm disarm, and start etcd with --auto-compaction-retention",

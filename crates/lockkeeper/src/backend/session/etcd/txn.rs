@@ -10,8 +10,10 @@ use super::messages::{
     Compare, DeleteRequest, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse,
 };
 
-/// The default of etcd's `--max-txn-ops`. The longest list of a transaction and the longest list of a transaction that
-/// is nested in it must not exceed this limit together.
+/// How many items etcd allows in each of a transaction's three lists: the default of its `--max-txn-ops`.
+///
+/// A nested transaction gets only what the outer one leaves. If the outer transaction's longest list has 100 items,
+/// each list of a nested one may have 28.
 pub(super) const MAX_OPERATIONS: usize = 128;
 
 // Values of `Compare::result`.
@@ -54,7 +56,8 @@ impl RangeRequest {
         }
     }
 
-    /// Reads the most recently written key under a prefix. It finds nothing unless that write came after `revision`.
+    /// Reads the most recently written key under a prefix, without its value. The result is empty if no key there was
+    /// written after `revision`.
     pub(super) fn newest_after(prefix: &str, revision: i64) -> Self {
         Self {
             limit: 1,
@@ -86,6 +89,8 @@ impl Compare {
         }
     }
 
+    /// The condition that no key starts with `prefix`. A condition on a range must hold for every key in it, and no
+    /// existing key has the create revision 0.
     pub(super) fn nothing_under(prefix: &str) -> Self {
         Self {
             range_end: end_of(prefix),
@@ -182,6 +187,7 @@ impl RequestOp {
         }
     }
 
+    /// An operation that runs `success` if all conditions hold, and otherwise does nothing.
     pub(super) fn nested(compare: Vec<Compare>, success: Vec<Self>) -> Self {
         Self::transaction(TxnRequest::new(compare, success, Vec::new()))
     }
@@ -193,7 +199,8 @@ impl RequestOp {
         }
     }
 
-    /// The reads and writes that this operation makes if all its conditions hold.
+    /// The reads, writes and deletions that this operation makes if all its conditions hold. Nested transactions are
+    /// replaced by their contents.
     pub(super) fn leaves(&self) -> Vec<&Self> {
         match &self.txn {
             Some(nested) => nested.success.iter().flat_map(Self::leaves).collect(),
@@ -205,9 +212,9 @@ impl RequestOp {
 impl TxnRequest {
     /// Like [`of`](Self::of), but makes the server check the user's permissions for nested operations too.
     ///
-    /// Older servers check no permissions inside a nested transaction, but they check both branches of the outer one.
-    /// So the nested operations are also listed in the failure branch. That branch never runs, because the transaction
-    /// has no conditions.
+    /// Older versions of etcd check no permissions inside a nested transaction, so a user could write keys that are
+    /// forbidden to it. But they check both lists of operations of the outer transaction. So the nested operations are
+    /// copied into `failure`, only to be checked. They never run there, because the transaction has no conditions.
     pub(super) fn authorised(operations: Vec<RequestOp>) -> Self {
         let nested = operations.iter().filter(|operation| operation.txn.is_some());
         let leaves = nested.flat_map(RequestOp::leaves).cloned().collect();
@@ -219,11 +226,12 @@ impl TxnRequest {
         Self::new(Vec::new(), operations, Vec::new())
     }
 
-    /// Builds a transaction. If `success` exceeds `MAX_OPERATIONS`, it is split into nested transactions, which makes
-    /// room for about 4,000 operations.
+    /// Builds a transaction. If `success` has more than `MAX_OPERATIONS` items, they are split into nested transactions
+    /// without conditions. The whole is still atomic, and has room for about 4,000 operations.
     pub(super) fn new(compare: Vec<Compare>, mut success: Vec<RequestOp>, failure: Vec<RequestOp>) -> Self {
-        // `longest` bounds the outer transaction's lists, and each nested one gets the rest of etcd's limit. At least
-        // half of the limit is reserved for the outer lists, which allows 64 nested transactions of 64 operations.
+        // The outer lists and each nested list share etcd's limit of 128. `longest` is the outer lists' share, and each
+        // nested transaction gets the rest. The outer `success` needs an item for each nested transaction, so the share
+        // is at least 64. That allows 64 nested transactions of 64 operations.
         let longest = compare.len().max(failure.len()).max(MAX_OPERATIONS / 2);
         if success.len() > MAX_OPERATIONS && longest < MAX_OPERATIONS {
             let nest = |group: &[RequestOp]| RequestOp::nested(Vec::new(), group.to_vec());

@@ -4,7 +4,7 @@
 //! change the object's *record*, a short text with its state (`record.rs`). The stores cannot run that logic
 //! themselves, so the task repeats this cycle:
 //!
-//! 1. It reads the name.
+//! 1. It reads a snapshot of the name: its record and its entries.
 //! 2. It applies all queued operations to a *draft*, a copy of that state in memory (`draft.rs`).
 //! 3. It stores the draft with a compare-and-set. If another process has written first, it starts again.
 //!
@@ -54,8 +54,10 @@ type QueuedOperation = (Operation, ReplySender<Outcome>);
 /// The channels to the running record writers.
 pub(super) type RecordWriters = HashMap<(Name, ObjectKind), mpsc::UnboundedSender<QueuedOperation>>;
 
-/// The result of an operation that must not run again. It is kept while the weak reference shows that its caller
-/// exists, and so can retry.
+/// The result of an operation, kept in case the caller retries it.
+///
+/// The weak reference points to a value that the caller owns. Once that value is gone, no retry can come, and the
+/// result is dropped.
 type KeptResult = (Result<Outcome, StepError>, Weak<InFlightRequests>);
 
 struct RecordWriter {
@@ -63,8 +65,10 @@ struct RecordWriter {
     name: Name,
     kind: ObjectKind,
     queue: Vec<QueuedOperation>,
-    /// The lease that selects the session for the next write. At a barrier, it is the lease of the first queued
-    /// participant.
+    /// The lease that selects the session for the next write, because each lease has its own session.
+    ///
+    /// Only a barrier's operations state a lease. This is that of the first such operation in the queue. If there is
+    /// none, the previous value stays, which at first is the default lease.
     lease: Duration,
     /// The results for retries, by idempotency key.
     results: HashMap<Owner, KeptResult>,
@@ -72,13 +76,18 @@ struct RecordWriter {
     waiters: LocalWaiters,
     /// The entries that this task has added and that may still exist, by owner id. Each keeps its session open.
     entries: HashMap<Owner, SessionUse>,
-    /// Set while the record is *ephemeral*, which means that the servers delete it when a session of this keeper ends.
-    /// Only the record of a barrier without participants is stored that way. This field has the record's version, and
-    /// the session to keep open for it.
+    /// Set while this task has stored the record as *ephemeral*, so that the servers delete it when the session ends.
+    ///
+    /// Only the record of a barrier without participants is stored that way, because no caller depends on it. This
+    /// field has the version of that record, and keeps its session open.
     ephemeral: Option<(u64, SessionUse)>,
-    /// The last write, if its reply was lost. Before the next write, `resolve` must find out whether it took effect.
+    /// The last write, if its reply was lost. Before the next write, `resolve` (`receipt.rs`) must find out whether it
+    /// took effect.
     unanswered: Option<UnansweredWrite>,
-    /// Whether this task has tried to write the record. Only then does it stay to delete the record at its expiry.
+    /// Whether this task has tried to write the record.
+    ///
+    /// The servers do not expire records. So a task that has written one keeps running until the record's TTL ends, and
+    /// then deletes it. A task that has only read the record does not.
     has_written: bool,
     /// When to read the name even without an operation, to delete an expired record. `Moment::MAX` means never.
     next_check: Moment,
@@ -134,8 +143,8 @@ impl RecordWriter {
             self.forget_callers();
             self.answer_retries();
             if self.next_check <= self.engine.now() && self.engine.open_sessions().is_empty() {
-                // Deleting an expired record is not worth opening a session. Some keeper's later sweep will delete the
-                // record.
+                // The check for an expired record is due, but this keeper has no open session, and the check is not
+                // worth opening one. Some keeper's later sweep will delete the record.
                 self.next_check = Moment::MAX;
             }
             if !self.queue.is_empty() || self.has_clean_up() {
@@ -146,8 +155,10 @@ impl RecordWriter {
                     Err(error) => self.fail(&error),
                 }
             } else if self.results.is_empty() && self.waiters.seats.is_empty() && !self.waiters.is_watched {
-                // The engine sends operations under this lock. So none can arrive between the check and the removal,
-                // and get lost.
+                // No local caller is left. If a check of the record is planned, sleep until then, and otherwise end.
+                //
+                // `operate` sends to this task while it holds the same lock. So no operation can arrive between
+                // `is_empty` and the removal, and get lost.
                 let mut writers = lock(&self.engine.record_writers);
                 if self.next_check < Moment::MAX {
                     pause = self.next_check.since(self.engine.now());
@@ -175,11 +186,15 @@ impl RecordWriter {
     /// awaited.
     fn answer_retries(&mut self) {
         for (operation, reply) in take(&mut self.queue) {
-            // Two kinds of operation run even if their request has timed out. An arrival does, because a participant
-            // that gives up must break the barrier, which it can do only after it has arrived. A query does if its
-            // caller will retry, because the retry then finds the result.
+            // A closed `reply` means that the step has timed out or was cancelled, and the operation is normally
+            // dropped. Two kinds run anyway:
+            //
+            // - An arrival at a barrier. A participant that gives up must break the barrier, which it can do only after
+            //   it has arrived.
+            // - A query whose caller may retry. The retry then finds the result, and need not wait for a new read.
             let is_arrival = matches!(operation.action, Action::Barrier(BarrierAction::Arrive { .. }));
-            // This operation has one reference to `requests`. A further one shows that its caller still exists.
+            // The operation shares the `Arc` in `requests` with its caller. So a count above 1 shows that the caller
+            // still exists.
             let is_retried_query = operation.action.is_query() && Arc::strong_count(&operation.requests) > 1;
             match self.results.get(&operation.idempotency_key) {
                 Some((result, _)) => drop(reply.send(result.clone())),
@@ -199,8 +214,10 @@ impl RecordWriter {
         self.entries.keys().filter(|owner| !needed.contains(owner)).collect()
     }
 
-    /// Fails all queued operations. The error reports a possible effect only for those that were part of the unanswered
-    /// write.
+    /// Fails all queued operations.
+    ///
+    /// Those that were part of a write whose reply was lost (`self.unanswered`) get the effect `Possible`. The others
+    /// have certainly not been stored, and get `None`.
     fn fail(&mut self, error: &StepError) {
         let sent = self.unanswered.iter().flat_map(|write| &write.outcomes);
         let sent: HashSet<_> = sent.map(|(operation, _)| &operation.idempotency_key).collect();
@@ -231,7 +248,8 @@ impl RecordWriter {
             return Ok(true);
         }
         self.resolve().await?;
-        // Without operations this is only a clean-up, which adds no entry, so any session will do.
+        // Choose the session for the write. If no operation is queued, this is only a clean-up. That adds no entry, so
+        // any session will do.
         let lease = self.queue.iter().find_map(|(operation, _)| operation.action.lease());
         self.lease = lease.unwrap_or(self.lease);
         let session = if self.queue.is_empty() {
@@ -240,14 +258,16 @@ impl RecordWriter {
             self.engine.session(self.lease).await?
         };
         let snapshot = self.clean_up(&*session, session.read(&self.name).await?).await?;
-        // `resolve` may have recovered the results of operations that are queued again as retries.
+        // If `resolve` has found that a lost write took effect, it has kept the results of that write's operations.
+        // Their retries may be in the queue, and must get those results instead of running again.
         self.answer_retries();
         let operations = self.next_batch();
         let Some((outcomes, snapshot)) = self.write(&session, snapshot, operations).await? else {
             return Ok(false);
         };
-        // Remove the entries of finished waiters, and delete a record that has ended. This must come before the
-        // replies, because a process may exit as soon as its wait has ended.
+        // The write may have ended some waits, as when a latch opens. Remove the entries of those waiters, and write
+        // once more without operations, in case that has made the record unneeded. This must come before the replies,
+        // because a process may exit as soon as its wait has ended.
         let cleaned = async {
             let snapshot = self.clean_up(&*session, snapshot).await?;
             self.write(&session, snapshot, Vec::new()).await
@@ -264,22 +284,25 @@ impl RecordWriter {
     /// entry.
     const fn only_reads(&self, action: Action) -> bool {
         match action {
-            // `since` is 0 at a caller's first step. Without a subscriber, that caller only wants the count.
+            // `since` is 0 at a caller's first step. A caller that will wait subscribes before that step. So if no
+            // local caller is subscribed, this one only wants the count.
             Action::AwaitLatch { since } => since == 0 && !self.waiters.is_watched,
             _ => action.is_query(),
         }
     }
 
-    /// Sends the outcomes to the operations at the front of the queue. An operation without an outcome, `Ok(None)`,
-    /// stays in the queue for the next draft. So do the operations behind the batch.
+    /// Sends the outcomes of a batch to its callers. `next_batch` has put the batch at the front of the queue.
+    ///
+    /// The outcome `Ok(None)` means that the operation must run again on the next draft, so it stays in the queue. So
+    /// do the operations that were not in the batch.
     fn reply(&mut self, outcomes: Vec<DraftOutcome>) {
         let outcomes = outcomes.into_iter().chain(repeat(Ok(None)));
         for ((operation, reply), outcome) in take(&mut self.queue).into_iter().zip(outcomes) {
             match outcome.transpose() {
                 // Sending fails if the receiver has gone, and then gives the result back.
                 Some(result) => match reply.send(result) {
-                    // The request has timed out. Keep the result for the retry, because on a slow server a new read
-                    // would time out too.
+                    // The query's step has timed out. Keep the result for its retry, because on a slow server a new
+                    // read would time out too. `write` has already kept the results of changes.
                     Err(result) if operation.action.is_query() => self.keep_for_retry(&operation, result),
                     _ => {}
                 },
@@ -290,8 +313,10 @@ impl RecordWriter {
 
     /// Chooses the operations for the next draft, moves them to the front of the queue, and returns them.
     ///
-    /// A batch has at most one operation for each idempotency key. It is written in one session, so an operation that
-    /// states a lease joins only if that is `self.lease`.
+    /// An operation is left for a later batch in two cases:
+    ///
+    /// - An earlier operation in the queue has the same idempotency key, as when this one is its retry.
+    /// - It states another lease than `self.lease`. It then needs another session, and a batch is written in only one.
     fn next_batch(&mut self) -> Vec<Operation> {
         let mut callers = HashSet::default();
         let is_first = |(operation, _): &QueuedOperation| {
@@ -324,7 +349,8 @@ impl RecordWriter {
                 .extend(draft.joining.into_iter().map(|owner| (owner, session.clone())));
             let is_ephemeral = change.is_record_ephemeral;
             // The same transaction adds a receipt: a small entry whose existence proves that the write took effect, in
-            // case the reply is lost. A write without operations has no caller to inform, and so no receipt.
+            // case the reply is lost. It has `Role::Process`, the role of entries that neither hold nor await anything.
+            // A write without operations has no caller to inform, and so no receipt.
             let receipt = operations.first().map(new_receipt);
             let add = |receipt| NameChange::adding(&receipt_name(receipt), NewEntry::new(receipt, Role::Process));
             let changes: Vec<_> = [change].into_iter().chain(receipt.as_ref().map(add)).collect();
@@ -343,10 +369,11 @@ impl RecordWriter {
                     return Err(error);
                 }
             };
-            // A record can outlast all of its users, so writing one makes a sweep due.
+            // This keeper may end before the record expires, and so may all its other users. Schedule a sweep, which
+            // deletes the expired records that are left behind in this way.
             self.engine.note_lasting_write(&self.name);
-            // The reply has arrived, so the receipt is unneeded. Snapshot 0 is of the object's name, and snapshot 1 of
-            // the name under which receipts are stored.
+            // The reply has arrived, so the receipt is unneeded. There is one snapshot for each of `changes`: first
+            // that of the object's name, and then that of the name under which receipts are stored.
             if let Some(receipt) = receipt.and_then(|receipt| committed.snapshots[1].entry_of(&receipt)) {
                 self.engine.discard(session, receipt);
             }
@@ -362,8 +389,9 @@ impl RecordWriter {
             self.keep(operation, outcome.clone());
         }
         self.next_check = match record::time_left(&snapshot, session.unix_time()).filter(|_| self.has_written) {
-            // The TTL has run out, but participants of other processes still keep the record. The last of them normally
-            // deletes it. Check again later, in case that process crashes.
+            // The TTL has run out, but the record stays while any waiter has an entry, because that waiter has yet to
+            // read how its wait ended. The last waiter normally deletes it. Check again later, in case that waiter's
+            // process crashes.
             Some(Duration::ZERO) => self.engine.now().plus(DEFAULT_LEASE),
             Some(left) => self.engine.now().plus(left),
             None => Moment::MAX,
@@ -371,7 +399,10 @@ impl RecordWriter {
         Ok(Some((outcomes, snapshot)))
     }
 
-    /// Keeps an outcome that a retry could not compute again: that of a change, or the end of a participant's wait.
+    /// Keeps an outcome for a retry, if running the operation again would be wrong. That is so in two cases:
+    ///
+    /// - The operation has changed the object, and would do so twice. An example is counting down.
+    /// - The outcome ends a participant's wait at a barrier. The record may not show that outcome any more by then.
     fn keep(&mut self, operation: &Operation, outcome: DraftOutcome) {
         let Some(result) = outcome.transpose() else { return };
         let has_ended = matches!(result, Ok(Outcome::ParticipantState(state)) if barrier::has_ended(state));
@@ -388,9 +419,9 @@ impl RecordWriter {
     /// Removes the entries that no local caller needs, and an expired record. Returns the state after that.
     async fn clean_up(&mut self, session: &dyn Session, mut snapshot: Snapshot) -> Result<Snapshot, StepError> {
         let (unneeded, needed) = (self.unneeded_entries(), self.waiters.entries());
-        // A server's crash or a restored backup can bring back an entry that this task has removed and forgotten. The
-        // keeper's general check for such entries (`restore.rs`) skips the participants of a name that has a record
-        // writer. So this task must remove them itself.
+        // A server's crash or a restored backup can *revive* an entry that this task has removed and forgotten. Its
+        // session may still be alive, so it would not expire. `restore.rs` normally removes revived entries. But while
+        // a record writer runs, it leaves that name's entries of latch and barrier waiters to the writer.
         let sessions = self.engine.open_sessions();
         let is_revived = |entry: &Entry| {
             let is_own = entry.role == Role::Participant && sessions.iter().any(|own| own.has_added(entry));

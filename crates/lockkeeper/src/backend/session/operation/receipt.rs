@@ -8,8 +8,9 @@
 //! The receipt is removed as soon as the outcome is known. It also ends with its session, and if that happens first,
 //! the outcome stays unknown.
 //!
-//! This is part of the `RecordWriter`, the task that performs a keeper's operations on one semaphore, latch or barrier.
-//! One of its writes can contain the operations of several callers.
+//! Receipts are used by the `RecordWriter`, the task that performs a keeper's operations on one semaphore, latch or
+//! barrier. It reads the record, computes the operations' outcomes, and writes the new record. One such write can
+//! contain the operations of several callers.
 
 use tokio::time::sleep;
 
@@ -24,14 +25,14 @@ use crate::base::owner::Owner;
 use crate::base::task;
 use crate::engine::{Action, BarrierAction, Cause, Operation, Outcome, StepError};
 
-/// A write whose reply was lost. `waiters` and `outcomes` are the results to adopt if it turns out to have taken
-/// effect.
+/// A write whose reply was lost, with the results that apply if it turns out to have taken effect.
 pub(super) struct UnansweredWrite {
     pub(super) session: SessionUse,
     /// The random id of the write's receipt.
     pub(super) receipt: Owner,
     /// The local callers that wait at the latch or barrier, as the write would leave them.
     pub(super) waiters: LocalWaiters,
+    /// The operations in the write, each with the outcome that was computed for it.
     pub(super) outcomes: Vec<(Operation, DraftOutcome)>,
 }
 
@@ -48,21 +49,24 @@ impl SessionEngine {
 }
 
 impl RecordWriter {
-    /// Finds out whether the unanswered write took effect. The task writes nothing else until this has succeeded.
+    /// Finds out whether the unanswered write took effect. The `RecordWriter` writes nothing else until this succeeds.
     ///
-    /// - If the write took effect, its outcomes are kept for the callers' retries.
-    /// - If it did not, the retries run the operations again.
-    /// - If the session is lost, the outcome is unknown. The callers get an error that says so, except for one that has
-    ///   arrived at a barrier. The task remembers the seat which that participant would have got, without an entry, so
-    ///   that its retry does not arrive a second time.
+    /// The callers retry their operations, and what they get depends on the finding:
+    ///
+    /// - If the write took effect, they get the outcomes that were computed for it.
+    /// - If it did not, their operations run again.
+    /// - If the session is lost, so is the receipt. They get an error which says that the outcome is unknown.
+    ///
+    /// An arrival at a barrier gets no such error. The `RecordWriter` remembers the seat that the write would have
+    /// given the participant. The retry continues from that seat, and so does not arrive a second time.
     pub(super) async fn resolve(&mut self) -> Result<(), StepError> {
         let Some(UnansweredWrite { session, receipt, .. }) = &self.unanswered else {
             return Ok(());
         };
         let mut is_applied = false;
         if self.engine.is_alive(&**session) {
-            // The write may still be on its way. Make the servers refuse it from here on, so that a missing receipt
-            // stays missing. The read must be durable, so that no failover can undo what it shows.
+            // The write may still be on its way, and could add the receipt after the read below. `settle` makes the
+            // servers refuse it from here on. The read must be durable, so that no failover can undo what it shows.
             session.settle().await?;
             let read = NameChange {
                 must_be_durable: true,
@@ -72,14 +76,15 @@ impl RecordWriter {
                 self.engine.discard(session, receipt);
                 is_applied = true;
             } else {
-                // The receipt would also be missing if the session had expired. The heartbeat fails in that case.
+                // A missing receipt proves nothing if the session has expired, because that deletes it too. A
+                // successful heartbeat rules this out.
                 session.heartbeat().await?;
             }
         }
         match self.unanswered.take() {
             Some(write) if is_applied => {
                 self.waiters = write.waiters;
-                // The adopted state dates from the write, and may list callers that have gone since.
+                // `write.waiters` was computed before the write was sent. Drop the callers that have given up since.
                 self.forget_callers();
                 for (operation, outcome) in write.outcomes {
                     self.keep(&operation, outcome);
@@ -88,7 +93,7 @@ impl RecordWriter {
             Some(write) if !self.engine.is_alive(&*write.session) => {
                 for (operation, outcome) in write.outcomes {
                     match (operation.action, outcome) {
-                        // This operation was put off to a later write, so the lost one did not contain it.
+                        // This operation had no outcome yet, and was to run again after the write anyway.
                         (_, Ok(None)) => {}
                         (Action::Barrier(BarrierAction::Arrive { .. }), Ok(Some(Outcome::ParticipantState(state)))) => {
                             barrier::doubt_arrival(&mut self.waiters, &operation, state);
@@ -104,13 +109,15 @@ impl RecordWriter {
     }
 }
 
-/// A random owner id for a new receipt, which starts with the id of this process.
+/// A random id for a new receipt. It has the form of an owner id, because a receipt is an entry.
+///
+/// It starts with the id of this keeper, from which `receipt_name` derives where the receipt is stored.
 pub(super) fn new_receipt(operation: &Operation) -> Owner {
     let process = operation.idempotency_key.process();
     Owner::from_text(&format!("{process}:{}", fastrand::u64(..)))
 }
 
-/// The name under which the process of this receipt stores its receipts.
+/// The name under which a receipt is stored. All receipts of one keeper share it.
 pub(super) fn receipt_name(receipt: &Owner) -> Name {
     Name::new(&format!("lockkeeper_result:{}", receipt.process())).expect("the name is short and has no braces")
 }

@@ -35,13 +35,15 @@ use crate::error::Refusal;
 
 #[derive(Debug)]
 enum QueuedCall {
-    /// One *step* of the general stored procedure `perform_v1`, such as a heartbeat. In this file, a step is one of
-    /// that procedure's named cases, and not a step of the engine. It needs a request of its own.
+    /// A call of `perform_v1`, the general stored procedure. It needs a request of its own.
+    ///
+    /// An argument names what the procedure is to do, such as a heartbeat. The SQL calls these cases *steps*, and so
+    /// does this file. They are not the steps of the engine.
     Step(ProcedureCall, ReplySender<String>),
     /// A transaction on entries and records. Several can share a request.
     Transact(TransactRequest, ReplySender<TransactReply>),
-    /// A read of all tables with `COPY`, for a login that must not run the schema's procedures (`copy.rs`). Several
-    /// callers can share one copy.
+    /// A read of all tables with `COPY` (`copy.rs`). A login with special rights inspects locks in this way if it
+    /// cannot trust the schema's procedures. Several callers can share one copy.
     Copy(ReplySender<Arc<TableCopy>>),
 }
 
@@ -80,10 +82,11 @@ impl Group for CallGroup {
         }
     }
 
-    /// Lets later calls overtake a transaction of another session, which stays in the queue for a later request.
+    /// Lets later calls overtake a transaction that belongs to another session than the group's transactions.
     ///
-    /// A request serves only one session, and each lease has its own session. So callers with alternating leases would
-    /// otherwise need a request each.
+    /// A request serves only one session, and locks with different leases use different sessions. Suppose that the
+    /// queue has transactions of the sessions A, B, A, B. Strictly in order they need four requests, and with
+    /// overtaking only two. The skipped transactions stay in the queue.
     fn may_skip(&self, call: &QueuedCall) -> bool {
         matches!(call, QueuedCall::Transact(request, _) if self.batch.is_for_other_session(request))
     }
@@ -118,11 +121,12 @@ pub(super) enum CallKind {
 pub(super) struct CallQueue {
     pub(super) pool: Arc<ConnectionPool>,
     kind: CallKind,
-    /// The key of an advisory lock that the queue's requests take on the server. `None` if they never flush. The SQL
-    /// calls it `route`.
+    /// A random key for an advisory lock, which each of this queue's requests takes on the server. The SQL calls it
+    /// `route`. It is `None` for the queue that never flushes.
     ///
-    /// A server process that waits for the standby keeps waiting after its client has disconnected. The lock makes the
-    /// queue's retries fail at once in that case. Otherwise they would wait too, and use up the server's connections.
+    /// If the standby is down, a flush waits for it, and its server process keeps waiting even after the client has
+    /// timed out and disconnected. Each retry would leave another such process, until the server has no connections
+    /// left. But the first process still holds this lock, so the retries fail at once instead.
     flush_lock: Option<i64>,
     calls: Arc<Mutex<Grouping<QueuedCall>>>,
     /// Tracks how long recent replies took, so that the timeout grows on a slow server.
@@ -170,7 +174,7 @@ impl CallQueue {
     }
 
     fn push(&self, call: QueuedCall) {
-        // The 1 is the most sending tasks for this queue. `push` returns true if that task must be started.
+        // A queue has at most one sending task, hence the 1. `push` returns true if none is running.
         if lock(&self.calls).push(call, 1) {
             task::spawn(&Handle::current(), self.clone().run());
         }
@@ -178,14 +182,14 @@ impl CallQueue {
 
     /// Runs until no call waits.
     async fn run(self) {
-        // This is the queue's only sending task. `_checkout` counts the connection as in use until the request has
-        // ended.
+        // `keeps_sender` returns false once the queue is empty, and the next `push` then starts a new task.
         while lock(&self.calls).keeps_sender(1) {
             let taken = match self.kind {
                 CallKind::Heartbeat(session_timeout) => self.pool.take_for_heartbeat(session_timeout).await,
                 _ => self.pool.take().await,
             };
             match taken {
+                // The pool counts the connection as in use until `_checkout` is dropped.
                 Ok((connection, _checkout)) => self.send_next(connection).await,
                 Err(error) => self.fail_waiting(&error.cause),
             }
@@ -251,8 +255,9 @@ impl CallQueue {
         let connection = &mut pooled.connection;
         let timeout = self.call_timeout();
         search.round_trips.fetch_add(call.is_counted.into(), Ordering::Relaxed);
-        // Check the schema's version and whether this login may run its code, and install it if the call opens a
-        // session. If that fails, the call itself was never sent.
+        // `admit` checks that the schema has a suitable version, and that this login may run its code. If the call
+        // opens a session, `admit` first installs or upgrades the schema. If any of that fails, the call itself is
+        // never sent, so the error has no effect.
         let admitted = admit(connection, &mut pooled.schema, call.purpose, timeout).await;
         admitted.map_err(|error| StepError::none(error.cause))?;
         let reply = within(timeout, &connection.server, call.run(connection, self.flush_lock)).await?;
@@ -268,13 +273,14 @@ impl CallQueue {
 
     /// Adapts the timeout to the duration of a request, and handles a failure that ends its connection.
     fn note_result(&self, connection: &PostgresConnection, sent: Instant, error: Option<&StepError>) {
-        // `ReplyPace` makes the next timeout four times the noted duration. Noting only half makes it twice the real
-        // duration. With faster growth, the queue would still wait for a silent statement after its caller had given
-        // up.
+        // `ReplyPace` makes the next timeout four times the noted duration, so noting half makes it twice the real one.
+        // The duration may itself be a timeout. If timeouts quadrupled, a silent statement would soon block this queue
+        // long after its caller had given up.
         self.pace.note(sent.elapsed() / 2);
         if let Some(error) = error.filter(|error| ends_connection(error)) {
             self.pool.note_failure();
-            // Blame the server only for a timeout or an error reply. After a broken connection, a new one may work at
+            // A timeout or an error reply points to a problem of the server, so the waiting calls would fail in the
+            // same way. If only the connection broke, they stay in the queue, because a new connection may work at
             // once.
             if matches!(error.cause, Cause::NoReply(..) | Cause::Refused(..)) {
                 // Only a queue that flushes has a `flush_lock`. A failure there can mean that this server has been
@@ -287,12 +293,13 @@ impl CallQueue {
 
     /// The timeout of each statement.
     ///
-    /// It is generous, because giving up costs the connection. After a write, it also costs the statements that find
-    /// out the write's outcome.
+    /// It is generous, because a timeout is costly. The connection must be closed, and after a write, further
+    /// statements must find out whether that write took effect.
     fn call_timeout(&self) -> Duration {
         let timeout = self.pool.search.config.session.options.response_timeout;
-        // `Duration::MAX` stands for the lease, which would cap the timeout. Only a heartbeat gets a cap, so that there
-        // is time to retry it before its session expires.
+        // `silence_timeout` caps its result at a fraction of the lease that it is given. A queue serves all leases, so
+        // `Duration::MAX` turns that cap off. Heartbeats get their own cap below, which leaves time to retry one before
+        // its session expires.
         let timeout = self.pace.silence_timeout(timeout, Duration::MAX);
         match self.kind {
             CallKind::Heartbeat(session_timeout) => timeout.min(session_timeout / 3),

@@ -31,7 +31,8 @@ use crate::error::Refusal;
 
 const OLDEST_SERVER: i32 = 14;
 
-/// An SQL comment that makes the pooler Pgpool-II send a query to the primary. Calls of procedures go there anyway.
+/// An SQL comment that makes the pooler Pgpool-II send a query to the primary. Without it, Pgpool-II may send a
+/// `SELECT` to a standby. Calls of procedures need no such comment, because they always go to the primary.
 const ON_PRIMARY: &str = "/*NO LOAD BALANCE*/";
 
 /// Receives the payload of each notification.
@@ -47,16 +48,20 @@ pub(super) enum ServerMode {
     Writable,
 }
 
-/// A connection with at most one request in flight, so that each warning of the server belongs to a known request.
+/// A connection with at most one request in flight.
+///
+/// The server may report with a mere warning that a commit has not reached the standby. The driver delivers warnings
+/// separately from results, so with several requests in flight it would be unclear which commit is meant.
 pub(super) struct PostgresConnection {
     client: Client,
     pub(super) config: Arc<PostgresConfig>,
     pub(super) server: String,
     /// `None` for a unix socket.
     pub(super) address: Option<HostAddress>,
-    /// When the server was started, in microseconds. This identifies the server even behind a proxy.
+    /// When the server was started, in microseconds since the Unix epoch. This serves as the server's identity, because
+    /// behind a proxy several servers have the same address.
     pub(super) started: u64,
-    /// Whether the server has warned that a commit may not have reached the standby.
+    /// Whether the server has warned, during the current `call`, that its commit may not have reached the standby.
     is_unconfirmed: Arc<AtomicBool>,
     is_pgpool: OnceCell<bool>,
     socket_task: SocketTask,
@@ -116,10 +121,10 @@ impl PostgresConnection {
         let warned = Arc::clone(&is_unconfirmed);
         let receive = move |message| match message {
             AsyncMessage::Notification(message) => sink.iter().for_each(|sink| sink(message.payload())),
-            // If a commit's wait for the standby is cancelled, the commit succeeds with only a warning. Each warning
-            // names the file of PostgreSQL's source code that raised it, here `syncrep.c`. The test uses that name,
-            // because the text may be translated. A warning without a file counts too, to be safe. Other warnings, such
-            // as those about vacuum, say nothing about the commit.
+            // If a commit's wait for the standby is cancelled, the commit succeeds with only a warning. That warning
+            // must be told from others, such as those about vacuum, but its text may be translated. So it is recognised
+            // by the file of PostgreSQL's source code that raised it, `syncrep.c`. A warning that names no file counts
+            // too, to be safe.
             AsyncMessage::Notice(notice) if *notice.code() == SqlState::WARNING => {
                 warned.fetch_or(
                     notice.file().is_none_or(|file| file.contains("syncrep")),
@@ -205,9 +210,10 @@ impl PostgresConnection {
         self.closed()
     }
 
-    /// Calls a procedure, and returns its only result. Fails if the commit's wait for the standby was cancelled.
+    /// Calls a procedure, and returns its only result.
     ///
-    /// It uses an unnamed statement, because a pooler may not keep named prepared statements.
+    /// It fails if the commit's wait for the standby was cancelled, because a failover could then undo that commit. It
+    /// uses an unnamed statement, because a pooler may not keep named prepared statements.
     pub(super) async fn call(
         &self,
         statement: &str,
@@ -225,8 +231,9 @@ impl PostgresConnection {
 
     /// Runs statements and parses the result of the last one, which must be a single JSON value.
     ///
-    /// The search path has only the system catalog, so that another role's function cannot replace a built-in one. The
-    /// `true` in `set_config` limits each setting to this transaction.
+    /// It first limits the search path to the system catalog. Otherwise another role could define a function with the
+    /// name of a built-in one, and `sql` might call that. The `true` in `set_config` limits each setting to this
+    /// transaction.
     pub(super) async fn query<T: DeserializeOwned>(&self, sql: &str) -> Result<T, StepError> {
         let sql = format!(
             "{ON_PRIMARY} SELECT pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true), \
@@ -240,10 +247,12 @@ impl PostgresConnection {
         serde_json::from_str(value.unwrap_or_default()).map_err(malformed_reply)
     }
 
-    /// Whether the connection goes through Pgpool-II.
+    /// Whether the connection goes through Pgpool-II, behind which `copy` must not be used. The driver sends `COPY` as
+    /// a prepared statement, which crashes the serving process of Pgpool-II 4.3.
     ///
-    /// The test is a command that only Pgpool-II knows, and PostgreSQL itself logs an error for it. So the test runs
-    /// only once, and only if the server's own address differs from the one that the client connected to.
+    /// The test is `SHOW pool_version`, which only Pgpool-II knows. PostgreSQL itself would log an error for it. So the
+    /// result is cached, and the test is skipped on a direct connection, where the server reports the same address that
+    /// the client connected to.
     pub(super) async fn is_pgpool(&self) -> Result<bool, StepError> {
         let ask = async {
             let reached: (Option<IpAddr>, Option<u16>) = self
@@ -256,8 +265,9 @@ impl PostgresConnection {
         self.is_pgpool.get_or_try_init(|| ask).await.copied()
     }
 
-    /// Reads columns of one of Lockkeeper's tables with `COPY`. Behind a pooler, this works only within an open
-    /// transaction.
+    /// Reads columns of one of Lockkeeper's tables with `COPY`, which runs no code from the schema.
+    ///
+    /// Behind a pooler, this works only within an open transaction.
     pub(super) async fn copy(&self, table: &str, columns: &[(&str, Type)]) -> Result<Vec<BinaryCopyOutRow>, StepError> {
         let (names, types): (Vec<_>, Vec<_>) = columns.iter().cloned().unzip();
         let (schema, names) = (&self.config.quoted_schema, names.join(", "));

@@ -1,13 +1,17 @@
 //! Reads all of Lockkeeper's tables with `COPY`, which runs no code that the schema's owner has written.
 //!
-//! Normally even a read calls one of the schema's procedures. Two kinds of login cannot do that to list or inspect
-//! locks: one that may only read the tables, and one with special rights, such as a superuser. A procedure runs with
-//! its caller's rights, so a role that can change the procedure could abuse them. `schema.rs` recognizes both kinds of
-//! login, and they then use this module.
+//! Normally even a read calls one of the schema's procedures. Two kinds of login use this module instead to list or
+//! inspect locks (`schema.rs` recognizes them):
 //!
-//! A plain `SELECT` would not be safe, because it can run a view, a row policy or the function of an index. Checking
-//! for those first would race with the owner, who could add one after the check. `COPY` of a table has no query plan,
-//! fails on a view, and needs only the right to read. It cannot filter rows, so concurrent calls share one copy.
+//! - A login that may only read the tables, and so cannot call the procedures.
+//! - A login with special rights, such as a superuser, if another role can change the procedures. A procedure runs with
+//!   its caller's rights, so that role could put code there which abuses them.
+//!
+//! A plain `SELECT` would not protect the second kind, because it can run the code of a view, a row policy or an index.
+//! Checking for those first would race with the owner, who could add one after the check. `COPY` of a table has no
+//! query plan, fails on a view, and needs only the right to read.
+//!
+//! The price is that every copy transfers the rows of all names. So concurrent inspections share one copy.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -24,9 +28,10 @@ use crate::base::random::HashMap;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
-/// The state of every name at one instant. The keys are the names as they are stored, which is percent-encoded.
+/// The state of every name at one instant, by name. The names are percent-encoded, as they are in the tables.
 ///
-/// The snapshots lack their revisions (the counters of changes), because the table `counter` is not copied.
+/// A snapshot normally has a revision, a number that rises when its name changes. These have none, because it comes
+/// from the table `counter`, which is not copied.
 pub(super) type TableCopy = BTreeMap<String, SnapshotRow>;
 
 // The columns to copy from each table. `field` reads them by their index in these lists.
@@ -51,6 +56,7 @@ const ENTRY: [(&str, Type); 12] = [
 
 const PGPOOL_ADVICE: &str = "this role cannot read the locks through Pgpool-II; use the primary's own address";
 
+/// Whether this is the error with which `copy_tables` rejects a connection through the pooler Pgpool-II.
 pub(super) fn is_pgpool_refusal(error: &StepError) -> bool {
     matches!(&error.cause, Cause::Refused(_, detail) if detail.ends_with(PGPOOL_ADVICE))
 }
@@ -63,14 +69,21 @@ pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<Table
     if SchemaFacts::read(connection).await?.versions.is_empty() {
         return Ok(names);
     }
-    // The driver sends COPY as a prepared statement, which crashes the serving process of the pooler Pgpool-II 4.3.
+    // The client library sends `COPY` as a prepared statement. That crashes the process of the pooler Pgpool-II 4.3
+    // that serves this connection, so fail before sending it.
     if connection.is_pgpool().await? {
         let detail = format!("{}: {PGPOOL_ADVICE}", connection.server);
         return Err(StepError::refused(Refusal::Unsupported, detail));
     }
     connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
-    // `row_security = off` bypasses no policy. It makes the server fail instead of hiding rows, such as a holder's. The
-    // timeouts keep a frozen client from leaving the transaction open, and a locked table from blocking it.
+    // The settings guard against three things:
+    //
+    // - A row policy could hide a holder's row, and its lock would look free. `row_security = off` makes the copy fail
+    //   in that case. It does not bypass the policy.
+    // - A frozen client could leave the transaction open. The idle timeout ends it.
+    // - A locked table could block the copy. `lock_timeout` ends that wait.
+    //
+    // The query returns the server's time in microseconds, from which the remaining times and ages are computed.
     let start = "SET LOCAL row_security = off; SET LOCAL idle_in_transaction_session_timeout = '10s'; \
         SET LOCAL lock_timeout = '1500ms'; SELECT (date_part('epoch', now()) * 1000000)::int8";
     let now = UNIX_EPOCH + Duration::from_micros(connection.query(start).await?);
@@ -85,10 +98,11 @@ pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<Table
     }
     for row in connection.copy("entry", &ENTRY).await? {
         let session = field(&row, 1)?;
-        // Only a job's mark has an `expires_at` of its own. Any other entry ends with its session, and has no time left
-        // if that is missing.
+        // An entry ends at its own `expires_at` (column 9), which only a job's mark has, or else when its session
+        // expires. If the session's row is gone too, the entry has no time left.
         let end = field::<Option<_>>(&row, 9)?.or_else(|| ends.get(&session).copied());
-        // The age counts from `granted_at`, or else from `since`, when the entry was added.
+        // The age counts from the grant (`granted_at`) if that is stored, or else from when the entry was added
+        // (`since`).
         let start = field::<Option<_>>(&row, 10)?.unwrap_or(field(&row, 11)?);
         names.entry(field(&row, 0)?).or_default().entries.push(EntryRow {
             session,

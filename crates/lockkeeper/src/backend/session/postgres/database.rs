@@ -1,6 +1,6 @@
 //! What all PostgreSQL sessions of a keeper share: the connections, the queues of calls, and the watches.
 //!
-//! This file also has the calls that need no session, which implement `NameAccess`.
+//! This file also implements `NameAccess`: the calls that need no session, such as inspecting and listing names.
 //!
 //! Finally, it expires the sessions of other keepers, because the server runs no timer for them. That takes two calls.
 //! The first *marks* the session as expired, in a flushed commit. The second *purges* the session, which deletes its
@@ -38,34 +38,40 @@ pub(super) const ROWS_PER_PAGE: usize = 1_000;
 
 /// How often a login that reads with `COPY` polls a watched name, and how long a listing may reuse one copy.
 ///
-/// Some logins cannot safely run the schema's procedures, or lack the right. Their reads fail with `MUST_COPY`, and
-/// then copy all tables instead (`copy.rs`).
+/// Some logins cannot safely run the schema's procedures, or lack the right. Their reads fail with the internal error
+/// `MUST_COPY`. The client then fetches all rows of all tables with `COPY`, and reads from that *copy* (`copy.rs`).
 const COPY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct PostgresDatabase {
     pub(super) pool: Arc<ConnectionPool>,
-    /// The queue for calls that may wait for the disk and the standby, such as acquires.
+    /// The queue for calls whose commit may be *flushed*, that is, wait for the disk and the standby, such as acquires.
+    ///
+    /// Each queue sends one request at a time. There are three, so that quick calls do not wait behind slow ones.
     pub(super) flushed: CallQueue,
     /// The queue for releases, polls and the reads of single names.
     pub(super) quick: CallQueue,
-    /// The queue for calls that read a range of rows. They can take seconds while a long transaction, such as a dump,
-    /// keeps vacuum from removing deleted rows. So they must not delay the quick calls.
+    /// The queue for calls that read a range of rows, such as a listing.
+    ///
+    /// While a long transaction such as a dump is open, vacuum cannot remove deleted rows. These calls must step over
+    /// them, and can then take seconds.
     pub(super) scans: CallQueue,
     pub(super) watches: Arc<PolledWatches>,
-    /// Set by the first watch. Dropping it ends the polling and the listening.
+    /// Set when the first watch starts the task that polls and listens for notifications. Dropping the sender ends that
+    /// task.
     watch_tasks: OnceLock<oneshot::Sender<()>>,
     /// The id of this keeper's next session.
     pub(super) next_session: AtomicI64,
     /// The sessions that a task is expiring, each with the result of marking it.
     expiring: Mutex<HashMap<i64, Arc<SessionMark>>>,
-    /// Whether `reach` has succeeded.
+    /// Whether the check in `reach` has succeeded, so that it need not run again.
     is_reached: AtomicBool,
     /// Whether the last read without a session had to copy the tables.
     is_copying: AtomicBool,
-    /// The last copy of the tables from a listing with several pages, and when it was made.
+    /// The copy of the tables that the last listing has made, and when. It is kept only if the listing filled a page.
     ///
-    /// The caller of a listing may go on to inspect each name. A new copy for each name would take quadratic time.
+    /// The caller of a listing may go on to inspect each name. Without this, each inspection would copy all tables
+    /// again, and the total time would grow with the square of the number of names.
     listed: Mutex<Option<(Arc<TableCopy>, Instant)>>,
 }
 
@@ -75,9 +81,12 @@ type SessionMark = SetOnce<Result<bool, StepError>>;
 impl PostgresDatabase {
     pub(super) fn new(config: PostgresConfig) -> Self {
         let pool = Arc::new(ConnectionPool::new(PrimarySearch::new(config)));
-        // The upper 32 bits of a session id are the number of the channel on which the keeper listens. The server takes
-        // them from a waiter's entry to notify that waiter, so all sessions of a keeper must share them. Bit 31 is
-        // cleared, so that counting up never carries into them.
+        // A session id has two parts:
+        //
+        // - The upper 32 bits are the number of the keeper's notification channel, so all its sessions share them. To
+        //   notify a waiter, the server takes that number from the session id of the waiter's entry.
+        // - The lower 32 bits count the keeper's sessions from a random start. Their top bit is cleared, so that
+        //   counting up does not carry into the upper part.
         let first_session = random_id() >> 1 & !(1 << 31);
         Self {
             flushed: CallQueue::new(&pool, CallKind::Flushed),
@@ -94,13 +103,13 @@ impl PostgresDatabase {
         }
     }
 
-    /// Checks that this role can read the tables, or that there are none yet. After one success, it does nothing.
+    /// Checks that this login can read the tables, or that there are none yet. After one success, it does nothing.
     pub(super) async fn reach(&self) -> Result<(), StepError> {
         if !self.is_reached.load(Ordering::Relaxed) {
             // List an empty range of names. Only the success of the request matters.
             match self.names(None, "", "", 0).await {
-                // A role that cannot list locks through the pooler Pgpool-II may still acquire them, so that error is
-                // ignored.
+                // The pooler Pgpool-II keeps some logins from listing locks. Such a login may still be able to acquire
+                // them, so that error is ignored.
                 Err(error) if !is_pgpool_refusal(&error) => return Err(error),
                 _ => self.is_reached.store(true, Ordering::Relaxed),
             }
@@ -108,6 +117,7 @@ impl PostgresDatabase {
         Ok(())
     }
 
+    /// The queue for a transaction, depending on whether its commit may wait for a flush.
     pub(super) const fn queue(&self, may_flush: bool) -> &CallQueue {
         if may_flush { &self.flushed } else { &self.quick }
     }
@@ -132,14 +142,15 @@ impl PostgresDatabase {
         Ok(count)
     }
 
-    /// Marks a session as expired if its time has passed, or if its own keeper `is_closing` it. Returns whether its
-    /// entries may be deleted.
+    /// Marks a session as expired if its timeout has passed. Returns whether its entries may be deleted.
+    ///
+    /// A keeper sets `is_closing` to end a session of its own, which is then marked regardless of the timeout.
     ///
     /// The mark is flushed. After a failover, a live session looks expired on the old primary, because its heartbeats
     /// go to the new one. The old primary cannot finish a flush, and so cannot free that session's locks.
     ///
-    /// Deleting the entries takes a second call, because only the client learns whether the standby has confirmed the
-    /// flush.
+    /// The entries are deleted by a second call, `purge`. The procedure cannot do that itself, because only the client
+    /// learns whether the standby has confirmed the flush.
     pub(super) async fn mark(&self, session: i64, is_closing: bool) -> Result<bool, StepError> {
         self.flushed
             .step(Some(session), "expire", json!({ "is_closing": is_closing }))
@@ -183,8 +194,9 @@ impl PostgresDatabase {
     /// Returns up to `limit` names in the range `from..to`, in order. All are *escaped*: percent-encoded, as they are
     /// stored.
     ///
-    /// A name appears once for each of its entries and for its record. If the tables had to be copied, it appears only
-    /// once. A call with a `session` never copies, so its caller can count a name's rows.
+    /// A name appears once for each of its entries, and once for its record, so the caller can count a name's rows. The
+    /// exception is a login that must read with `COPY`, for which each name appears only once. That cannot happen if a
+    /// `session` is given.
     pub(super) async fn names(
         &self,
         session: Option<i64>,
@@ -211,8 +223,9 @@ impl PostgresDatabase {
 
     /// Returns a name's snapshot from the copy of a running listing, if that copy is recent.
     ///
-    /// Returns `None` unless the name has a live first entry there. A name that was free in the copy may be held by
-    /// now, and must not be reported as free.
+    /// Returns `None`, so that the caller reads the name afresh, unless the copy shows a first entry that cannot have
+    /// expired since. In particular, a name that was free in the copy may be held by now, and must not be reported as
+    /// free.
     fn recently_listed(&self, name: &Name) -> Option<Snapshot> {
         let mut listed = lock(&self.listed);
         listed.take_if(|(_, made)| made.elapsed() > COPY_INTERVAL);
@@ -263,7 +276,8 @@ fn without_overdue(mut snapshot: Snapshot) -> Snapshot {
 impl NameAccess for PostgresDatabase {
     fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
         Box::pin(async move {
-            // A read without a session. It adds no entries, so the closure that numbers them is never called.
+            // A transaction without a session and without changes, which only reads the name. The closure would supply
+            // the ids of new entries, and is never called.
             let request = TransactRequest::of(None, &[NameChange::of(name)], || 0);
             let read = self.quick.transact(request).await;
             let is_copying = read.as_ref().is_err_and(|error| *error == MUST_COPY);
@@ -289,8 +303,8 @@ impl NameAccess for PostgresDatabase {
     }
 
     fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
-        // Polling would call a procedure, which this login must not do. So report a change after a pause, which makes
-        // the caller read again.
+        // An ordinary watch polls with a procedure, which a login that reads with `COPY` must not call. So report a
+        // change after a pause, whether or not there was one. The caller then reads the name again.
         if self.is_copying.load(Ordering::Relaxed) {
             return sleep(COPY_INTERVAL).map(|()| Ok(WatchEvent::Changed)).boxed();
         }

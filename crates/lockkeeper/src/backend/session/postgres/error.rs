@@ -2,7 +2,7 @@
 //!
 //! Each error says whether the request may have had an effect, and its message tells the operator what to do. The
 //! server's errors are recognized by their SQLSTATE codes. The codes that start with `LK` are raised by Lockkeeper's
-//! own SQL.
+//! own SQL. The *installation* is the SQL that creates or migrates Lockkeeper's schema.
 
 use std::error::Error as _;
 use std::io;
@@ -47,22 +47,24 @@ pub(super) fn to_error(config: &PostgresConfig, server: &str, error: &tokio_post
     }
 }
 
-/// Whether the role lacks a privilege (code 42501). An error from row level security has the same code. It is excluded
-/// by the name of the server's function that raises it.
+/// Whether the error says that the role lacks a privilege.
+///
+/// Its code, 42501, is also used when row level security would filter a query, which no `GRANT` can fix. That case is
+/// recognized by `check_enable_rls`, the function in the server's source that reports it.
 fn lacks_grant(error: &DbError) -> bool {
     *error.code() == SqlState::INSUFFICIENT_PRIVILEGE && error.routine() != Some("check_enable_rls")
 }
 
 /// Converts an error reply of the server.
 ///
-/// A procedure commits several times, so it may fail after a part has taken effect. An error is reported as having no
-/// effect only if it can come only before the first commit.
+/// One call of a procedure may commit several transactions, so it can fail after a part has taken effect. Only errors
+/// that cannot occur after the first commit are reported with the effect `none`. All others get `possible`.
 fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepError {
     let (code, text) = (error.code().code(), error.message());
     let refused = |refusal, advice: &str| Cause::Refused(refusal, format!("{server}: {text}; {advice}"));
     let (none, possible) = (StepError::none, StepError::possible);
-    // PgBouncer uses one code for all its errors. Translate them by their text into the codes of PostgreSQL for a wrong
-    // password, an unknown database, too many connections and an unsupported feature.
+    // PgBouncer uses the code 08P01 for all its errors. Translate them by their text into PostgreSQL's codes. In order,
+    // these mean a wrong password, an unknown database, too many connections and an unsupported feature.
     let code = match code {
         "08P01" if text.contains("authentication failed") || text.starts_with("no such user") => "28P01",
         "08P01" if text.starts_with("no such database") => "3D000",
@@ -80,15 +82,17 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
         )),
         "28000" => none(refused(Refusal::Permission, "check the user and pg_hba.conf")),
         _ if lacks_grant(error) => none(refused(Refusal::Permission, &rights_advice(config))),
-        // What remains of this code after `lacks_grant` comes from row level security.
+        // This is the code of a missing privilege, but the arm above has handled that. So the cause is row level
+        // security.
         "42501" => none(refused(
             Refusal::Permission,
             "a policy could hide a holder; disable row level security on Lockkeeper's tables",
         )),
-        // The installation has stopped: this login is a superuser's, and another role can change the schema's code.
-        // This message and the next already contain their advice.
+        // The installation has stopped, because this login is a superuser's, and another role can change the schema's
+        // code. That role could thereby make itself a superuser. The server's message already contains the advice.
         "LK003" => none(Cause::Refused(Refusal::Permission, format!("{server}: {text}"))),
-        // The installation has stopped, because logical replication would publish the new tables.
+        // The installation has stopped, because logical replication would send the new tables to subscribers that lack
+        // them, which would halt the replication. This message contains its advice too.
         "LK004" => none(Cause::Refused(Refusal::Unsupported, format!("{server}: {text}"))),
         // The database does not exist.
         "3D000" => none(refused(
@@ -110,15 +114,16 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
         "57P03" => none(refused(Refusal::NotReady, "the keeper tries again")),
         // A wait for a row or table lock has timed out.
         "55P03" => possible(refused(Refusal::NotReady, "look for the blocking backend in pg_locks")),
-        // The table `session` has two unique indexes, and `ON CONFLICT` covers only one. Two simultaneous inserts of
-        // the same session can collide in the other, so this error is transient.
+        // A unique violation. Two requests may insert the same session at once. The insert's `ON CONFLICT` covers only
+        // one of the table's two unique indexes, so they can collide in the other. A retry finds the row, so the error
+        // is reported as transient.
         "23505" if error.table() == Some("session") => possible(Cause::Unreachable(format!("{server}: {text}"))),
         // An earlier request still waits for the disk or the synchronous standby, so this one did not start.
         "LK002" => none(refused(Refusal::Durability, "check pg_stat_replication")),
-        // The schema, a function or a table is missing. This error closes the connection, and the next one checks the
-        // schema again.
+        // The schema, a function or a table is missing. The keeper closes the connection after such an error, and
+        // checks the schema again when it opens a new one.
         "3F000" | "42883" | "42P01" => possible(Cause::Unreachable(format!("{server}: {text}; {REPAIR_ADVICE}"))),
-        // The installation has found a table, a type or a function that already has one of its names.
+        // The installation could not create a table, a type or a function, because its name is already in use.
         "42P07" | "42710" | "42723" => none(refused(
             Refusal::Other,
             "Lockkeeper needs a schema to itself, and all clients need the same ?lockkeeper-schema=",
@@ -167,12 +172,17 @@ pub(super) fn session_gone() -> StepError {
     StepError::refused(Refusal::NotReady, detail.to_owned())
 }
 
-/// The error for a procedure's reply `"settled"`: the commit has not run, because it arrived after the session's
-/// `settle`. That call makes the server refuse all commits that were sent before it.
+/// The error for a procedure's reply `"settled"`: the request arrived too late, and has changed nothing.
+///
+/// After a write has gone unanswered, the keeper calls `Session::settle`. From then on, the server gives this reply to
+/// all writes that the session had sent before.
 pub(super) const SETTLED: StepError = StepError::none(Cause::Late);
 
-/// An internal error: this login must not read through the schema's procedures. The caller then reads the tables with
-/// `COPY` (`copy.rs`). Callers compare errors with this constant, and its empty message tells it from a real refusal.
+/// An internal error: this login must not read through the schema's procedures, for example because it lacks the right,
+/// or cannot trust their code. The caller then reads the tables with `COPY` (`copy.rs`).
+///
+/// Callers recognize this error by comparing with the constant. No real refusal equals it, because its message is
+/// empty.
 pub(super) const MUST_COPY: StepError = StepError::refused(Refusal::Permission, String::new());
 
 /// Waits for a reply from `server`, at most for `timeout`.

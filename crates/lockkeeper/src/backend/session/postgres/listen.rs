@@ -1,13 +1,14 @@
 //! Receives a keeper's notifications with `LISTEN`, on one of its pooled connections.
 //!
-//! The server sends a notification when a waiter of this keeper may be able to go on. A waiter's *watch* (`watch/`)
-//! polls the state of its name, and a notification makes it poll at once. Without notifications, watches still work, by
-//! polling more often.
+//! A waiter learns that it may go on from its *watch* (`watch/`), which polls the state of the name. When that state
+//! changes, the server also notifies the keeper's own channel, `lockkeeper_<number>`, and the watch polls at once.
+//! Without notifications, watches still work, by polling more often.
 //!
-//! Each listening connection makes every `NOTIFY` on the server slower, so the keeper listens only while callers wait.
+//! The *listener* is the connection that receives the notifications. Each listening connection makes every `NOTIFY` on
+//! the server slower, so the keeper listens only while callers wait.
 //!
-//! Through a pooler, `LISTEN` succeeds but delivers nothing. So each new listener is first tested with a *probe*, a
-//! notification that the keeper sends to itself from another connection.
+//! Through a pooler such as PgBouncer, `LISTEN` succeeds but may deliver nothing. So each new listener is first tested
+//! with a *probe*, a notification that the keeper sends to itself from another connection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,9 +29,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Opens a listener when callers wait, and opens a new one after it has closed. It runs until the future is dropped.
 pub(super) async fn keep_listening(pool: &Arc<ConnectionPool>, watches: &Arc<PolledWatches>) {
     let mut backoff = Backoff::after_denial();
-    // After a probe that did not arrive, the next one comes much later, because probes are costly. Each needs a second
-    // connection. And a pooler may send the `UNLISTEN` to another server connection than the `LISTEN`, which leaves
-    // that first one listening.
+    // The pause after a probe that did not arrive, which usually means that there is a pooler. The pause is long,
+    // because probes are costly in two ways:
+    // - Each needs a second connection, to send the notification.
+    // - A pooler may run the probe's `LISTEN` and `UNLISTEN` on different server connections. The first of them then
+    //   keeps listening, and slows down every `NOTIFY`.
     let mut probes = Backoff::between(Duration::from_secs(4 * 60), Duration::from_secs(24 * 60 * 60));
     loop {
         drop(watches.waiters.subscribe().wait_for(|count| *count > 0).await);
@@ -53,7 +56,7 @@ pub(super) async fn keep_listening(pool: &Arc<ConnectionPool>, watches: &Arc<Pol
     }
 }
 
-/// Starts and stops listening as waiters come and go, until that fails.
+/// Runs `LISTEN` when callers begin to wait, and `UNLISTEN` after they have left. Returns only if one of these fails.
 async fn follow_waiters(pool: &Arc<ConnectionPool>, watches: &PolledWatches) -> Result<(), StepError> {
     let mut waiters = watches.waiters.subscribe();
     loop {
@@ -67,7 +70,8 @@ async fn follow_waiters(pool: &Arc<ConnectionPool>, watches: &PolledWatches) -> 
     }
 }
 
-/// Runs a statement on the listening connection. Other calls use that connection too, so this waits until it is free.
+/// Runs a statement on the listener. The pool also lends that connection to other calls, so this waits until it is
+/// free.
 async fn run_on_listener(pool: &Arc<ConnectionPool>, statement: &str) -> Result<(), StepError> {
     let (listener, _checkout) = loop {
         if let Some(taken) = pool.take_listener().await {
@@ -101,8 +105,9 @@ pub(super) async fn open_listener(
         }
     };
     let connection = pool.search.connect(Some(Arc::new(receive))).await?;
-    // The probe uses a random channel of its own. A pooler's server connection may keep listening, and on the keeper's
-    // channel it would pass the keeper's messages to the pooler's other clients.
+    // The probe uses a random channel, and not the keeper's. Behind a pooler, the server connection that runs this
+    // `LISTEN` may keep listening, and later serve other clients. On the keeper's channel, those clients would then
+    // receive the keeper's notifications.
     execute(&connection, &format!("LISTEN lockkeeper_{probe}")).await?;
     let sent = send_probe(pool, probe).await;
     let timeout = connection.config.session.options.response_timeout;
@@ -113,8 +118,9 @@ pub(super) async fn open_listener(
 
 async fn send_probe(pool: &Arc<ConnectionPool>, channel: i64) -> Result<(), StepError> {
     let (sender, _checkout) = pool.take().await?;
-    // `NOTIFY` takes a server-wide lock until its commit has ended. So wait only briefly for that lock, and do not hold
-    // it during a wait for the disk.
+    // A transaction with `NOTIFY` holds a server-wide lock until its commit has ended. `lock_timeout` keeps the probe
+    // from waiting long for that lock. `synchronous_commit = off` keeps the probe from holding the lock, and blocking
+    // all other notifications, while its commit waits for the disk.
     let statement =
         format!("SET LOCAL lock_timeout = '1500ms'; SET LOCAL synchronous_commit = off; NOTIFY lockkeeper_{channel}");
     execute(&sender.connection, &statement).await?;

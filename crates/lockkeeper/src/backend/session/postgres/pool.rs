@@ -1,15 +1,16 @@
 //! The connection pool of one keeper on PostgreSQL.
 //!
-//! Connections are expensive for the server, so the pool keeps few: up to four under load, one while the keeper is
-//! quiet, and none while it sends nothing. It opens a further connection only after calls have had to wait, and closes
-//! idle ones. The queues in `calls.rs` take a connection for each request.
+//! Connections are expensive for the server, so the pool keeps few: up to four under load, one while the keeper sends
+//! few requests, and none while it sends nothing. It opens a further connection only after calls have had to wait, and
+//! closes idle ones. `calls.rs` takes a connection for each request, and puts it back after the reply.
 //!
 //! When one connection fails, the idle ones become *suspect*, because connections usually fail together. A call then
 //! prefers a new connection, and uses a suspect one only if connecting is slow or fails.
 //!
-//! After a failover, connections to the old server may still work. Ordinary calls use only connections to the *current*
-//! server: the one that has most recently accepted a new connection or confirmed a heartbeat (`primary.rs`). Heartbeats
-//! may also use another server (see `has_confirmed`).
+//! After a failover, connections to the old primary may still work, and the keeper should not mix the replies of two
+//! servers. So it treats one server as *current*: the one that has most recently accepted a new connection or confirmed
+//! a heartbeat (`primary.rs`). Ordinary calls use only connections to that server. Heartbeats may also use another
+//! server (see `PooledConnection::has_confirmed`).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -40,14 +41,18 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const GROW_AFTER_WAIT: Duration = Duration::from_millis(100);
 const WAIT_WINDOW: Duration = Duration::from_secs(1);
 
-/// A heartbeat regards an attempt to connect as stalled after the session's timeout divided by this number.
+/// A heartbeat that waits for a connection starts an extra attempt to connect after the session's timeout divided by
+/// this number. In a session of 30 seconds, that is after 5 seconds.
 const STALLS_PER_TIMEOUT: u32 = 6;
 
-/// The `place` of the connection that receives notifications. A place is a connection's rank in the pool, and the
-/// lowest free one is used first. So this connection gets the most use, and is the last to be closed as idle.
+/// The `place` of the *listener*, the connection that receives notifications and also serves ordinary calls.
+///
+/// A place is a connection's rank in the pool, and the free connection with the lowest place is used first. So the
+/// listener gets the most use, and is the last to be closed as idle.
 const LISTENER: u64 = 0;
 
 pub(super) struct ConnectionPool {
+    /// Opens connections to the primary, and knows which server is current.
     pub(super) search: PrimarySearch,
     state: Mutex<PoolState>,
     /// A fair lock that callers hold while they wait for a connection, so that they are served in their order of
@@ -63,6 +68,7 @@ pub(super) struct ConnectionPool {
 struct PoolState {
     /// The free connections, by their `place`.
     idle: BTreeMap<u64, PooledConnection>,
+    /// The `place` of the newest connection.
     last_place: u64,
     in_use: usize,
     is_connecting: bool,
@@ -71,7 +77,7 @@ struct PoolState {
     backoff: Backoff,
     /// The end of the pause after a failure. No attempt to connect starts earlier, except for a heartbeat.
     connect_after: Instant,
-    /// The start of the current window, and how long calls have waited in it.
+    /// The start of the current [`WAIT_WINDOW`], and how long all calls together have waited for connections in it.
     waited: (Instant, Duration),
     /// Whether the task that closes idle connections is running.
     is_closing_idle: bool,
@@ -83,8 +89,9 @@ pub(super) struct PooledConnection {
     pub(super) schema: Option<SchemaFacts>,
     /// Whether a heartbeat has succeeded on this connection.
     ///
-    /// Heartbeats then keep using it, even if a newer connection has found another server. The newly found server may
-    /// be an old primary, whereas this connection's server has shown that it can flush.
+    /// Heartbeats then keep using this connection, even if a newer connection has made another server current. That
+    /// other server may be an old primary that still accepts connections. This connection's server has finished the
+    /// flushed commit of a heartbeat, which an old primary cannot do.
     pub(super) has_confirmed: bool,
     /// The connection's number in the order of opening. Lower numbers are used first, so that the others can become
     /// idle.
@@ -145,9 +152,11 @@ impl ConnectionPool {
 
     /// Like [`take`](Self::take), for a heartbeat, which must get through before its session expires.
     ///
-    /// A heartbeat has its own pauses between retries, so it skips the pool's pause after a failure. Also, a session
-    /// with a short timeout could expire while the pool's attempt to connect hangs. So the heartbeat then starts extra
-    /// attempts beside that one, one at a time.
+    /// It differs from an ordinary call in two ways:
+    ///
+    /// - It skips the pool's pause after a failed attempt to connect, because heartbeats have pauses of their own.
+    /// - If the pool's attempt to connect hangs, it starts extra attempts beside that one, one at a time. A session
+    ///   with a short timeout could otherwise expire before the pool's attempt times out.
     pub(super) async fn take_for_heartbeat(
         self: &Arc<Self>,
         session_timeout: Duration,
@@ -186,7 +195,8 @@ impl ConnectionPool {
                 if let Some(result) = self.try_take(asked, is_heartbeat) {
                     return result.map(|connection| (connection, ConnectionInUse(self)));
                 }
-                // Look again even without a change, because the wait itself can make a new connection due.
+                // Check again after a while even if nothing has changed. By then this call may have waited long enough
+                // for the pool to open another connection.
                 drop(time::timeout(GROW_AFTER_WAIT, changed).await);
             }
         };
@@ -209,13 +219,18 @@ impl ConnectionPool {
         }
         // Only an attempt that has failed during this caller's wait counts.
         let failure = state.failure.as_ref().filter(|(time, _)| *time >= asked);
+        // Drop the connections that no call may use: closed ones, and those to a server that is not current, unless a
+        // heartbeat has succeeded on them.
         let is_current = |idle: &PooledConnection| self.search.is_current(&idle.connection);
         (state.idle).retain(|_, idle| !idle.connection.is_closed() && (idle.has_confirmed || is_current(idle)));
+        // Fall back to a suspect connection only if connecting has failed or is slow.
         let accepts_suspect = failure.is_some() || waited >= NO_REPLY_AFTER;
         let is_usable =
             |idle: &&PooledConnection| (is_heartbeat || is_current(idle)) && (accepts_suspect || !idle.is_suspect);
-        // `false` sorts first. So a connection that is not suspect wins, and then one to a server that is not current.
-        // Only a heartbeat can get such a connection, and only if a heartbeat has succeeded on it before.
+        // `false` sorts first, so the order of preference is:
+        // 1. A connection that is not suspect.
+        // 2. A connection to a server that is *not* current. Only a heartbeat can get one (see `has_confirmed`).
+        // 3. The lowest place.
         let best = state
             .idle
             .values()
@@ -223,8 +238,8 @@ impl ConnectionPool {
             .min_by_key(|idle| (idle.is_suspect, is_current(idle)));
         if let Some(place) = best.map(|idle| idle.place) {
             state.in_use += 1;
-            // Count the wait towards opening another connection, unless one is being opened or this one is new. A new
-            // connection has no `schema` yet.
+            // Add this wait to the total that makes the pool grow. Skip that if the pool is already growing, or has
+            // just grown: a connection without `schema` is new, and has not served a call yet.
             if !state.is_connecting && state.idle[&place].schema.is_some() {
                 state.waited.1 += waited;
             }
@@ -241,6 +256,7 @@ impl ConnectionPool {
         None
     }
 
+    /// The pool's regular attempt to connect. It first waits for the end of the pause after a failure.
     async fn connect(self: Arc<Self>) {
         let skipped = self.skip_pause.notified();
         let after = lock(&self.state).connect_after;
@@ -270,8 +286,8 @@ impl ConnectionPool {
     /// Takes back a connection whose request was answered.
     pub(super) fn put(self: &Arc<Self>, connection: PooledConnection) {
         let mut state = lock(&self.state);
-        // An old connection can work while new ones fail, as at the server's limit of connections. So the pauses
-        // between attempts to connect are reset only after none has failed for a while.
+        // A reply on an old connection does not show that new ones would work, for example if the server has reached
+        // its limit of connections. So reset the backoff only if no attempt to connect has failed for a while.
         if state
             .failure
             .as_ref()
@@ -289,17 +305,17 @@ impl ConnectionPool {
         state.idle.values_mut().for_each(|idle| idle.is_suspect = true);
     }
 
-    /// Adds the connection that receives notifications. It replaces the idle ones to the same server.
+    /// Adds the listener. It can serve ordinary calls too, so it replaces the idle connections to the same server.
     pub(super) fn put_listener(self: &Arc<Self>, connection: PostgresConnection) {
         let mut state = lock(&self.state);
+        // `started` is the server's start time, which identifies the server even behind a proxy.
         state
             .idle
             .retain(|_, idle| idle.connection.started != connection.started);
         self.keep(&mut state, PooledConnection::new(connection, LISTENER));
     }
 
-    /// Takes the connection that receives notifications. Returns `None` if it has closed, or is still in use after a
-    /// short wait.
+    /// Takes the listener. Returns `None` if the pool has none, or if it is still in use after a short wait.
     pub(super) async fn take_listener(&self) -> Option<TakenConnection<'_>> {
         let _turn = self.turn.lock().await;
         let changed = pin!(self.changed.notified());
@@ -312,6 +328,7 @@ impl ConnectionPool {
         Some((listener, ConnectionInUse(self)))
     }
 
+    /// Adds a connection to the free ones, and starts the task that closes idle connections unless it is running.
     fn keep(self: &Arc<Self>, state: &mut PoolState, mut connection: PooledConnection) {
         (connection.idle_since, connection.is_suspect) = (Instant::now(), false);
         state.idle.insert(connection.place, connection);

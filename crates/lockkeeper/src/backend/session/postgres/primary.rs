@@ -1,10 +1,13 @@
 //! Finds the primary among the hosts of a URL, and opens the pool's connections to it.
 //!
-//! After a failover, two servers may both claim to be the primary, because the old one may keep running. It still
-//! serves reads, but it has lost its synchronous standby, so it cannot finish a flushed commit. Only that reveals it.
+//! After a failover, the old primary may keep running, so two servers claim to be the primary. The old one still
+//! accepts connections and serves reads. But it has lost its synchronous standby, so it cannot finish a *flush*: a
+//! commit that waits for the disk and that standby. A failed flush is the only sign by which a client can recognise it.
 //!
-//! A keeper should not mix the replies of the two. So it treats one server as *current*: the one that has most recently
-//! accepted a new connection or confirmed a heartbeat. If a flush fails there, the next search tries that server last.
+//! The old primary's data is out of date, so a keeper should not mix the replies of the two. It therefore treats one
+//! server as *current*, and the pool drops idle connections to the other, except those on which a heartbeat has
+//! succeeded. The current server is the one that has most recently accepted a new connection or flushed a heartbeat. If
+//! a flush fails there, the next search tries that server last.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -26,8 +29,9 @@ pub(super) struct PrimarySearch {
     pub(super) config: Arc<PostgresConfig>,
     /// Counts the keeper's requests, for its statistics.
     pub(super) round_trips: AtomicU64,
-    /// When the current server was started, in microseconds. Unlike its address, this identifies it even behind a
-    /// proxy. It is 0 before the first connection.
+    /// Identifies the current server by its start time in microseconds. It is 0 before the first connection.
+    ///
+    /// An address would not do, because a proxy's address leads to another server after a failover.
     current: AtomicU64,
     /// The address of the current server, and whether a flush has failed there.
     last_used: Mutex<Option<(HostAddress, bool)>>,
@@ -45,16 +49,18 @@ impl PrimarySearch {
         }
     }
 
-    /// Connects to a server that accepts writes, or else to a primary that is read-only for this role, which is enough
-    /// for inspections.
+    /// Connects to a server that accepts writes.
+    ///
+    /// If there is none, it accepts a primary on which this login may only read, because that is enough for
+    /// inspections. It never accepts a standby, which may lag behind and report a held lock as free.
     ///
     /// The connection passes its notifications to `sink`, if there is one.
     pub(super) async fn connect(&self, sink: Option<NotificationSink>) -> Result<PostgresConnection, StepError> {
         let last_used = lock(&self.last_used).clone();
         let session = &self.config.session;
         let failed = last_used.as_ref().filter(|(_, has_failed)| *has_failed);
-        // Begin with the host of the current server. But if a flush has failed there, pass it as `previous`, which the
-        // search tries last.
+        // Begin with the host of the current server (`first`). But if a flush has failed there, it may be a replaced
+        // primary, and is tried last (`previous`).
         let search = || HostSearch {
             previous: failed.map(|(address, _)| address),
             first: last_used.as_ref().map_or(0, |(address, _)| address.index),
@@ -71,7 +77,9 @@ impl PrimarySearch {
         opened.inspect(|connection| self.follow(connection))
     }
 
-    /// Connects to the first host that responds and allows at least `mode`. The order is standby, read-only, writable.
+    /// Connects to the first host that responds and allows at least `mode`.
+    ///
+    /// From least to most, the modes are standby, read-only and writable. So `ReadOnly` accepts a writable server too.
     pub(super) async fn open(
         &self,
         search: HostSearch<'_>,
@@ -102,15 +110,18 @@ impl PrimarySearch {
         search.run(|address| attempt(Some(address)).boxed()).await
     }
 
-    /// Why the latest attempt of the latest search has failed. A caller that times out can report this while the search
-    /// still waits for other hosts.
+    /// Why the most recent attempt to connect has failed, if it has.
+    ///
+    /// One host may fail at once, while the search goes on waiting for a silent one. A caller that times out meanwhile
+    /// can report this cause, which says more than a timeout.
     pub(super) fn last_failure(&self) -> Option<Cause> {
         lock(&self.last_failure).clone()
     }
 
     /// Makes the connection's server the current one, because it has just confirmed a flush.
     pub(super) async fn confirm(&self, connection: &mut PostgresConnection) {
-        // A connection to a pooler may lead to another server by now, so read the server's start time again.
+        // `connection.started` was read earlier. Behind a pooler, the same connection may lead to another server by
+        // now. So before switching to another server, `check_server` reads the start time again.
         if self.is_current(connection) || connection.check_server(ServerMode::Writable).await.is_ok() {
             self.follow(connection);
         }
@@ -122,8 +133,9 @@ impl PrimarySearch {
         self.current.store(connection.started, Ordering::Relaxed);
     }
 
-    /// Makes the next search try the server with this start time last. It does nothing unless that is the current
-    /// server.
+    /// Notes that a flush has failed on the server with this start time, so that the next search tries it last.
+    ///
+    /// It does nothing if another server has become the current one meanwhile.
     pub(super) fn avoid(&self, started: u64) {
         if let Some((_, has_failed)) = &mut *lock(&self.last_used) {
             *has_failed |= self.current.load(Ordering::Relaxed) == started;

@@ -1,8 +1,11 @@
 //! Converts between the engine's entries and snapshots, and the rows that the stored procedures send as JSON.
 //!
-//! Names and texts are stored percent-encoded, and are called *escaped* in that form. On PostgreSQL, `Entry::key` has
-//! four parts on separate lines: the session, the entry's id, the owner id and the escaped name. The id is a number
-//! that the session gives each of its entries.
+//! Names and texts are stored percent-encoded, so that a database of any encoding can hold them. In that form they are
+//! called *escaped*.
+//!
+//! The engine identifies an entry by one string, `Entry::key`. On PostgreSQL that string is a `RowKey`, with its four
+//! parts on separate lines: the session, the entry's id, the owner id and the escaped name. The id is a number that the
+//! session gives each of its entries.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -74,11 +77,13 @@ pub(super) struct EntryRow {
     /// How many consecutive tokens belong to the entry.
     pub(super) tokens: Option<u32>,
     pub(super) text: Option<String>,
-    /// The time until the entry's session expires, or until a job's mark does. `None` for an entry of the session that
-    /// has sent the request.
+    /// The milliseconds until the entry's session expires. For a job's mark, which has no session, until the mark does.
+    ///
+    /// `None` if the entry belongs to the session that has sent the request.
     pub(super) ms_left: Option<u64>,
-    /// The time since the entry was granted or, if that is not recorded, added. Only a read without a session reports
-    /// it.
+    /// The milliseconds since the entry was granted. If the server has not recorded a grant, since it was added.
+    ///
+    /// `None` unless the request was sent without a session, as an inspection is.
     pub(super) age_ms: Option<u64>,
 }
 
@@ -97,7 +102,8 @@ impl EntryRow {
             owner: Owner::from_text(&self.owner),
             is_foreign: false,
             // A newer client may store a role that this one does not know. Such an entry must not be ignored, because
-            // it may be a holder. `Process` fits no kind of lock, so the entry keeps this client's callers out.
+            // it may be a holder. So it gets the role `Process`, as a stand-in that belongs to no kind of lock. This
+            // client's callers then wait behind the entry, or fail because the name is of the wrong kind.
             role: role.unwrap_or(Role::Process),
             position: self.position,
             token: (self.token.zip(self.tokens)).map(|(first, size)| TokenBlock { first, size }),
@@ -121,7 +127,8 @@ pub(super) struct SnapshotRow {
     /// The record's version and its escaped text.
     pub(super) record: Option<(u64, String)>,
     pub(super) entries: Vec<EntryRow>,
-    /// How many permits of a semaphore the server has only counted, and left out of `entries`.
+    /// How many permits of a semaphore the server has left out of `entries`. A caller that acquires permits needs only
+    /// the number of those that are older than its own, so the server counts them instead of listing them.
     pub(super) older_permits: usize,
 }
 
@@ -131,7 +138,8 @@ impl SnapshotRow {
         let rows = self.entries.into_iter();
         let mut entries: Vec<_> = rows.map(|row| row.into_entry(&escaped)).collect();
         entries.sort_by(|one, other| (one.position, &one.key).cmp(&(other.position, &other.key)));
-        // For a long queue, the server sends several selections of entries, which may overlap.
+        // Of a long queue, the server sends only selections, such as the first entries and the caller's own. An entry
+        // may be in more than one of them.
         entries.dedup_by(|one, other| one.key == other.key);
         let record = |(version, text): (_, String)| ObjectRecord {
             text: unescape(&text),
@@ -147,8 +155,10 @@ impl SnapshotRow {
     }
 }
 
-/// Whether the entry's session has run out of time, or is missing. Such an entry still blocks others until it is
-/// deleted.
+/// Whether the entry's session has run out of time, or does not exist any more.
+///
+/// The server deletes nothing by itself, so such an entry still blocks others until a keeper deletes it. A job's mark
+/// is never overdue, because it has no session: its `time_left` is its own TTL.
 pub(super) fn is_overdue(entry: &Entry) -> bool {
     entry.role != Role::Mark && entry.time_left == Some(Duration::ZERO)
 }

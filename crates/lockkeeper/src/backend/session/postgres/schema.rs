@@ -3,9 +3,12 @@
 //! The check covers the schema's version, and whether this login can safely run the schema's procedures.
 //!
 //! A procedure runs with the rights of its caller. So a role that can change the procedure can act with the rights of
-//! every caller, and could make itself a superuser through a superuser's call. Therefore a superuser's login runs no
-//! code that another role can have written. Any other login may lock, and the doctor (the check of a deployment's
-//! settings) warns if that is a risk for it.
+//! every caller. If a superuser called it, that role could make itself a superuser. When another role can have written
+//! the schema's code, the result therefore depends on the login:
+//!
+//! - A superuser's login runs none of that code, and so cannot lock.
+//! - Any other login may lock. If it has special rights that could be abused, the doctor (the check of a deployment's
+//!   settings) warns of that.
 
 use std::time::Duration;
 
@@ -23,9 +26,14 @@ const VERSION: usize = MIGRATIONS.len();
 /// What a call needs the schema for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SchemaUse {
-    /// A read without a session. It fails with [`MUST_COPY`] if the schema is not current, if this login lacks the
-    /// right to lock, or if running the schema's code would be a risk for it. The caller then reads the tables with
-    /// `COPY`, which runs no code from the schema.
+    /// A read without a session, such as an inspection.
+    ///
+    /// The check fails with [`MUST_COPY`] if the read cannot or should not call a procedure. The caller then reads the
+    /// tables with `COPY`, which runs no code from the schema. There are three such cases:
+    ///
+    /// - The schema is missing, or needs an upgrade for this client.
+    /// - This login lacks the right to lock.
+    /// - Running the schema's code would be a risk for this login (`SchemaFacts::risk`).
     Look,
     /// A call that concerns existing sessions or entries.
     Change,
@@ -36,19 +44,24 @@ pub(super) enum SchemaUse {
 /// What the catalog says about the schema and this login: the result of `survey.sql`.
 #[derive(Debug, Deserialize)]
 pub(super) struct SchemaFacts {
-    /// The values of `VERSION` whose clients the schema serves, in ascending order. Empty if it is not installed.
+    /// The client versions that the schema serves, in ascending order. Empty if the schema is not installed.
+    ///
+    /// There can be several, because an upgrade keeps the procedures that older clients call.
     pub(super) versions: Vec<usize>,
-    /// Set if this login is a superuser's and another role can change the schema's code. It has the error message.
+    /// The error message with which this login is rejected. It is set if the login is a superuser's, and another role
+    /// can change the schema's code.
     pub(super) distrust: Option<String>,
     /// Describes another role that can change the schema's code, if that is a risk. It is a risk if every role can
     /// change the code, or if this login has special rights that could be abused, such as `CREATEROLE`.
+    ///
+    /// By itself, this does not keep the login from locking. It makes reads without a session use `COPY`.
     risk: Option<String>,
     /// Whether this login may update the table of entries, which it needs in order to lock.
     pub(super) may_write: bool,
 }
 
 impl SchemaFacts {
-    /// Runs the survey. Fails if the schema has retired this client's version.
+    /// Runs `survey.sql`. Fails if a later migration has removed the procedures that this client calls.
     pub(super) async fn read(connection: &PostgresConnection) -> Result<Self, StepError> {
         let name = &connection.config.schema;
         let server = &connection.server;
@@ -101,7 +114,10 @@ pub(super) async fn admit(
     let mut facts = read().await?;
     if purpose == SchemaUse::Install && !facts.is_current() {
         let statement = schema(&connection.config.schema).map_err(malformed_reply)?;
-        // The installation needs no flush of its own. Opening the session flushes next, which covers this commit too.
+        // Several keepers may install at once, and take turns through an advisory lock. The settings are:
+        // - `READ COMMITTED`, so that a keeper whose turn has come sees what the previous one has installed.
+        // - `lock_timeout`, so that it does not wait long for its turn.
+        // - No wait for the disk at the commit. The session is opened next, and its flush covers this commit too.
         let settings = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '1500ms'; \
             SET LOCAL synchronous_commit = off";
         let statements = format!("{settings};\n{statement}");

@@ -4,13 +4,19 @@
 //!
 //! - **Expiring other sessions.** An entry is *overdue* if its session has run out of time. A commit that finds such an
 //!   entry expires that session, and removes the entry.
-//! - **Stopping unanswered commits.** Each commit carries the session's *generation*, a counter. `settle` raises the
-//!   counter, and the server then refuses the commits of older generations.
-//! - **Making removals last.** A removal does not wait for the disk, so a server crash can *restore* the entry. The
-//!   session remembers its removals until they are known to be durable, and removes a restored entry again.
+//! - **Stopping unanswered commits.** A commit without a reply could still run later. So each commit carries the
+//!   session's *generation*, a counter. `settle` raises the counter, and the server then refuses the commits of older
+//!   generations.
+//! - **Making removals last.** A removal does not wait for the disk, so a crash or a failover can undo it. The entry is
+//!   then called *restored*. The session remembers its removals until they are known to be durable, and removes a
+//!   restored entry again.
 //!
-//! A restore from a *backup* is a different case, because it can bring back entries that the session has long
-//! forgotten. The numbers of the heartbeats reveal it.
+//! A *restore from a backup* is a different case. It can bring back entries whose removal was durable, and which the
+//! session has therefore forgotten. To detect it, the session numbers its heartbeats, and its row stores the latest
+//! number. If the row has a lower number than the server has already confirmed, the database has gone back in time. The
+//! engine then lists the session's entries, and removes those that no caller owns.
+//!
+//! Calls through `database.flushed` are *flushed*: the server replies only once no crash can undo them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -51,17 +57,20 @@ pub(super) struct PostgresSession {
     next_entry: AtomicI64,
     /// The generation of new commits.
     generation: AtomicU64,
-    /// The server is known to refuse all generations below this one. Locked while it is raised.
+    /// The highest generation that the server has confirmed, so that it is known to refuse all lower ones.
+    ///
+    /// `raise_generation` holds the mutex during its request, so that concurrent callers wait for that one request.
     settled: tokio::sync::Mutex<u64>,
+    /// The entries that this session has removed, and that a crash could still bring back.
     removed: Mutex<UnflushedRemovals>,
     /// The heartbeats have their own queue, so that they never wait behind other calls.
     heartbeats: CallQueue,
     /// The number of the last heartbeat that was sent.
     sent_heartbeat: AtomicU64,
-    /// The number of the last heartbeat that the server has confirmed. Each heartbeat carries it. If the session's row
-    /// has a lower number, the database has been restored from a backup.
+    /// The number of the last heartbeat that the server has confirmed. Each later heartbeat sends it along, and the
+    /// server compares it with the number in the session's row to detect a restore from a backup.
     confirmed_heartbeat: AtomicU64,
-    /// The number of the last heartbeat that has revealed such a restore, or 0.
+    /// The number of the last heartbeat that has revealed a restore from a backup, or 0.
     restored_at: AtomicU64,
 }
 
@@ -110,13 +119,14 @@ impl PostgresSession {
     /// holder does not make a name look busy after its session's timeout.
     async fn commit_and_clear(&self, changes: &[NameChange]) -> Result<Committed, StepError> {
         let mut committed = self.send(changes).await?;
-        // Whether the snapshots were flushed. A commit that adds entries flushes after it has read them.
+        // Whether no crash can undo the state that the snapshots show. That is so after a commit that adds entries,
+        // because it reads the snapshots and then flushes.
         let mut is_flushed = changes.iter().any(|change| !change.add.is_empty());
         // The same changes as mere reads. With `must_be_durable`, the server flushes before it replies.
         let reads = |must_be_durable| Vec::from_iter(changes.iter().map(|change| change.only_reading(must_be_durable)));
         for _ in 0..MAX_CLEARINGS {
-            // If the removal fails, the earlier snapshots are still correct, because an entry counts until it is
-            // deleted.
+            // Stop if there was nothing to remove, or if the removal has failed. Such a failure need not fail the
+            // commit. An overdue entry blocks its name until it is deleted, so snapshots that show it are correct.
             if self.clear(&committed.snapshots).await != Ok(true) {
                 break;
             } else if !committed.is_applied {
@@ -127,9 +137,10 @@ impl PostgresSession {
                 break;
             }
         }
-        // At a read-write lock, a writer's fencing token is the revision (the name's counter of changes) in the
-        // snapshot that grants the lock. If a crash undid that revision, a later writer could get a lower token. So
-        // read again, with a flush.
+        // The fencing token of a read-write lock's writer is the revision (the name's counter of changes) in the
+        // snapshot that shows its grant. That revision may come from a removal that is not on the disk yet. If a crash
+        // undid the removal, the counter would fall, and a later writer could get a lower token. So if an unflushed
+        // snapshot grants a write lock, read again with a flush.
         let mut found = changes.iter().zip(&committed.snapshots);
         if committed.is_applied && !is_flushed && found.any(|(change, snapshot)| grants_writer(change, snapshot)) {
             let flushed = self.send(&reads(true)).await;
@@ -146,8 +157,9 @@ impl PostgresSession {
             let generation = self.generation.load(Ordering::Relaxed);
             request.generation = (!request.is_read()).then_some(generation);
             match (self.checked(self.database.queue(request.may_flush()).transact(request))).await {
-                // Another caller has raised the generation while this request was on its way. Retry in the new
-                // generation.
+                // `SETTLED` means that the server has refused the request for its old generation. Another task of this
+                // session has called `settle` to stop a commit of its own, and that has hit this request too. The
+                // request has changed nothing, so send it again in the new generation.
                 Err(error) if error == SETTLED && generation < self.generation.load(Ordering::Relaxed) => {}
                 reply => break reply?,
             }
@@ -155,7 +167,7 @@ impl PostgresSession {
         for change in changes.iter().filter(|_| reply.is_applied) {
             self.note_removal(&change.remove);
             if change.record.is_some() {
-                // Make local waiters for this name poll at once.
+                // If this keeper gets no notifications from the server, make its waiters for this name poll at once.
                 self.database.watches.after_own_change(&escape(change.name.as_str()));
             }
         }
@@ -168,6 +180,7 @@ impl PostgresSession {
 
     /// Removes the restored and the overdue entries in the snapshots. Returns whether there were any.
     async fn clear(&self, snapshots: &[Snapshot]) -> Result<bool, StepError> {
+        // The entries to remove, by the id of their session. That id is the first of the numbers in an entry's key.
         let mut dead = BTreeMap::<_, Vec<_>>::new();
         for entry in snapshots.iter().flat_map(|snapshot| &snapshot.entries) {
             if is_overdue(entry) || self.is_restored(entry) {
@@ -178,8 +191,8 @@ impl PostgresSession {
             if session == self.id {
                 self.remove(entries).await?;
             } else if self.database.expire(session).wait().await.clone()? {
-                // The other session is durably marked as expired. Remove these entries in its name, without waiting
-                // for the background task that deletes all its rows.
+                // `expire` has durably marked the other session as expired, so its entries may go. It also deletes all
+                // rows of that session in the background, but that can take long. So remove these entries right away.
                 self.database.remove_for(Some(session), entries).await?;
             }
         }
@@ -207,9 +220,9 @@ impl PostgresSession {
     async fn confirm_removals(&self) -> Result<(), StepError> {
         let removals = lock(&self.removed).to_vec();
         if !removals.is_empty() {
-            // A restored backup could bring these entries back after they are forgotten, so such a restore must be
-            // detectable. Any backup that has the entries lacks the number of the heartbeat sent here. A later
-            // heartbeat would then find a lower number in the session's row.
+            // These removals are about to be forgotten, so a backup that still has the entries must be detectable.
+            // Without a heartbeat here, a backup taken just before the removals could have the latest heartbeat number,
+            // and restoring it would go unnoticed. With this heartbeat, any such backup has an older number.
             self.heartbeat().await?;
         }
         for page in removals.chunks(ROWS_PER_PAGE) {
@@ -229,6 +242,7 @@ impl PostgresSession {
         Ok(())
     }
 
+    /// Lists all entries of this session, each with its name.
     async fn list_entries(&self) -> Result<Vec<(Name, Entry)>, StepError> {
         let mut entries = Vec::new();
         // Each page starts after the owner id and the entry id of the previous page's last row.
@@ -265,6 +279,9 @@ impl PostgresSession {
 }
 
 /// Whether the snapshot shows that the caller of the change holds the write lock.
+///
+/// The change does not name its caller directly. That is the owner id for which it reads the queue (`excerpt_for`), or
+/// for which it adds an entry.
 fn grants_writer(change: &NameChange, snapshot: &Snapshot) -> bool {
     let owners = change
         .excerpt_for
@@ -310,8 +327,8 @@ impl Session for PostgresSession {
     }
 
     fn has_added(&self, entry: &Entry) -> bool {
-        // A restored entry does not count. It has its old position, which may be ahead of the present holder. If its
-        // owner id took it for its own entry again, that owner id would become a second holder.
+        // A restored entry does not count. Suppose that A's entry is removed, B gets the lock, and a failover brings
+        // back A's entry at its old position, ahead of B's. If A took that entry for its own, both would hold the lock.
         RowKey::numbers_of(entry).0 == self.id && !self.is_restored(entry)
     }
 
@@ -320,7 +337,8 @@ impl Session for PostgresSession {
     }
 
     fn tokens_at(&self, revision: u64) -> TokenBlock {
-        // The next revision may be only 1 higher, so a grant gets a single token.
+        // The token is the revision itself. The name's next grant may come at a revision that is only 1 higher, so
+        // there is no room for a block of several tokens.
         TokenBlock {
             first: revision,
             size: 1,
@@ -331,10 +349,11 @@ impl Session for PostgresSession {
         self.checked(self.list_entries())
     }
 
-    /// Reports only restores from a backup, and repairs the effects of a crash itself with `confirm_removals`.
+    /// Returns a number that rises with each restore from a backup. Before that, it removes the entries that a crash or
+    /// a failover has brought back.
     ///
-    /// A reported restore makes the engine list all entries of the session. That is expensive, because the server also
-    /// walks the session's deleted rows.
+    /// A crash does not raise the number, because `confirm_removals` can repair it more cheaply. After a rise, the
+    /// engine lists all entries of the session, for which the server must also walk the session's deleted rows.
     fn restores(&self) -> SessionFuture<'_, Option<u64>> {
         self.checked(async {
             self.confirm_removals().await?;
@@ -373,7 +392,8 @@ impl Session for PostgresSession {
 
     fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool> {
         Box::pin(async move {
-            // List the range that contains only this name. The listing has the name once for each of its rows.
+            // Count the name's rows by listing the range of names that contains only this one. The listing has the name
+            // once for each row, and stops after one more than `SHORT_QUEUE`.
             let name = escape(name.as_str());
             Ok(self
                 .database
@@ -390,7 +410,8 @@ impl Session for PostgresSession {
 
     fn close(&self) -> SessionFuture<'_, ()> {
         Box::pin(async {
-            // Mark the session as expired although it has time left, and then delete its rows.
+            // `mark` records that a session has expired, and is unrelated to a job's mark. With `is_closing`, it does
+            // so although the session has time left. `purge` then deletes the session's rows.
             let is_closing = true;
             match self.database.mark(self.id, is_closing).await {
                 Ok(_) => self.database.purge(self.id).await,

@@ -39,7 +39,8 @@ use crate::engine::{SessionProof, StepError};
 
 /// The most calls in flight. Further ones wait in the client.
 ///
-/// A session has only one connection, on which replies arrive in order. So each call in flight can delay a heartbeat.
+/// A session has only one connection, on which replies arrive in order. So a heartbeat's reply waits behind those of
+/// all requests in flight, and without a limit a burst of calls could delay it for too long.
 const MAX_IN_FLIGHT: usize = 64;
 
 /// The driver's task, which owns the socket.
@@ -47,9 +48,10 @@ type DriverTask = BoxFuture<'static, ()>;
 
 /// A flag that is set when a connection closes.
 ///
-/// It is a `SetOnce`, because a wait for that is ready even if the task has used up tokio's cooperative scheduling
-/// budget. So `ZooKeeperConnection::event` always sees the flag before it polls one of the driver's watchers, which
-/// would panic on a closed connection.
+/// Polling one of the driver's watchers after the connection has closed would panic, so `ZooKeeperConnection::event`
+/// first waits for this flag in a biased `select!`. That is safe only if the wait is always ready once the flag is set.
+/// Most of tokio's primitives may return `Pending` to make a busy task yield (cooperative scheduling), but `SetOnce`
+/// does not.
 pub(super) type ClosedFlag = Arc<SetOnce<()>>;
 
 /// A fake executor that catches the task which the driver spawns, instead of running it.
@@ -63,9 +65,12 @@ impl spawns_core::Spawn for TaskCatcher {
 
 /// Like [`start`], but over the TLS stream `server`.
 ///
-/// The driver cannot use a ready-made stream. So it connects to a *tunnel*, a loopback port that forwards to `server`,
-/// and identifies itself there with a secret in place of its session timeout (`tunnel.rs`). The returned task also runs
-/// that tunnel.
+/// The driver cannot use a ready-made stream. So it connects to a *tunnel*, a loopback port that forwards to `server`
+/// (`tunnel.rs`). The returned task also runs that tunnel.
+///
+/// Any local process could connect to that port, so the driver must identify itself. It is given a secret number as its
+/// session timeout, which it sends in its first message. The tunnel checks that number, and replaces it with the real
+/// `session_timeout`.
 pub(super) async fn start_encrypted(
     connector: Connector,
     session_timeout: Duration,
@@ -113,17 +118,21 @@ pub(super) async fn start(
 
 /// Sends a write that changes nothing, to bring the member up to date.
 ///
-/// Later reads on this connection include every write that was confirmed to any client before. The request is sent at
-/// once, even before the future is polled. ZooKeeper's `sync` request, which is meant for this, would not do, because a
-/// leader that has been replaced replies to it without asking a quorum.
+/// A member may lag behind the leader. But it must catch up before it can reply to a write. So later reads on this
+/// connection include every write that was confirmed to any client before.
+///
+/// ZooKeeper has the request `sync` for this purpose. That would not do, because a leader that has been replaced
+/// replies to it without asking a quorum, and so may lack the new leader's writes.
+///
+/// The request is sent at once, even before the future is polled.
 pub(super) fn empty_write(client: &Client) -> impl Future<Output = DriverResult<()>> {
     let mut writer = client.new_multi_writer();
     let any_version = -1;
     let sent = writer.add_check_version("/", any_version).map(|()| writer.commit());
     async {
         match sent?.await {
-            // A refusal for lack of permission is just as good. The leader checks the session first, and commits a
-            // refused transaction like any other.
+            // The user may lack the permission to check `/`. That refusal serves just as well, because the leader has
+            // checked the session first, and commits a refused transaction like any other.
             Ok(_)
             | Err(MultiWriteError::OperationFailed {
                 source: DriverError::NoAuth,
@@ -134,7 +143,7 @@ pub(super) fn empty_write(client: &Client) -> impl Future<Output = DriverResult<
     }
 }
 
-/// The settings of a connection: its member, its session's proof, and its timeouts.
+/// The settings of a connection to one member, and the state that it shares with its session.
 #[derive(Debug)]
 pub(super) struct MemberTerms {
     pub(super) address: String,
@@ -142,6 +151,7 @@ pub(super) struct MemberTerms {
     pub(super) tick: Duration,
     /// How long requests may be pending without any reply, before the connection is closed.
     pub(super) silence_timeout: Duration,
+    /// Until when the session is certain to last. The connection's heartbeats extend that time.
     pub(super) proof: Arc<SessionProof>,
     /// Where the connection records that a slow member still replies. The services read it through
     /// `Ensemble::last_progress`, so that they do not give up on that member.
@@ -162,8 +172,9 @@ pub(super) enum NodeWatch {
 
 /// The nodes that a connection watches, by path.
 ///
-/// Local callers share the watch of a node. It stays until the node changes, even if no caller is left. Every entry is
-/// removed sooner or later, which ends its watch. So cancelling the watch would only add a request to each hand-off.
+/// Local callers share the watch of a node. The watch stays until the node changes, even if no caller is left. That
+/// leaks nothing, because each node is an entry, and so is removed sooner or later. Cancelling the watch would only
+/// cost one more request each time that the lock changes hands.
 pub(super) type WatchedNodes = Mutex<HashMap<String, watch::Receiver<NodeWatch>>>;
 
 /// An open connection of one session. Dropping it closes the socket.
@@ -178,20 +189,22 @@ pub(super) struct ZooKeeperConnection {
 
 #[derive(Debug)]
 struct MemberTraffic {
-    /// The driver's handle. Dropping the last reference makes the driver end the session, provided that its task still
-    /// runs. `end_session` does that.
+    /// The driver's handle, until `end_session` takes it. Dropping the last reference makes the driver end the session
+    /// on the servers, provided that its task still runs.
     client: Option<Arc<Client>>,
     last_reply: Instant,
     last_probe: Instant,
-    /// The latest heartbeat, which the next one will prove (see `liveness.rs`).
+    /// The latest heartbeat. Its own reply does not show that the leader has counted it. Only the reply to the next
+    /// heartbeat does, which thus *proves* it (see `liveness.rs`).
     unproven: SignOfLife,
 }
 
 impl ZooKeeperConnection {
     /// Starts the driver's task, and establishes the first proof of the session on this connection.
     ///
-    /// `sent` is when the request to open or resume the session was sent. That request goes straight to the leader, so
-    /// the reply to one later write proves that the leader has seen it.
+    /// `sent` is when the request to open or resume the session was sent. A member passes that request to the leader at
+    /// once, unlike its reports of heartbeats. So there is no need to wait for a tick: the reply to one write proves
+    /// that the session's timeout counts from `sent` or later.
     pub(super) async fn establish(
         client: Client,
         mut driver: DriverTask,
@@ -202,9 +215,10 @@ impl ZooKeeperConnection {
         let mut state = client.state_watcher();
         let closing = Arc::clone(&closed);
         task::spawn(&Handle::current(), async move {
-            // Silence the driver, because it logs every path, and paths contain owner ids. Skip this if the application
-            // has no `tracing` subscriber. Setting any subscriber would stop `tracing` from forwarding to `log` in the
-            // whole process.
+            // Silence the driver, because it logs every path, and paths contain owner ids.
+            //
+            // Skip this if the application has no `tracing` subscriber. It may then rely on `tracing` forwarding events
+            // to the `log` crate. Setting any subscriber, even an empty one, would end that in the whole process.
             if !tracing::dispatcher::get_default(Dispatch::is::<NoSubscriber>) {
                 driver = Box::pin(driver.with_subscriber(Dispatch::none()));
             }
@@ -249,7 +263,7 @@ impl ZooKeeperConnection {
         let _ = self.closed.set(());
     }
 
-    /// The error for a closed connection. It reports no effect, so it suits only a watch or a request that was not
+    /// The error for a closed connection. Its effect is `None`, so it must not be used for a write that may have been
     /// sent.
     pub(super) fn lost(&self) -> StepError {
         StepError::none(step_error(&DriverError::ConnectionLoss, &self.terms.address).cause)
@@ -264,7 +278,7 @@ impl ZooKeeperConnection {
         self.run_at_once(requests).await
     }
 
-    /// Like [`run`](Self::run), but without waiting for the limit on calls in flight.
+    /// Like [`run`](Self::run), but exempt from `MAX_IN_FLIGHT`, so that a heartbeat does not wait behind other calls.
     pub(super) async fn run_at_once<T, F: Future<Output = DriverResult<T>>>(
         &self,
         requests: impl FnOnce(Arc<Client>) -> F,
@@ -307,8 +321,8 @@ impl ZooKeeperConnection {
 
     /// Probes the member during a slow call, and records each reply as progress.
     ///
-    /// A *probe* is a `sync` request, sent only to get a reply. A call may take several round trips, and reports only
-    /// its end. Without the probes, a slow member would look silent.
+    /// A call may take several round trips, but this connection sees only its final result. So a slow member would look
+    /// silent until then. A *probe* is a `sync` request that is sent only to get a reply in the meantime.
     async fn follow_progress(&self, client: &Client) -> Infallible {
         loop {
             sleep(NO_REPLY_AFTER).await;

@@ -2,10 +2,13 @@
 //!
 //! A session calls `connect` when it opens, and again whenever its connection has failed. The members are first tested
 //! with a *probe*, which opens and closes a throwaway session with the shortest possible timeout (`probe.rs`). Only the
-//! first member to pass gets the request for the real session. The *driver*, the crate `zookeeper-client`, sends that
-//! request.
+//! first member to pass gets the request for the real session. A frozen member must not get that request, because it
+//! could process it much later, and take the session away from the member that serves it by then.
 //!
-//! The probe also estimates the *tick*, the servers' `tickTime`, which is the least time between two heartbeats.
+//! The probe also estimates the *tick*, the servers' setting `tickTime`. The keeper needs it because its heartbeats
+//! must be at least one tick apart to prove that the session is alive.
+//!
+//! The *driver* is the crate `zookeeper-client`, which sends all requests of the real session.
 
 use std::io;
 use std::sync::atomic::AtomicU64;
@@ -32,10 +35,10 @@ use crate::error::{Error, Refusal};
 /// The highest `tick` that a URL may state.
 const MAX_TICK: Duration = Duration::from_secs(60 * 60);
 
-/// The client leaves a silent member after a quarter of the session timeout at the latest.
+/// The client waits for a silent member for at most the session timeout divided by this number, so for a quarter of it.
 ///
-/// The session's proof may already be a third of the timeout old when the silence begins. That leaves more than a third
-/// for resuming the session at another member.
+/// The session must be resumed at another member before its proof runs out. Up to a third of the timeout may have
+/// passed since the last proven heartbeat when the silence begins. After a further quarter, more than a third is left.
 const SILENCES_PER_TIMEOUT: u32 = 4;
 
 /// The keeper's access to the ZooKeeper servers. Each session has a connection of its own.
@@ -44,11 +47,14 @@ pub(crate) struct ZooKeeperEnsemble {
     pub(super) config: SessionConfig,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) round_trips: Arc<AtomicU64>,
-    /// The address of the last connection, which is tried last.
+    /// The address of the last connection. The next search tries it last, because it has probably just failed.
     previous: Mutex<Option<HostAddress>>,
-    /// How long the last search for a member took. The timeouts grow with it.
+    /// How long the last search for a member took. After a slow search, the next one gets a longer timeout, and so do
+    /// the requests on the new connection. With fixed timeouts, a slow server could never be used.
     pace: ReplyPace,
-    /// When a member last granted a session, or showed during a slow call that it still replies.
+    /// When a member last opened a new session, or replied to a check during a slow request.
+    ///
+    /// Waiting callers take this as a sign that the servers are slow and not down (`Ensemble::last_progress`).
     pub(super) progress: Arc<AtomicMoment>,
 }
 
@@ -85,9 +91,11 @@ impl ZooKeeperEnsemble {
     ) -> Result<(ZooKeeperConnection, SessionIdentity), StepError> {
         let options = &self.config.options;
         let old_timeout = resumed.map(|session| session.proof.timeout);
-        // An existing session may expire while the client connects, so each wait is capped. A new one needs no cap.
+        // A session that is being resumed may expire while the client waits for a silent member, so `longest_silence`
+        // caps each wait below. A new session has nothing to lose, and its cap is practically infinite.
         let longest_silence = old_timeout.unwrap_or(Duration::MAX) / SILENCES_PER_TIMEOUT;
-        // If the servers have replied before, they may only have become slow, so the search gets a longer timeout.
+        // If a member was reached before, the servers may only have become slow. The search then gets the longer of the
+        // two timeouts: `silence_timeout` starts at twice the configured one.
         let search_timeout = if lock(&self.previous).is_some() {
             self.pace.silence_timeout(options.connect_timeout, session_timeout)
         } else {
@@ -101,7 +109,8 @@ impl ZooKeeperEnsemble {
         let (member, tick) = found?;
         *lock(&self.previous) = Some(member.clone());
 
-        // A resumed session keeps its timeout. A new one must last for several ticks, even if its lease is shorter.
+        // A resumed session keeps its timeout. A new one asks for at least `WANTED_TICKS`, even if its lease is
+        // shorter, so that the tick between two heartbeats is a small part of the timeout.
         let wanted = old_timeout.unwrap_or(session_timeout.max(tick * WANTED_TICKS));
         let mut connector = Client::connector();
         if let Some(digest) = digest {
@@ -118,16 +127,20 @@ impl ZooKeeperEnsemble {
                 None => Ok(connection::start(connector, wanted, member.socket).await),
             }
         };
-        // The driver needs two round trips where the probe needed one, so allow three times the duration of the search.
+        // Opening the real session takes two round trips where the probe needed one. So allow three times as long as
+        // the search has taken, if that is more than the search's timeout.
         let search_timeout = search_timeout.max(started.elapsed() * 3).min(longest_silence);
         let connected = timeout(search_timeout, starting).await;
         let connected = connected.map_err(|_| StepError::none(Cause::no_reply("session", address, search_timeout)))?;
         let (client, driver) = connected
             .map_err(|error| self.stream_error(address, &error))?
             .and_then(|started| match resumed {
-                // Treat the session as expired in two more cases. ClickHouse Keeper, a compatible server, silently
-                // replaces an expired session with a new one. And a member with other settings may grant a shorter
-                // timeout than the proof assumes.
+                // The member has accepted the request to resume, but the session is treated as expired in two cases:
+                //
+                // - It has another id. ClickHouse Keeper, a server that is compatible with ZooKeeper, silently replaces
+                //   an expired session with a new one.
+                // - Its timeout is shorter than before, because this member has other settings. The session could then
+                //   expire while its proof still counts on the old timeout.
                 Some(old) if started.0.session_id() != old.info.id() || started.0.session_timeout() < wanted => {
                     Err(DriverError::SessionExpired)
                 }
@@ -166,7 +179,8 @@ impl ZooKeeperEnsemble {
         Ok((connection, SessionIdentity { info, proof }))
     }
 
-    /// The login for the `digest` scheme.
+    /// The login as `user:password`, for ZooKeeper's authentication scheme `digest`. `None` if there are no
+    /// credentials.
     async fn digest(&self) -> Result<Option<String>, StepError> {
         let Login { user, password } = self.config.options.current_login(&self.config.servers()).await?;
         if user.is_none() && password.is_none() {
@@ -182,16 +196,20 @@ impl ZooKeeperEnsemble {
         let previous = lock(&self.previous).clone();
         let search = HostSearch {
             previous: previous.as_ref(),
+            // How long one probe may be silent before the next address is probed as well.
             stagger: hedge_delay(search_timeout),
-            // Each probe has its own timeout, which ends before this one. So the error can name the silent members.
+            // The timeout of the whole search is longer than that of one probe. The probes of silent members thus fail
+            // first, and their errors name those members.
             timeout: search_timeout.saturating_mul(2),
             ..HostSearch::of(&self.config.members)
         };
         search.run(|member| self.probe(member, search_timeout).boxed()).await
     }
 
-    /// Probes one member. Returns that member and the tick. Unless the URL states the tick, it is taken to be half of
-    /// the member's shortest session timeout, as in ZooKeeper's default settings.
+    /// Probes one member, and returns it with the tick.
+    ///
+    /// ZooKeeper does not report its tick, but by default its shortest session timeout is two ticks. So the tick is
+    /// taken to be half of the timeout that the probe was granted, unless the URL states it.
     async fn probe(&self, member: HostAddress, search_timeout: Duration) -> Result<(HostAddress, Duration), StepError> {
         let ask = async {
             let mut was_closed = false;
@@ -201,8 +219,8 @@ impl ZooKeeperEnsemble {
                     Ok(Some(shortest)) => return Ok(shortest),
                     // The member was so slow that the probe's session expired before it was confirmed. Probe again.
                     Ok(None) => {}
-                    // An overloaded member may also just close the connection when the probe's short session expires.
-                    // Retry that once.
+                    // An overloaded member may instead close the connection when the probe's session expires. A member
+                    // that is unusable may close it too, so retry only once.
                     Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && !was_closed => was_closed = true,
                     Err(error) => return Err(error),
                 }
@@ -223,7 +241,10 @@ impl ZooKeeperEnsemble {
     }
 }
 
-/// Fails if the granted session timeout has too few ticks to prove the session with heartbeats (`liveness.rs`).
+/// Fails if the session timeout that the server has granted is shorter than `REQUIRED_TICKS`.
+///
+/// The latest proof of a session can be two ticks old (`liveness.rs`). So short a session would then leave no time to
+/// switch to another member.
 fn check_timeout(granted: Duration, tick: Duration) -> Result<(), StepError> {
     if granted >= tick * REQUIRED_TICKS {
         return Ok(());

@@ -1,16 +1,20 @@
 //! A *mirror*: a local copy of a ZooKeeper node's long list of children, which all of a session's callers share.
 //!
-//! Without it, each waiter in a long queue would list all children, and the traffic would grow with the square of the
-//! queue's length. With it, the session lists them once, and keeps the copy current with a recursive watch. That watch
-//! reports each child that is created or deleted.
+//! Each entry of a name is a child of that name's node, the *parent*. Without a mirror, each waiter in a long queue
+//! would list all children, and the traffic would grow with the square of the queue's length. With it, the session
+//! lists them once, and keeps the copy current with a recursive watch. That watch reports an *event* for each child
+//! that is created or deleted.
 //!
-//! A read must still be as fresh as a listing would be. The parent's `Stat` (its metadata) has the field `cversion`,
-//! which counts the same changes as the watch reports. And ZooKeeper delivers an event before any reply that shows its
-//! effect. So a caller reads only the `Stat`, and applies as many events as `cversion` has risen. The mirror then has
-//! exactly what a listing would have returned.
+//! A read from the mirror must be as fresh as a listing would be. Two facts make that possible:
 //!
-//! Two more fields of a `Stat` are ids of transactions, which only rise. `czxid` is that of the node's creation, and
-//! `pzxid` that of the last change of its children.
+//! - The parent's `Stat` (its metadata) has the field `cversion`, which rises by one for each such event.
+//! - ZooKeeper delivers an event before any reply that shows its effect.
+//!
+//! So a caller fetches only the `Stat`. If `cversion` has risen by 3 since the mirror's last update, it applies the
+//! next 3 events, which must have arrived already. The mirror then has exactly what a listing would have returned.
+//!
+//! This file uses two more fields of a `Stat`. Both are ids of transactions, which only rise. `czxid` is that of the
+//! node's creation, and `pzxid` that of the last change of its children.
 
 use std::mem::take;
 use std::sync::{Arc, Mutex, Weak};
@@ -32,7 +36,7 @@ use crate::base::task;
 /// use.
 const MIRROR_IDLE_TIME: Duration = Duration::from_secs(2);
 
-/// Parses the name of a child, if it is an entry.
+/// Parses the name of a child into an entry. Returns `None` for a child that is no entry.
 pub(super) type ChildParser<'a> = &'a (dyn Fn(&str) -> Option<Entry> + Sync);
 
 /// The children of one node.
@@ -59,7 +63,7 @@ type LongLists = Mutex<HashMap<String, LongList>>;
 /// The mirrors of one session, by the path of the parent.
 pub(super) struct ChildMirrors {
     lists: Arc<LongLists>,
-    /// The flag of the session's latest connection.
+    /// The flag that is set when the session's latest connection closes. Each new mirror gets a clone of it.
     closed: Mutex<ClosedFlag>,
 }
 
@@ -102,6 +106,7 @@ impl ChildMirrors {
         read: impl FnOnce(&ChildMirror) -> Option<T>,
     ) -> DriverResult<Option<T>> {
         let mirror = lock(&self.lists).get_mut(path).map(|list| {
+            // Only a list that is still long counts as used. So the mirror of a queue that has become short expires.
             list.is_recent |= usize::try_from(stat.num_children).is_ok_and(|children| children > SHORT_QUEUE);
             Arc::clone(&list.mirror)
         });
@@ -158,7 +163,9 @@ impl ChildMirror {
             watcher,
             closed,
         };
-        // The listing already includes the changes since the watch began. Applying their events only consumes them.
+        // Children may have changed between `stat` and the listing. The listing already shows those changes, but their
+        // events are still queued, and would be miscounted later. So apply them here, which leaves `children` as
+        // listed.
         Ok(mirror.advance(path, &listed, parse))
     }
 
@@ -174,9 +181,9 @@ impl ChildMirror {
             return Some(self);
         }
         let mut changes = stat.cversion.wrapping_sub(self.stat.cversion);
-        // The sequence number of the next child, which is the number of children ever created. `cversion` counts
-        // creations plus deletions, and `num_children` is creations minus deletions, so their sum is twice the
-        // creations.
+        // ZooKeeper numbers each new child by how many children were created before it, and that number is an entry's
+        // `position`. Compute the next one, to detect missed events below. `cversion` is creations plus deletions, and
+        // `num_children` is creations minus deletions, so their sum is twice the creations.
         let mut next_number = i64::from(self.stat.cversion.wrapping_add(self.stat.num_children).cast_unsigned() / 2);
         while changes > 0 {
             // The events have arrived before the reply with `stat`. So one that is not ready now is missing.
@@ -201,6 +208,7 @@ impl ChildMirror {
             changes -= 1;
         }
         self.stat = *stat;
+        // As a last check for missed events, the mirror must have as many children as the server reports.
         (usize::try_from(stat.num_children) == Ok(self.children.len())).then_some(self)
     }
 }

@@ -1,16 +1,19 @@
 //! Builds and parses the names of ZooKeeper nodes. Each object has a node, and its entries are nodes below that one.
 //!
-//! An entry is named `_c_<owner id>~<serial>~<role>-<marker><number>`:
+//! An entry is named `_c_<owner id>~<serial>~<role>-<marker><number>`. That of a mutex ends in
+//! `~mutex-lock-0000000007`, for example. The form follows Curator, the usual Java client, so that both libraries can
+//! share a queue.
 //!
+//! - The *serial* is a session's id and a counter. The server's numbers restart when an empty parent is deleted, so
+//!   without the serial, a later entry of the same owner id could get the path of an earlier one.
+//! - The *role* says what the entry stands for: a mutex, a reader, a permit and so on.
+//! - The *marker*, such as `lock-`, is what Curator writes for that role. Curator orders nodes by what follows the
+//!   marker, and ignores what precedes it.
 //! - The *number* is the sequence number that the server appends. It is the entry's position in the queue.
-//! - The *marker*, such as `lock-`, is the one that Curator, the usual Java client, uses for the entry's *role*: mutex,
-//!   reader, permit and so on. Curator orders nodes by what follows the marker and ignores the rest, so it queues
-//!   correctly with Lockkeeper's entries.
-//! - The *serial* is a session's id and a counter. It keeps paths unique, because the sequence numbers restart when an
-//!   empty parent is deleted.
 //!
-//! A semaphore's entries lie one level deeper, in two *folders*: one for the permits, and one for the *applicants*, the
-//! callers that wait for permits. In place of a role, the name of an applicant has the number of permits that it wants.
+//! A semaphore's entries lie one level deeper, under two nodes that are called *folders*. One has the permits. The
+//! other has the *applicants*, the callers that wait for permits. In place of a role, the name of an applicant has the
+//! number of permits that it wants.
 
 use crate::backend::session::path::{escape, unescape};
 use crate::backend::session::snapshot::{Entry, Role};
@@ -23,24 +26,29 @@ pub(super) const APPLICANTS: &str = "locks";
 /// The parent of a semaphore's permits.
 pub(super) const PERMITS: &str = "leases";
 
-/// The node of the record.
+/// The child of an object's node that stores its record.
 pub(super) const RECORD: &str = "lockkeeper_record";
 
-/// The start of the name of the *stamp*, a sibling of the record that gets a new name with each write.
+/// The start of the name of the *stamp*, a sibling of the record that gets a new name with each write of the record.
 ///
-/// A compare-and-set of the record checks that the stamp which it has read still exists, which shows that no other
-/// client has written since. It cannot use the record's own version, which restarts when the node is created again. And
-/// a transaction cannot compare a zxid, ZooKeeper's global transaction id.
+/// A client that writes the record must be sure that no other has written since its read. So its transaction checks
+/// that the stamp which it has read still exists. ZooKeeper's own numbers cannot show this:
+///
+/// - The record's version restarts when the node is deleted and created again.
+/// - The zxid, the global id of the last write, cannot be checked by a transaction.
 pub(super) const STAMP: &str = "lockkeeper_stamp-";
 
-/// The highest sequence number. Once a parent's counter has reached it, new nodes get this number again or a negative
-/// one. Such entries are ordered by their creation instead (see `NodeTree::complete`).
+/// The highest sequence number, because a parent's counter has 32 bits.
+///
+/// Once the counter has reached it, new nodes get this number again or a negative one. `parse` gives all of them this
+/// position, and `NodeTree::complete` then orders them by their creation.
 pub(super) const LAST_NUMBER: i64 = i32::MAX as i64;
 
 const LOCK_MARKER: &str = "lock-";
 
-/// The markers that Curator and the Python client kazoo put before the number. Lockkeeper writes the first one of each
-/// role.
+/// The markers that Curator and the Python client kazoo put before the number.
+///
+/// If a role has several, Lockkeeper recognizes all, and writes the one that is listed first.
 const FOREIGN_MARKERS: [(&str, Role); 7] = [
     (LOCK_MARKER, Role::Mutex),
     ("latch-", Role::Candidate),
@@ -60,10 +68,13 @@ pub(super) const fn folder_of(role: Role) -> Option<&'static str> {
     }
 }
 
-/// The name of a new node. The server appends the number, unless the entry has a position.
+/// The name of a new node.
 ///
-/// `uses_selector` gives a candidate the marker of Curator's `LeaderSelector`, instead of that of its `LeaderLatch`.
-/// Those are Curator's two recipes for elections.
+/// It normally ends with the marker, and the server appends the number. If the entry must take a given position, as a
+/// writer takes that of the reader in an upgrade, the name already includes that number.
+///
+/// Curator has two kinds of election, with different markers. A candidate gets that of `LeaderSelector` if
+/// `uses_selector` is set, and otherwise that of `LeaderLatch`.
 pub(super) fn name_of(entry: &NewEntry, serial: &str, uses_selector: bool) -> String {
     let word = match entry.role {
         Role::Applicant(permits) => permits.to_string(),
@@ -78,11 +89,13 @@ pub(super) fn name_of(entry: &NewEntry, serial: &str, uses_selector: bool) -> St
     format!("_c_{}~{serial}~{word}-{marker}{number}", escape(entry.owner.as_str()))
 }
 
-/// Parses a child of `parent`, which is a name's node or one of its folders. Returns `None` if it is no entry.
+/// Parses the name of the node `child` under the path `parent`. Returns `None` if that node is no entry.
+///
+/// `folder` is set if `parent` is a folder of a semaphore, and `None` if it is the object's own node.
 pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, uses_selector: bool) -> Option<Entry> {
     let stem = child.trim_end_matches(|character: char| character.is_ascii_digit());
     let digits = &child[stem.len()..];
-    // The server pads the number to ten characters, of which one may be a minus sign.
+    // The server pads the number to ten characters. One may be a minus sign, so there are at least nine digits.
     let number: i64 = digits.parse().ok().filter(|_| digits.len() >= 9)?;
     // A minus sign between the marker and the digits means that the parent's counter has overflowed.
     let ((head, marked), position) = match strip_marker(stem) {
@@ -101,7 +114,8 @@ pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, uses_select
         };
         (Owner::from_text(child), role)
     });
-    // A node in the wrong folder for its role is no entry. The fields that are `None` cannot be read from a name.
+    // A node in the wrong folder for its role is no entry. A node's name does not contain the fields that are `None`
+    // here.
     (folder_of(role) == folder).then(|| Entry {
         held_for: None,
         key: [parent, child].join("/"),

@@ -3,15 +3,18 @@
 //!
 //! The probe opens a session with the shortest possible timeout, and closes it again. That serves three purposes:
 //!
-//! - It estimates the *tick*, the servers' `tickTime`, which ZooKeeper does not report. By default the shortest session
-//!   timeout is two ticks.
-//! - It shows that the member is running and has a leader. A frozen member must never be asked to resume a session.
-//!   When it wakes up, it would take the session back from the member that has it by then. It could then apply a
-//!   delayed write, after the client has concluded that this write can no longer take effect.
+//! - It estimates the *tick*, the servers' `tickTime`. The keeper needs the tick to space its heartbeats, but ZooKeeper
+//!   does not report it. By default the shortest session timeout is two ticks.
+//! - It shows that the member is running and has a leader.
 //! - It finds out why a member is unusable, for the error message.
 //!
-//! The probe writes its two messages by hand. The driver (the crate `zookeeper-client`) would hide connection errors,
-//! and would derive its own timeouts from the tiny session timeout.
+//! The second purpose matters for safety. Suppose that the client asked a frozen member A to resume the real session,
+//! got no reply, and resumed it on member B. When A wakes up, it would process the old request, and take the session
+//! back from B. A could then apply a delayed write, although the client has concluded that this write can never take
+//! effect. So only a member that has just passed the probe is asked.
+//!
+//! The probe encodes its two requests, connect and `closeSession`, by hand. The client library (the crate
+//! `zookeeper-client`) would hide connection errors, and would derive its own timeouts from the tiny session timeout.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -21,10 +24,11 @@ use tokio::time::timeout;
 
 use crate::base::timeouts::NO_REPLY_AFTER;
 
+/// The length of a session's password, with which a client resumes the session. It is all zeros for a new session.
 const PASSWORD_BYTES: u32 = 16;
 
-/// The length of a connect request: version, last zxid (transaction id), timeout, session id, password and read-only
-/// flag.
+/// The length of a connect request in bytes. Its fields are the protocol version, the last zxid (transaction id) that
+/// the client has seen, the timeout, the session id, the password with its length, and the read-only flag.
 const REQUEST_BYTES: u32 = 4 + 8 + 4 + 8 + (4 + PASSWORD_BYTES) + 1;
 
 /// The reply has the same fields except the zxid.
@@ -41,7 +45,7 @@ const CLOSE_SESSION: [i32; 3] = [8, 1, -11];
 
 /// Returns the shortest session timeout that the member grants.
 ///
-/// Returns `None` if the member was so overloaded that the probe's session expired before it was confirmed.
+/// Returns `None` if the member was so overloaded that the probe's short session expired before the member could reply.
 pub(super) async fn shortest_timeout(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> io::Result<Option<Duration>> {
@@ -70,8 +74,8 @@ pub(super) async fn shortest_timeout(
         ));
     }
     stream.read_exact(&mut reply).await?;
-    // The timeout follows the four bytes of the version. Zero means that the member has granted no session, which is
-    // reported like a closed connection.
+    // The timeout follows the four bytes of the protocol version. Zero means that the member has granted no session.
+    // That is reported as `UnexpectedEof`, as if the member had closed the connection.
     let granted_ms = (&reply[4..]).read_u32().await?;
     if granted_ms == 0 {
         return Err(ErrorKind::UnexpectedEof.into());

@@ -1,18 +1,29 @@
 //! Reads the nodes of a name from ZooKeeper, and builds a snapshot from them.
 //!
-//! For a lock, one listing of the name's children is enough, because each child's name has its owner id, role and
-//! position (`node.rs`). Other objects have *folders*: the parents of a semaphore's permits and applicants, and the
-//! record. (An *applicant* is a caller that waits for permits.) The folders are read together with the name's node, in
-//! one atomic request. A long list of children comes from a *mirror*, a local copy that a watch keeps current
-//! (`mirror.rs`).
+//! Each name has a node. For a lock, the entries are the children of that node. One listing of them is enough, because
+//! each child's name has its owner id, role and position (`node.rs`).
 //!
-//! A member (server) serves reads from its own state, which may lag. A read that must be fresh is preceded by an
-//! `empty_write`, a write that changes nothing. The member runs the read only after that write, and thus after all
-//! earlier ones.
+//! Other objects have up to three special children, which this file calls *folders*:
 //!
-//! A *zxid* is the id of a ZooKeeper transaction. A node's `czxid`, `mzxid` and `pzxid` are those of its creation, of
-//! its last write, and of the last change of its children. In that order, they serve as fencing tokens, as versions of
-//! records, and as a snapshot's *revision*, a number that rises with each change.
+//! - the parent of a semaphore's permits;
+//! - the parent of its *applicants*, the callers that wait for permits;
+//! - the node with the name's record, although it has no children.
+//!
+//! The folders are read together with the name's node, in one atomic request.
+//!
+//! If a node has many children, they are not listed for each read. They come from a *mirror*, a local copy that a watch
+//! keeps current (`mirror.rs`).
+//!
+//! A *member* is one ZooKeeper server. It serves reads from its own state, which may lag. A read that must be fresh is
+//! preceded by an `empty_write`, a write that changes nothing. The member runs the read only after that write, and thus
+//! after all earlier ones.
+//!
+//! A *zxid* is the id of a ZooKeeper transaction, and rises with each one. A node's metadata, its `Stat`, has three:
+//!
+//! - `czxid` is that of the node's creation. An entry's fencing token comes from it.
+//! - `mzxid` is that of the node's last write. It serves as the version of a record.
+//! - `pzxid` is that of the last change of its children. The highest `pzxid` of a name's node and folders is the
+//!   snapshot's *revision*, a number that rises with each change.
 
 use std::time::Duration;
 
@@ -73,12 +84,12 @@ pub(super) async fn read_nodes(
     paths.iter().map(next).collect()
 }
 
-/// The revision of the snapshot that a listing of this name's node would return.
+/// The revision that a snapshot of this name would have. A watch uses it to notice a change since an earlier snapshot.
 pub(super) async fn revision_of(client: &Client, path: String) -> DriverResult<u64> {
     // Only the nodes' metadata is needed, so no children are listed.
     let found = read_nodes(client, &with_folders(path), |_| false).await?;
-    // `pzxid` also works for the record. It has no children, so its `pzxid` is its creation, and each write creates it
-    // anew.
+    // A snapshot uses the record's `mzxid`, but its `pzxid` is the same number. A node without children keeps the
+    // `pzxid` of its creation, and each write of the record deletes the node and creates it again.
     let revisions = found.iter().flatten().map(|node| node.stat.pzxid.cast_unsigned());
     Ok(revisions.max().unwrap_or(0))
 }
@@ -107,9 +118,13 @@ impl NodeTree {
         folders_of(path).iter().any(|folder| self.is_known(folder))
     }
 
-    /// Reads a name's record and entries, in the state that this member has. `complete` must then order the entries.
+    /// Reads a name's record and entries, as the connected member has them. `complete` must then order the entries.
     ///
-    /// It tries the cheapest way first: the mirror, then a plain listing, and last the read of all folders.
+    /// It takes the cheapest of three ways that works:
+    ///
+    /// 1. For a name with many children and no folders, it reads the mirror.
+    /// 2. For any other name that had no folders at its last read, it lists the children.
+    /// 3. If the name had folders, or that listing shows one, it reads the name's node and all folders at once.
     ///
     /// With `excerpt_for`, the snapshot may be an *excerpt*: only the few entries that decide whether this owner id
     /// holds the lock, and which entry it waits for.
@@ -139,6 +154,7 @@ impl NodeTree {
                 self.add_children(&mut snapshot, &path, &children, &stat);
                 return Ok(snapshot);
             }
+            // The listing has shown a folder, so a second request is needed.
             self.count_round_trip();
         }
         let paths = with_folders(path);
@@ -212,9 +228,12 @@ impl NodeTree {
 
     /// Completes a snapshot from `list`, and sorts its entries.
     ///
-    /// It first reads the nodes whose names do not say enough: the marks of jobs, for their expiry, and entries with an
-    /// overflowed number, for their order. It also reads those for which `is_wanted` returns true, for their token,
-    /// session and text.
+    /// The listing gave only the names of the entries' nodes. So this function first reads some of the nodes
+    /// themselves:
+    ///
+    /// - the mark of a job, which is stored as an entry, to learn when it expires;
+    /// - each entry whose sequence number has overflowed (`LAST_NUMBER`), to learn when it was created;
+    /// - each entry for whose path `is_wanted` returns true, to learn its token, session and text.
     pub(super) async fn complete(
         &self,
         client: &Client,
@@ -232,10 +251,11 @@ impl NodeTree {
         }
         let clock = OnceCell::new();
         for (found, entry) in join_all(reads).await {
-            // An entry that has gone since the listing stays in the snapshot. A read hold that became a write hold, or
-            // the reverse, may have replaced it with a new entry that the listing lacks. Without either entry the lock
-            // would look free.
+            // An entry that was deleted since the listing stays in the snapshot. Suppose that a reader has just become
+            // the writer, which replaces its entry with a new one. The listing lacks the new entry, so without the old
+            // one the lock would look free.
             let Some((data, stat)) = if_present(found)? else {
+                // A deleted mark counts as expired.
                 entry.time_left = (entry.role == Role::Mark).then_some(Duration::ZERO);
                 continue;
             };
@@ -246,8 +266,8 @@ impl NodeTree {
                 let end = since_epoch(stat.ctime.saturating_add(text.parse().unwrap_or(0)).saturating_add(1));
                 entry.time_left = Some(match clock.get_or_try_init(|| self.leader_time(client)).await? {
                     Some(now) => end.saturating_sub(*now),
-                    // Without the leader's clock, estimate with the local one. That clock may be wrong, so it must
-                    // never expire the mark.
+                    // The client may not read the leader's clock, so estimate with the local one. That clock may be
+                    // wrong, and must never expire the mark. So at least one second is always left.
                     None => end.saturating_sub(unix_time()).max(Duration::from_secs(1)),
                 });
             }
@@ -263,7 +283,7 @@ impl NodeTree {
         Ok(())
     }
 
-    /// Reads the leader's clock, as the time since the Unix epoch.
+    /// Reads the clock of ZooKeeper's leader, which sets the timestamps of all nodes, as the time since the Unix epoch.
     ///
     /// ZooKeeper has no request for that. So one transaction creates, writes and deletes a node, and the reply has the
     /// time of that write. Returns `None` if the client may not create the node.
@@ -286,6 +306,7 @@ impl NodeTree {
     /// Reads a name with the token, the session and the text of every entry.
     pub(super) async fn inspect(&self, client: &Client, name: &Name) -> DriverResult<Snapshot> {
         self.count_round_trip();
+        // This sends the write at once, without an `await`. So the listing follows it in the same round trip.
         let caught_up = empty_write(client);
         let excerpt_for = None;
         let mut snapshot = self.list(client, name, excerpt_for).await?;
@@ -303,7 +324,7 @@ impl NodeTree {
             let name = unescape(parent.strip_prefix(&self.root)?.split('/').nth(1)?)?;
             Some((Name::new(&name).ok()?, self.entry(parent, child)?))
         };
-        // `size` tracks the total length of the session's paths, and owns the request that lists them.
+        // The request belongs to `size`, which also needs this list, to track the total length of the session's paths.
         Ok(self.size.list(client).await?.iter().filter_map(parse).collect())
     }
 

@@ -2,7 +2,10 @@
 //!
 //! A session has one connection at a time. When that fails, the next call resumes the session on a new connection,
 //! usually to another member (server). The requests themselves are built by the session's `NodeTree`, in `read.rs` and
-//! `write.rs`.
+//! `write.rs`. They are sent through the `Client` of the `zookeeper_client` crate, called *the driver* here.
+//!
+//! Each name is a node, and its entries are nodes below it. Such a parent node is a *container*. The servers delete
+//! empty containers, but too slowly for a busy keeper, so the session also deletes those that it has emptied.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -37,8 +40,8 @@ pub(super) struct ZooKeeperSession {
     /// Why and when reconnecting last failed. The mutex is locked during each attempt to reconnect, so only one runs at
     /// a time.
     last_failure: tokio::sync::Mutex<Option<(StepError, Instant)>>,
-    /// Locked while empty *containers*, the parent nodes of entries, are being deleted, so that the session does not
-    /// close in the middle of that.
+    /// Locked while empty containers are being deleted. `close` waits for it, so that the session does not end in the
+    /// middle of a deletion.
     deleting_containers: tokio::sync::Mutex<()>,
 }
 
@@ -70,19 +73,20 @@ impl ZooKeeperSession {
         Ok(session)
     }
 
-    /// Deletes the parent nodes that have been empty for `idle` (see `containers.rs`). After a failure, they are left
-    /// for the servers to delete.
+    /// Deletes the containers that have been empty for `idle` (see `containers.rs`). After a failure, they are left for
+    /// the servers to delete.
     async fn delete_containers(&self, idle: Duration) {
         let _deleting = self.deleting_containers.lock().await;
-        // Use the latest connection even if it has closed. Reconnecting would keep a session alive that the engine has
-        // given up.
+        // Use the latest connection even if it has closed, in which case the deletions fail. Reconnecting would restart
+        // the session's timeout. If the engine has given the session up as lost, its entries would then block others
+        // for longer.
         let latest = Arc::clone(&lock(&self.latest));
-        // Two passes, because a semaphore's own node becomes empty only after its *folders* are deleted: the child
-        // nodes that contain its permits and its waiters.
+        // A semaphore has two levels of containers: its own node, and below it the *folders* for its permits and its
+        // waiters. Its own node is empty only after the folders are deleted, so there are two passes.
         for _ in 0..2 {
             for paths in self.tree.take_emptied(idle).chunks(CONTAINERS_PER_REQUEST) {
-                // Skip the limit on calls in flight. If the deletions queued behind the callers, they could not keep up
-                // with them.
+                // `run_at_once` bypasses the connection's limit on calls in flight. If the deletions queued behind the
+                // lock calls, those would leave empty containers faster than they are deleted.
                 let delete = async |client: Arc<Client>| self.tree.delete_containers(&client, paths).await;
                 drop(latest.run_at_once(delete).await);
             }
@@ -107,7 +111,8 @@ impl ZooKeeperSession {
                 .await)
                 .map_err(|error| StepError::none(error.cause))
                 .inspect_err(|error| *last_failure = Some((error.clone(), Instant::now())))?;
-            // The mirrors, local copies of long lists of children, depend on watches of one connection.
+            // A *mirror* is a local copy of a node's long list of children, which a watch keeps current. A watch
+            // belongs to one connection, so later mirrors must be tied to the new one.
             self.tree.mirrors.move_to(Arc::clone(&connection.closed));
             *lock(&self.latest) = Arc::new(connection);
         }
@@ -138,7 +143,7 @@ impl NameAccess for ZooKeeperSession {
     }
 
     fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
-        // Without entries, the watch covers the whole name.
+        // With an empty list of entries, `watch` reports any change under the name.
         self.watch(seen, Vec::new())
     }
 
@@ -178,8 +183,9 @@ impl Session for ZooKeeperSession {
 
     fn commit<'a>(&'a self, changes: &'a [NameChange]) -> SessionFuture<'a, Committed> {
         Box::pin(async move {
-            // The tree keeps `effect` up to date with whether it may have written. That is more exact than the error's
-            // own effect, because a commit also sends reads, and a failed read changes nothing.
+            // A commit sends reads as well as its write, and the error of a request does not say how far the commit had
+            // got. For example, after a lost reply to a read before the write, nothing has changed. So `tree.commit`
+            // notes in `effect` whether it may have written, and that replaces the error's own effect.
             let mut effect = Effect::None;
             let so_far = &mut effect;
             let result = self
@@ -191,8 +197,11 @@ impl Session for ZooKeeperSession {
 
     /// Makes sure that no unanswered request of this session can still take effect.
     ///
-    /// One write is enough for that. An unanswered request is either ordered before this write, or it came through an
-    /// older connection, and the leader refuses it because the session has moved to a new connection.
+    /// One write that changes nothing is enough, because an unanswered request was sent in one of two ways:
+    ///
+    /// - On the current connection. ZooKeeper keeps the order there, so the request runs before this write.
+    /// - On an older connection. Unless it has run already, the leader refuses it, because the session has moved to a
+    ///   new connection.
     fn settle(&self) -> SessionFuture<'_, ()> {
         self.tree.count_round_trip();
         self.run(async |client| empty_write(&client).await).boxed()
@@ -217,7 +226,8 @@ impl Session for ZooKeeperSession {
         .boxed()
     }
 
-    /// How many names a listing would return, which is the number of children of the root.
+    /// How many names a listing would return in its one reply. It reads only the number of children of the keeper's
+    /// root node, without listing them.
     fn count_unpaged(&self) -> SessionFuture<'_, usize> {
         self.tree.count_round_trip();
         self.run(async move |client| {
@@ -227,6 +237,8 @@ impl Session for ZooKeeperSession {
         .boxed()
     }
 
+    /// Deletes the empty containers of a name: a semaphore's folders if it has any, and then the name's own node.
+    /// Returns whether any was deleted.
     fn delete_empty_parents<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool> {
         self.run(async move |client| {
             let path = self.tree.path_of(name);
@@ -263,8 +275,8 @@ impl Session for ZooKeeperSession {
 }
 
 impl Drop for ZooKeeperSession {
-    /// Closes the connection explicitly. Watches may still refer to it, and the driver's pings would keep the session
-    /// alive.
+    /// Closes the connection explicitly, because a pending watch may still own a reference to it. The driver pings the
+    /// server on an open connection, and would so keep the session and its entries alive.
     fn drop(&mut self) {
         lock(&self.latest).close();
     }

@@ -1,9 +1,10 @@
 //! Limits the total length of a ZooKeeper session's node paths, because a session that is too large can crash the
 //! servers.
 //!
-//! The leader ends a session with one transaction that lists the paths of all its ephemeral nodes, those that end with
-//! it. If that transaction exceeds 2 MiB, the servers cannot read it back, and stop for good (ZOOKEEPER-4306). So the
-//! client counts those bytes, and rejects a write that would exceed its limit.
+//! Each entry is an *ephemeral node*, which the servers delete when its session ends. ZooKeeper's leader does that with
+//! one transaction that lists the paths of all those nodes. If the transaction exceeds 2 MiB, the servers cannot read
+//! it back, and stop for good (ZOOKEEPER-4306). So the client counts the bytes of the paths, and rejects a write that
+//! would take them past `MAX_SESSION_BYTES`.
 //!
 //! The count must never be too low. A node therefore counts from before its request is sent, until a reply proves that
 //! it is gone. The count may thus be too high, for example after a lost reply. When it reaches the limit, the client
@@ -18,12 +19,16 @@ use zookeeper_client::{Client, Error as DriverError};
 use super::error::{DriverResult, SESSION_FULL};
 use crate::base::lock;
 
-/// The limit for all paths of a session together. It is below the default of `jute.maxbuffer`, the servers' size limit
-/// for a message, even without the extra room that they add to it.
+/// The limit for all paths of a session together.
+///
+/// The servers' size limit for a message, `jute.maxbuffer`, is about 1 MiB by default. They allow as much again when
+/// they read a transaction, which gives the 2 MiB above. This limit does not rely on that extra room.
 const MAX_SESSION_BYTES: usize = 1_000_000;
 
-/// Keeps a full session from making a recount for every rejected write. The next recount needs this much time, or this
-/// many added bytes, since the last one.
+/// What must have happened since the last recount before a full session makes another one.
+///
+/// Either this much time has passed, or this many bytes were added. Otherwise every rejected write would list all nodes
+/// again.
 const RECOUNT_AFTER: (Duration, usize) = (Duration::from_secs(1), MAX_SESSION_BYTES / 8);
 
 /// The bytes that a path takes in the closing transaction: a length field, the path, and the ten digits that the server
@@ -32,10 +37,11 @@ pub(super) const fn path_bytes(path: &str, is_sequential: bool) -> usize {
     4 + path.len() + if is_sequential { 10 } else { 0 }
 }
 
+/// Counts the bytes of one session's paths.
 #[derive(Debug, Default)]
 pub(super) struct SessionSize {
     count: Mutex<ByteCount>,
-    /// When `add` last made a recount. It is locked during every recount.
+    /// When `add` last made a recount. Every recount holds this lock, so that only one runs at a time.
     last_recount: tokio::sync::Mutex<Option<Instant>>,
 }
 
@@ -52,7 +58,9 @@ struct ByteCount {
 
 /// The number of recounts that had started when a request was sent.
 ///
-/// A later recount already includes that request's result. Its bytes must then not be subtracted a second time.
+/// Suppose that a request deletes a node, and a recount starts before the reply arrives. The recount does not find the
+/// node, so the new count already lacks it. If the reply then subtracted its bytes, the count would be too low. So
+/// `subtract` does nothing if this number has changed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SizeEpoch(u64);
 
@@ -73,8 +81,10 @@ impl SessionSize {
         self.try_add(bytes).ok_or(DriverError::BadArguments(&SESSION_FULL))
     }
 
-    /// Returns the paths of the session's nodes. This is also a recount, because servers that were restored from a
-    /// backup may have nodes that the count lacks.
+    /// Returns the paths of the session's nodes, and corrects the count from them.
+    ///
+    /// The correction matters if the servers were restored from a backup. They may then have nodes again that the
+    /// client has deleted and subtracted.
     pub(super) async fn list(&self, client: &Client) -> DriverResult<Vec<String>> {
         let _one_at_a_time = self.last_recount.lock().await;
         self.recount(client).await
@@ -105,8 +115,9 @@ impl SessionSize {
 
     /// Asks the server for the session's nodes, and corrects the count.
     ///
-    /// The reply reflects all earlier requests. Those on this connection run in order, and a connection is used only
-    /// after the requests of older connections have run or can no longer run.
+    /// The reply includes the results of all requests that were sent earlier. The server runs the requests of one
+    /// connection in order. And after a reconnect, the client uses the new connection only once the requests of the old
+    /// one have run, or can never run.
     async fn recount(&self, client: &Client) -> DriverResult<Vec<String>> {
         {
             let mut count = lock(&self.count);

@@ -1,8 +1,13 @@
 //! `NodeTree`: what one ZooKeeper session knows about the nodes below the URL's path, the *root*.
 //!
-//! It maps names to paths, has the ACL for new nodes, and remembers which parent nodes probably exist. A write must
-//! create a missing parent in the same transaction, so without that guess it would first have to ask whether the parent
-//! exists. `read.rs`, `write.rs` and `containers.rs` add the methods that send requests.
+//! Each name has a node below the root, which is the *parent* of that name's entries. `NodeTree` maps names to those
+//! paths, and has the ACL for new nodes.
+//!
+//! It also remembers which parents probably exist. A parent is deleted when it has been empty for a while, and a write
+//! must then create it again in the same transaction. Without a guess, each write would first have to ask whether the
+//! parent exists.
+//!
+//! `read.rs`, `write.rs` and `containers.rs` add the methods that send requests.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -28,21 +33,26 @@ const MAX_KNOWN_PATHS: usize = 16_384;
 pub(super) struct NodeTree {
     /// The URL's path, without a trailing slash. It may be empty.
     pub(super) root: String,
-    /// Whether elections are shared with the `LeaderSelector` of Curator, the Java client, instead of its
-    /// `LeaderLatch`.
+    /// Which election of Curator, the Java client, Lockkeeper's candidates can join: `LeaderSelector` if this is set,
+    /// and otherwise `LeaderLatch`.
     pub(super) uses_selector: bool,
-    /// The total length of the paths of the session's nodes, which must stay below a limit.
+    /// The total length of the paths of the session's nodes. It is limited, because the servers end a session with one
+    /// transaction that lists all these paths, and crash if that is too large.
     pub(super) size: SessionSize,
-    /// Local copies of long lists of children.
+    /// Local copies of long queues, so that not every waiter has to list all children of the parent.
     pub(super) mirrors: ChildMirrors,
-    /// The parents that may be empty, and when the session last deleted a child of each.
+    /// The parents that may be empty, and when the session last deleted a child of each. The servers delete empty
+    /// parents too slowly, so the keeper deletes these itself (`containers.rs`).
     pub(super) emptied: Mutex<HashMap<String, Instant>>,
     /// The ACL of every new node.
     acl: Vec<Acl>,
-    /// The parents that existed when they were last read. A wrong guess costs one round trip.
+    /// The parents that existed when they were last read. One may be gone by now, which costs a write one more round
+    /// trip.
     known_paths: Mutex<HashSet<String>>,
-    /// The session's id. It starts the *serial* in the name of each new node, which makes that name unique among all
-    /// sessions.
+    /// The start of each *serial*: the session's id and a dot.
+    ///
+    /// A serial is this prefix and a counter. The name of each new entry contains one, so no two entries ever get the
+    /// same path, even in different sessions.
     serial_prefix: String,
     next_serial: AtomicU64,
     round_trips: Arc<AtomicU64>,
@@ -58,8 +68,10 @@ impl NodeTree {
         let has_login = config.options.login.user.is_some() || config.options.credentials.is_some();
         let own = if has_login { AuthId::authed() } else { AuthId::anyone() };
         let mut acl = found.map(|(acl, _)| acl).unwrap_or_default();
-        // The server hides password hashes from a user without the ADMIN permission. It shows `x` in their place. A
-        // copy of such an ACL entry matches no user, so add an entry for the logged-in user.
+        // New nodes get an ACL entry with all rights for this client in two cases:
+        // - The root does not exist, so there is no ACL to copy.
+        // - The copy may lock this user out. To a user without the ADMIN permission, the server shows `x` in place of
+        //   each password hash, and a copy of such an ACL entry matches no user.
         let is_hidden = |entry: &Acl| entry.scheme() == "digest" && entry.id().ends_with(":x");
         if acl.is_empty() || (has_login && acl.iter().any(is_hidden)) {
             acl.push(Acl::new(Permission::ALL, own));

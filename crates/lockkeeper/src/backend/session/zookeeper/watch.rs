@@ -1,7 +1,10 @@
 //! Implements watches on ZooKeeper. All watches fail when their connection closes.
 //!
-//! A watch of particular entries sets a one-time ZooKeeper watch on each of their nodes. A watch of a whole name sets a
-//! recursive watch on the name's node, which also reports changes of all nodes below it.
+//! A name is a ZooKeeper node, and each of its entries is a node below that one. There are two kinds of watch:
+//!
+//! - A watch of particular entries sets a one-time ZooKeeper watch on each of their nodes.
+//! - A watch of a whole name sets a recursive watch on the name's node, which also reports changes of all nodes below
+//!   it.
 
 use std::sync::Arc;
 
@@ -23,11 +26,13 @@ use crate::base::task;
 use crate::engine::StepError;
 
 impl ZooKeeperConnection {
-    /// Waits for any change below a name, after the snapshot with the revision `seen`. A name's *revision* rises with
-    /// each change.
+    /// Waits until anything stored under a name has changed since the caller's last snapshot.
+    ///
+    /// `seen` is the *revision* in that snapshot: a number that rises with each change of the name.
     pub(super) async fn watch_name(&self, tree: &NodeTree, name: &Name, seen: u64) -> Result<WatchEvent, StepError> {
-        // The caller may stop polling this future. If the future had one of the limited slots for calls in flight, it
-        // would then keep that slot from other calls. `run_at_once` takes none.
+        // A connection limits its calls in flight, and `run` occupies a slot until its call ends. But the caller may
+        // keep this future without polling it, which would block that slot for other calls. So use `run_at_once`, which
+        // takes no slot.
         let watching = self.run_at_once(async |client| {
             tree.count_round_trip();
             let path = tree.path_of(name);
@@ -45,14 +50,18 @@ impl ZooKeeperConnection {
 
     /// Waits for a change of one of the entries. `entries` must not be empty.
     ///
-    /// A waiter passes the entry ahead of it, and then its own. `FirstRemoved` reports that the first was deleted while
-    /// the others still existed. After `Changed`, the caller must read the name again.
+    /// A waiter passes the entry ahead of it, and then its own, so that it also notices if its own is removed. The
+    /// result is one of these:
+    ///
+    /// - `FirstRemoved`: the first entry was deleted while the others still existed.
+    /// - `Changed`: anything else. The caller must read the name again.
     pub(super) async fn watch_entries(
         self: &Arc<Self>,
         tree: &NodeTree,
         entries: &[Entry],
     ) -> Result<WatchEvent, StepError> {
         let is_watched = |entry: &Entry| lock(&self.watched).contains_key(&entry.key);
+        // The requests for the new watches go out together, so they count as one round trip in the statistics.
         if !entries.iter().all(is_watched) {
             tree.count_round_trip();
         }
@@ -73,21 +82,23 @@ impl ZooKeeperConnection {
                 return Err(error.clone());
             }
         }
-        // If one of the other entries had been removed before the first, its state would show that by now. Events
-        // arrive in the order of their transactions, and the keeper's thread runs the watches' tasks in that order.
+        // A waiter may take `FirstRemoved` as its grant, which would be wrong if its own entry had been deleted before
+        // the first. Such a deletion would show in `states` by now: ZooKeeper delivers events in the order of their
+        // transactions, and the keeper's thread runs the watches' tasks in that order.
         let others_exist = states[1..].iter().all(|state| *state == NodeWatch::Present);
         Ok(match states[0] {
             NodeWatch::Ended(Ok(EventType::NodeDeleted)) if others_exist => WatchEvent::FirstRemoved {
-                // The revision only serves to compute tokens, and on ZooKeeper each entry has its own. The watch does
-                // not show whether other entries are still ahead.
+                // Other stores compute the new holder's fencing tokens from this revision. On ZooKeeper, an entry gets
+                // its tokens when it is added, so the value is not used.
                 revision: 0,
+                // This watch cannot tell whether further entries are ahead of the waiter's, so it promises nothing.
                 none_ahead: false,
             },
             _ => WatchEvent::Changed,
         })
     }
 
-    /// Returns the state of the shared watch on a node, and starts that watch if necessary.
+    /// Returns the state of the watch on a node, and starts that watch if necessary. All local callers share it.
     fn watch_node(self: &Arc<Self>, path: &str) -> watch::Receiver<NodeWatch> {
         let start = |path: &String| {
             let (this, path) = (Arc::clone(self), path.clone());
@@ -106,8 +117,9 @@ impl ZooKeeperConnection {
     /// Sets a watch on the node, reports that through `state`, and waits for its event. A missing node counts as
     /// deleted.
     async fn next_event(&self, path: &str, state: &watch::Sender<NodeWatch>) -> Result<EventType, StepError> {
-        // Set the watch by reading the data. With the request `exists`, the server would keep a watch even on a node
-        // that is already gone.
+        // Set the watch by reading the node's data, which sets none if the node is missing. The request `exists` would
+        // set one anyway. That watch would stay on the server and never fire, because an entry's path is never used
+        // again.
         let found = self.run(async |client| if_present(client.get_and_watch_data(path).await));
         let Some((.., watcher)) = found.await? else {
             return Ok(EventType::NodeDeleted);

@@ -1,11 +1,17 @@
-//! Commits the engine's changes on ZooKeeper, as one `multi` transaction followed by a listing of each name.
+//! Commits a transaction of `backend/session/` on ZooKeeper.
+//!
+//! The changes are sent as one `multi`, which is ZooKeeper's atomic list of operations. The caller also needs a
+//! snapshot of each name, so the `multi` is followed by a *listing*, which reads the name's child nodes.
 //!
 //! ZooKeeper runs a session's requests in order. So the listing is sent right behind the transaction, and both usually
 //! take one round trip together.
 //!
-//! The parent of an entry is a *container*, a node that is deleted some time after its last child. The servers would
-//! keep a container that never had a child, so each is created in the same transaction as its first child. The session
-//! guesses whether a parent exists (`tree.rs`). After a wrong guess the transaction fails, and is sent again.
+//! The parent of an entry is a *container*, a node that the servers delete some time after its last child. They would
+//! keep a container that never had a child, so each is created in the same transaction as its first child.
+//!
+//! A transaction fails both if it creates a parent that exists, and if it omits one that is missing. Asking first would
+//! cost a round trip, so the session guesses from what it has seen before (`tree.rs`). After a wrong guess, it sends a
+//! corrected transaction.
 
 use futures_util::future::{OptionFuture, join_all, try_join_all};
 use zookeeper_client::{
@@ -81,8 +87,11 @@ impl NodeTree {
             }
             let mut writer = self.transaction(client, &writes)?;
             let bytes = ephemeral_bytes(&writes);
-            // The total length of a session's paths is limited (`size.rs`), so count the new ones before sending.
-            // `epoch` lets `subtract` skip its correction if the total has been counted afresh meanwhile.
+            // A session whose nodes' paths are too long in total can crash the servers. So add the new paths to the
+            // session's count before sending, which fails at the limit (`size.rs`).
+            //
+            // That count is sometimes replaced by a recount from the server, and `epoch` identifies the current one.
+            // After a recount, `subtract` does nothing, so that it cannot subtract the same nodes twice.
             let epoch = self.size.add(client, bytes).await?;
             let written = writer.commit();
             *effect = Effect::Possible;
@@ -100,9 +109,8 @@ impl NodeTree {
             };
             *effect = Effect::None;
             self.size.subtract(epoch, bytes);
-            // The listing has corrected the guesses about the parents, so a transaction that failed on one is simply
-            // sent again. If an entry or the record was not as expected, a condition has failed, and the commit ends as
-            // not applied.
+            // One operation has failed, and so nothing was applied. If the cause was a wrong guess about a parent, the
+            // loop sends the transaction again. The listing has corrected the guesses by now.
             let (path, write) = writes.get(index).ok_or(DriverError::MarshallingError)?;
             let snapshots = listed?;
             match (write, error) {
@@ -111,9 +119,12 @@ impl NodeTree {
                     self.count_round_trip();
                     client.mkdir(&self.root, &self.options(CreateMode::Persistent)).await?;
                 }
+                // A wrong guess: a parent exists already, or is missing.
                 (&NEW_PARENT, DriverError::NodeExists) | (NodeWrite::Create(..), DriverError::NoNode) => {}
-                // This user may not create the parent, but the listing has shown that it exists.
+                // A wrong guess too. The user may not create the parent, but need not: the listing has found it.
                 (&NEW_PARENT, DriverError::NoAuth) if self.is_known(path) => {}
+                // An entry or the record was not as expected. So a condition has failed, and the commit ends as not
+                // applied.
                 (_, DriverError::NoNode | DriverError::NodeExists | DriverError::BadVersion) => {
                     return self.committed(client, snapshots, &[]).await;
                 }
@@ -155,12 +166,13 @@ impl NodeTree {
                 tokens.insert(path.as_str(), token_of(stat));
             }
         }
-        // True for a new node whose token was not in the reply, as on older servers. `complete` reads such nodes. One
-        // that still has no token afterwards is already gone, and is left out.
+        // Older servers do not report the token of a new node in the reply (see `token_of`). `lacks_token` identifies
+        // such a node, and `complete` below reads it to get the token. If the node still has none afterwards, it has
+        // been deleted meanwhile, and is left out of the snapshot.
         let lacks_token = |path: &str| tokens.get(path) == Some(&None);
         for snapshot in &mut snapshots {
-            // After a write, leave out the marks of jobs. The writer of a mark ignores the snapshot, and finding out
-            // when a mark expires would cost two more round trips.
+            // After a write, leave out the entries that are marks of jobs. `complete` would need two more round trips
+            // to find out when a mark expires, and the caller that has written a mark ignores the snapshot.
             snapshot
                 .entries
                 .retain(|entry| entry.role != Role::Mark || results.is_empty());
@@ -180,8 +192,10 @@ impl NodeTree {
 
     /// Adds the operations that compare and write the record. Returns false if its version is already known to differ.
     ///
-    /// The record has a *stamp*, a sibling node that gets a new name with each write (see `STAMP`). The transaction
-    /// deletes or checks the stamp that was read here, and so fails if another client has written since.
+    /// A transaction cannot compare the record's version by itself. That version is the id of the record's last write
+    /// (`mzxid`), which no operation checks. So the record has a *stamp*, a sibling node that gets a new name with each
+    /// write (see `STAMP`). This function reads the record, compares the version, and finds the stamp. The transaction
+    /// then deletes or checks that stamp, and so fails if another client has written since.
     ///
     /// `change.if_record` is `None` for no comparison, and `Some(None)` if the record must be missing. `change.record`
     /// is `None` for no write, and `Some(None)` for a deletion.
@@ -249,7 +263,9 @@ impl NodeTree {
                 parent = format!("{parent}/{folder}");
                 self.plan_parent(&parent, writes);
             }
-            // A job's mark outlives the session. An entry without a given position gets its number from the server.
+            // A job's mark outlives the session, so its node is persistent. Other entries end with the session. A
+            // node's name ends with its position in the queue, which the server appends (`Sequential`) unless the entry
+            // has a given one.
             let mode = match entry.position {
                 _ if entry.role == Role::Mark => CreateMode::Persistent,
                 Some(_) => CreateMode::Ephemeral,
@@ -282,7 +298,7 @@ impl NodeTree {
                 }
                 NodeWrite::Check => writer.add_check_version(path, ANY_VERSION),
                 NodeWrite::Delete => {
-                    // The parent may become empty, and is then deleted later.
+                    // Remember that the parent may become empty, so that this keeper deletes it later.
                     self.note_deletion(path);
                     writer.add_delete(path, None)
                 }
@@ -312,8 +328,8 @@ impl NodeTree {
         Ok(existed)
     }
 
-    /// How many bytes an entry contributes to the [size](super::size) of this session. A mark outlives the session, so
-    /// it does not count.
+    /// How many bytes an entry contributes to the [size](super::size) of this session, which is the total length of its
+    /// nodes' paths. Entries of other sessions do not count. Nor does a job's mark, which belongs to none.
     fn counted_bytes(&self, entry: &Entry) -> usize {
         let is_counted = self.has_added(entry) && entry.role != Role::Mark;
         if is_counted { path_bytes(&entry.key, false) } else { 0 }

@@ -32,6 +32,8 @@ use crate::service::waiting::recheck_after;
 impl QueueState {
     /// Puts a caller whose direct attempt was not granted at the *head*, the front of the queue.
     ///
+    /// Any callers that are already in the queue have arrived during that attempt, so this one goes before them.
+    ///
     /// # Errors
     /// [`Error::AttemptsExhausted`] if the caller allows only one attempt.
     pub(crate) fn enqueue_first(&mut self, request: &Request, since: Moment) -> Result<Arc<LocalWaiter>, Error> {
@@ -43,7 +45,10 @@ impl QueueState {
         Ok(waiter)
     }
 
-    /// Counts an attempt that found the object busy. Fails the waiter if its polling schedule allows no more attempts.
+    /// Counts an attempt that found the object busy, and fails the waiter if that was its last one.
+    ///
+    /// A caller may choose a *polling schedule*: it retries after pauses of its own choice, instead of waiting for
+    /// signals. Only such a schedule can limit the number of attempts.
     pub(crate) fn count_attempt(&mut self, waiter: &Arc<LocalWaiter>) {
         let attempts = waiter.attempts.fetch_add(1, Ordering::Relaxed) + 1;
         if let Err(error) = self.check_attempts(&waiter.request, attempts)
@@ -66,10 +71,13 @@ impl QueueState {
 
     /// Records that the object was busy for `waiter`, and sets the pause before the next attempt.
     ///
-    /// `seen` is the number of signals that had arrived before the request, and any later signal ends the pause. It is
-    /// `None` if the dispatcher had not subscribed by then. A release may then have gone unnoticed, so no pause is set,
-    /// and the dispatcher subscribes and retries at once. The exception is a head that polls on a schedule, which needs
-    /// no signals.
+    /// `seen` is the count of signals from before the request, or `None` if the dispatcher had not subscribed by then.
+    /// The pause depends on the case:
+    ///
+    /// - A head with a polling schedule needs no signals. It pauses as its schedule says.
+    /// - Otherwise, with `seen`, the pause lasts until a later signal or a timer.
+    /// - Without `seen`, a release may have gone unnoticed. There is no pause, so that the dispatcher subscribes and
+    ///   retries at once.
     pub(crate) fn found_busy(
         &mut self,
         waiter: &Arc<LocalWaiter>,
@@ -81,13 +89,14 @@ impl QueueState {
         let since = self.busy_since().unwrap_or(now);
         self.attempt_answered(now);
         self.end_grants_in_a_row();
-        // Another process has the lock, so this one need not pause for the sake of others.
+        // A process that has had the lock many times in a row pauses to let others have it. Another process has the
+        // lock now, so that count starts again.
         self.yielding.found_busy();
         let expires = busy.time_left.map(|left| now.plus(Duration::from_millis(left)));
         self.dispatcher.last_busy_reply = Some(LastBusyReply {
             since,
             expires,
-            // For a short time, local tries get this reply without a request of their own.
+            // Until then, a try by a local caller is told that the object is busy, without a request of its own.
             fresh_until: expires.unwrap_or(Moment::MAX).min(now.plus(settings.recheck_plain)),
             is_unset: busy.is_unset,
         });
@@ -99,8 +108,8 @@ impl QueueState {
         }
         if let Some(polling) = head.request.polling {
             let pause = polling.pause_after(head.attempts.load(Ordering::Relaxed));
-            // If very little time is left, the busy reply may be due to a yield. The lock is free afterwards, so retry
-            // then instead of after the whole polling pause.
+            // A busy reply during a yield has the rest of that yield as its `time_left`. So a time no longer than the
+            // longest yield may mean that the lock is about to be free. Retry then, if the schedule's pause is longer.
             let yield_left = busy.time_left.filter(|left| *left <= MAX_YIELD_US / 1_000);
             let pause = yield_left.map_or(pause, |left| pause.min(Duration::from_millis(left + 1)));
             self.dispatcher.pause = Some(DispatcherPause::until(now.plus(pause)));
@@ -110,7 +119,10 @@ impl QueueState {
         }
     }
 
-    /// Records that an attempt was not granted. The dispatcher of a semaphore then sends fewer attempts at a time.
+    /// Records that an attempt was not granted.
+    ///
+    /// The dispatcher of a semaphore sends several attempts at once, and more of them the more grants it has had in a
+    /// row. This resets that count.
     pub(crate) const fn end_grants_in_a_row(&mut self) {
         self.dispatcher.grants_in_a_row = 0;
     }
@@ -137,7 +149,8 @@ impl QueueState {
             let error = failures.error.into_error("acquiring", &self.target);
             return self.fail_waiters(&error, &|other| other.request.spec == waiter.request.spec);
         }
-        // Only a counting semaphore is not leased.
+        // The attempt may have taken permits of a counting semaphore, the only object without a lease. They never
+        // expire, so remember the attempt as *in doubt*.
         if failures.error.effect == Effect::Possible && !self.target.spec.is_leased() {
             self.in_doubt.push((Arc::clone(waiter), failures.clone()));
             self.fail_in_doubt(now);
@@ -154,8 +167,9 @@ impl QueueState {
     /// Fails the waiters of a counting semaphore whose unanswered attempt may be too old to undo.
     ///
     /// An attempt without a reply may have taken permits, which never expire. Its revocation returns them, but only
-    /// while the server remembers the attempt. After `RETRY_WINDOW` the client cannot rely on that. Another attempt
-    /// could then take the permits a second time, so the waiter gets an error instead.
+    /// while the server still has the attempt's stored result. The client can rely on that for `RETRY_WINDOW` after
+    /// it sent the attempt. Later, a further attempt could take the permits a second time, so the waiter gets an error
+    /// instead.
     pub(super) fn fail_in_doubt(&mut self, now: Moment) {
         let overdue = self
             .in_doubt
@@ -180,8 +194,9 @@ impl QueueState {
             .as_ref()
             .filter(|_| request.wait_timeout == WaitTimeout::Unlimited)
         {
-            // Use the time that is left until the server counts as unreachable. If that is almost nothing, allow a
-            // little more, so that a server that has recovered can still reply.
+            // Use the time that is left until the server counts as unreachable. If that is so short that even a healthy
+            // server might not reply (`NO_REPLY_AFTER`), allow a quarter of the response timeout. Otherwise the attempt
+            // would fail even if the server has recovered.
             silence = failures.since().plus(silence).since(now);
             if silence < NO_REPLY_AFTER {
                 silence = silence.max(settings.response_timeout / 4);
@@ -197,15 +212,16 @@ impl QueueState {
     /// that silence is long enough to count as an outage.
     pub(crate) fn failed_requests(&self, settings: &Settings, now: Moment) -> Option<FailureStreak> {
         let since = match self.shared_hold().map(|hold| (hold.state(now), hold)) {
-            // A waiter behind a local holder sends no requests. Only overdue renewals of that hold can show an outage,
-            // and they make it `Doubtful`. They prove nothing before the holder's future has been polled and has taken
-            // its guard, because the hold is not renewed until then.
+            // A waiter behind a local holder sends no requests, so only the holder's renewals can show an outage. The
+            // hold is `Doubtful` if they are overdue. But renewals start only once the holder's future has taken its
+            // guard (`is_picked_up`). Before that, a doubtful hold says nothing about the server.
             Some((HoldState::Doubtful, hold)) if hold.is_picked_up.load(Ordering::Acquire) => hold.grant.since,
             Some((HoldState::Held | HoldState::Doubtful, _)) => return None,
             _ if self.failures.is_some() => return self.failures.clone(),
             _ => {
-                // Only a release or the dispatcher's attempt counts as unanswered. Another caller's direct attempt does
-                // not, because its reply may have arrived while that caller's future is not being polled.
+                // Nothing has failed yet, but a release or the dispatcher's attempt may be unanswered. Another caller's
+                // direct attempt does not count. Its reply may have arrived long ago, unread because that caller's
+                // future is not being polled.
                 let releasing = self.is_releasing().then_some(self.releasing_since);
                 releasing.or(self.dispatcher.asks_since)?
             }
@@ -216,7 +232,7 @@ impl QueueState {
         Some(FailureStreak::of(silent, since, Moment::ZERO))
     }
 
-    /// Whether the object has had a holder since `started`.
+    /// Whether the object is known to have had a holder at some time after `started`, when a waiter began its call.
     pub(crate) fn was_busy(&self, started: Moment) -> bool {
         self.last_busy > started || self.shared_hold().is_some() || self.dispatcher.last_busy_reply.is_some()
     }
@@ -233,9 +249,12 @@ impl QueueState {
     /// An attempt with an entry in the server's queue is kept for the next request, and any attempt that was kept
     /// before is revoked. Other attempts are revoked if they may have left something on the server.
     pub(crate) fn keep_entry(&mut self, attempt: &Arc<Attempt>) -> bool {
-        // An attempt is unresolved if it may have been granted without the client knowing. On a quorum it may then hold
-        // some of the nodes, which would block other clients. So it is revoked, unless the waiter would lose a position
-        // that the server keeps for it (`keeps_entries`).
+        // An attempt with an entry is normally kept. The exception is an *unresolved* one, which may have been granted
+        // without the client knowing. On a quorum it may hold some of the nodes and block other clients, so it is
+        // revoked.
+        //
+        // But if the entry is a single waiter's own (`keeps_entries`), as in a fair mutex, even an unresolved attempt
+        // is kept. Revoking it would cost the waiter its position.
         let keep = attempt.has_entry() && (self.target.keeps_entries() || !attempt.is_unresolved());
         self.commands.revoke = if keep {
             self.dispatcher.entry.replace(Arc::clone(attempt))
@@ -245,7 +264,10 @@ impl QueueState {
         keep
     }
 
-    /// The *stamp* of the last reply to the attempt that has the entry. On Redis, a stamp is the server's time.
+    /// The *stamp* of the last reply to the attempt that has the queue entry.
+    ///
+    /// A stamp is a number from the server that is higher for waiters that were enqueued later. On Redis, it is the
+    /// server's time.
     ///
     /// `None` if there is no such attempt, or its last request failed.
     pub(crate) fn entry_confirmed_at(&self) -> Option<u64> {
@@ -254,8 +276,11 @@ impl QueueState {
 
     /// Makes the dispatcher sleep without a timer, until the first signal after `seen`.
     ///
-    /// This is for a waiter of a fair mutex while an earlier waiter polls for the process (`poll_order.rs`). It does
-    /// nothing unless the server has confirmed the subscription, because otherwise no signal might wake the dispatcher.
+    /// Each local waiter of a fair mutex has a dispatcher of its own. Only the earliest of them needs to retry on a
+    /// timer, because the others cannot be next (`poll_order.rs`). Those others call this.
+    ///
+    /// It does nothing unless the server has confirmed the subscription, because otherwise no signal might wake the
+    /// dispatcher.
     pub(crate) fn suspend_polling(&mut self, seen: Seen) {
         if self.wanted_channel().is_some_and(|channel| channel.is_live()) {
             let until = Moment::MAX;
@@ -288,8 +313,8 @@ impl QueueState {
         let dispatcher = &mut self.dispatcher;
         match message {
             Notice::Granted(owner, grant) => {
-                // Ignore a grant to any other owner id. That id is being revoked, and its release hands the lock off
-                // again.
+                // Ignore a grant to any other owner id than that of the current entry. It is for an attempt that this
+                // process has given up. The revocation of that attempt releases the lock, which hands it off again.
                 let entry = dispatcher.entry.as_ref().filter(|entry| entry.step.owner == owner)?;
                 let grant = entry.handed_off(grant, now);
                 match grant {
@@ -300,11 +325,12 @@ impl QueueState {
                 }
                 grant
             }
-            // The lock went to another process, which may never react. Retry when its time to react is over.
+            // The lock may become free after this time without a signal, as when it was handed off to a frozen process
+            // and its provisional lease expires. So end the pause by then.
             Notice::RetryAfter(after) => {
                 let pause = dispatcher.pause.as_mut()?;
-                // Zero means that the lock is free. Any other time is a TTL, and Redis keeps a key through its last
-                // millisecond.
+                // Zero means that the lock is free now. Any other time is a TTL. Redis keeps a key through the last
+                // millisecond of its TTL, so wait one millisecond more.
                 let delay = Duration::from_millis(u64::from(!after.is_zero()));
                 pause.until = pause.until.min(now.plus(after + delay));
                 None

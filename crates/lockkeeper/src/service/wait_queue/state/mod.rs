@@ -13,8 +13,11 @@
 //! - The *head* is the first waiter.
 //! - The *shared hold* is this process's one hold on a mutex, which its callers use one after another.
 //! - A waiter *picks up* the guard that it was given when its future is next polled.
-//! - A *fixed lease* is not renewed, and the option `max_hold` limits a hold's total time.
+//! - A *fixed lease* is one that is never renewed.
+//! - `max_hold` is a caller's option that limits the total time of a hold, including its renewals.
 //! - A hold is *doubtful* while a renewal is overdue or after a failover, until the server confirms it.
+//! - To *yield* here means that this process sends no attempt for a while, so that other processes get the lock. It is
+//!   separate from the yield on the server that `ARCHITECTURE.md` describes.
 
 mod attempts;
 mod next;
@@ -49,13 +52,16 @@ pub(super) struct QueueState {
     tokens_used: u32,
     /// The start of the hand-off budget of the shared hold.
     budget_since: Moment,
-    /// The waiters that may not have picked up their guard yet, each with the time of its hand-off.
+    /// The waiters that may not have picked up their guard yet, each with the time at which it was given the guard.
+    ///
+    /// A future that is never polled again would keep the lock forever. So the dispatcher takes such a guard back after
+    /// `Settings::pickup_timeout`.
     not_picked_up: VecDeque<(Arc<LocalWaiter>, Moment)>,
     dispatcher: DispatcherState,
     /// The number of direct attempts in flight.
     direct_attempts: u32,
-    /// When the first caller of an idle mutex began its direct attempt. While this is set, later callers wait for the
-    /// outcome.
+    /// When the *first* direct attempt began: that of a caller which found no other local caller ahead of it at a
+    /// mutex. While this is set, later callers wait for the outcome of that attempt, unless they only try.
     first_direct: Option<Moment>,
     /// The number of releases in flight.
     releasing: u32,
@@ -69,7 +75,8 @@ pub(super) struct QueueState {
     failures: Option<FailureStreak>,
     /// For a counting semaphore: the failed attempts that may have been granted, with their waiters.
     ///
-    /// Its permits never expire, and the server can undo such a grant only for a while. After that time,
+    /// Such an attempt may have taken permits, which never expire. The client can undo that only while the server still
+    /// has the attempt's stored result. After that time, a further attempt could take the permits a second time, so
     /// `fail_in_doubt` fails the waiter.
     in_doubt: Vec<(Arc<LocalWaiter>, FailureStreak)>,
     /// The pauses after failed attempts.
@@ -78,7 +85,7 @@ pub(super) struct QueueState {
     ///
     /// Attempts then reserve a block of tokens, so that the hold can be handed off locally.
     is_contended: bool,
-    /// Makes this process pause after a long series of grants, so that other processes get the lock.
+    /// Makes this process yield after a long series of grants.
     yielding: Yielding,
     pub(super) commands: QueueCommands,
 }
@@ -97,7 +104,7 @@ pub(super) struct QueueCommands {
 /// The decision for a caller that has just arrived.
 #[derive(Debug)]
 pub(super) enum Admission {
-    /// The caller makes a direct attempt. If it is the `first`, later callers wait for its outcome.
+    /// The caller makes a direct attempt. With `first`, later callers wait for its outcome (`first_direct`).
     Direct { first: bool },
     /// The caller waits in the queue.
     Queued(Arc<LocalWaiter>),
@@ -142,8 +149,11 @@ impl QueueState {
             self.failures = None;
             self.in_doubt.clear();
         }
-        // Three cases follow: an object whose callers each get their own hold, a mutex that this process holds, and (in
-        // the remaining branches) a mutex that it does not hold.
+        // Each branch either returns, or falls through to queue the caller. There are three cases:
+        //
+        // - The first branch: each caller needs its own hold, as at a semaphore.
+        // - The second branch: the object is a mutex, and this process holds it.
+        // - All other branches: the object is a mutex, and this process does not hold it.
         if !self.target.spec.has_one_hold() {
             if is_try || is_idle {
                 return self.begin_direct(false);
@@ -166,13 +176,14 @@ impl QueueState {
             // succeed only by overtaking the waiters.
             return Admission::Busy(busy.expires.map(|expires| expires.since(now)));
         } else if is_idle && self.first_direct.is_none() && self.yields_until(now).is_none() {
-            // No other local caller is ahead. `true` marks the attempt as the first, whose outcome later callers await.
+            // No other local caller is ahead, and the process is not yielding. So this is the first direct attempt.
             self.first_direct = Some(now);
             return self.begin_direct(true);
         } else if is_try {
             return self.begin_direct(false);
         } else {
-            // The caller waits for another local caller if that one is still releasing or acquiring.
+            // The caller will be queued. If another local caller is releasing or acquiring right now, that shows local
+            // contention.
             self.is_contended |= self.releasing > 0 || self.first_direct.is_some();
         }
         // A running dispatcher has nothing to do for a caller behind another waiter or a local holder.
@@ -202,8 +213,9 @@ impl QueueState {
     /// Removes a waiter that timed out or was cancelled.
     pub(super) fn leave(&mut self, waiter: &Arc<LocalWaiter>) {
         if self.remove(waiter) == Some(0) {
-            // The head of the queue changed, so the dispatcher's pause may no longer apply. It stays only if the new
-            // head wants the same hold, and both wait for signals.
+            // The head has left. The dispatcher may be pausing because of the last reply to that waiter's attempt. That
+            // reply also applies to the new head if both want the same hold, and neither polls on a schedule of its
+            // own. Otherwise end the pause, so that the new head gets an attempt.
             if !self.waiters.front().is_some_and(|next| next.waits_like(waiter)) {
                 self.dispatcher.pause = None;
             }
@@ -289,9 +301,11 @@ impl QueueState {
         if self.target.spec.has_one_hold() {
             replaced = self.holds.pop();
             self.tokens_used = 0;
-            // The hand-off budget normally starts when the grant arrives, so that a slow network does not use it up.
-            // With a fixed lease it starts at the request. No renewal extends that key, so the acquire has added one
-            // budget to its TTL, for the last local holder to get a full lease. That TTL counts from the request.
+            // When the hand-off budget starts depends on the lease:
+            //
+            // - With a renewed lease, it starts when the grant arrives, so that a slow network does not use it up.
+            // - With a fixed lease, it starts when the lease does (`grant.since`). The key's TTL is one lease plus one
+            //   budget from then. After a later start, the last local holder would get less than a full lease.
             self.budget_since = if hold.is_renewed() { now } else { hold.grant.since };
             self.not_picked_up.clear();
         }
@@ -305,6 +319,7 @@ impl QueueState {
 
     /// Forgets the outcome of earlier attempts, after a grant or a busy reply.
     fn attempt_answered(&mut self, now: Moment) {
+        // First fail the waiters whose attempts are too old to undo, because `in_doubt` is cleared below.
         self.fail_in_doubt(now);
         self.last_busy = now;
         self.dispatcher.asks_since = None;
@@ -318,6 +333,7 @@ impl QueueState {
     /// Takes the fencing token for the next guard of `hold`.
     pub(super) fn next_token(&mut self, hold: &Hold) -> Token {
         let token = hold.grant.first_token + u64::from(self.tokens_used);
+        // Only a shared hold has several guards. For other objects `tokens_used` stays 0.
         self.tokens_used += u32::from(self.target.spec.has_one_hold());
         Token::new(token)
     }
@@ -325,8 +341,11 @@ impl QueueState {
     /// Removes the head of the queue if it may use `hold`, and returns it with its fencing token.
     ///
     /// The head must want a hold with the same properties. For the first guard of a hold, that is all. Each later guard
-    /// is a local hand-off, which also needs a reserved token and time left in the hand-off budget. A hold with
-    /// `max_hold` is never handed off, because the next caller would get only the rest of that time.
+    /// is a local hand-off, which has three more conditions:
+    ///
+    /// - One of the reserved fencing tokens is unused.
+    /// - The hand-off budget has time left.
+    /// - The hold has no `max_hold`, of which the next caller would get only the rest.
     pub(super) fn hand_off(
         &mut self,
         hold: &Arc<Hold>,
@@ -408,13 +427,15 @@ impl QueueState {
             // `Concurrent` means a semaphore, which many local callers can hold at once.
             if self.target.spec.local_callers == LocalCallers::Concurrent && self.dispatcher.is_running {
                 self.dispatcher.freed = self.dispatcher.freed.saturating_add(1);
-                // This process has freed permits itself, so the dispatcher need not wait for the signal, which may come
-                // much later. From the second such release since its last attempt, a pause that waits for a signal ends
-                // at once.
+                // This process has freed permits itself, so its waiters need not wait for the release's signal, which
+                // may come much later. `freed` counts such releases since the dispatcher's last attempt. From the
+                // second one on, end the dispatcher's pause, if it is one that a signal would end (`seen` is set).
                 if self.dispatcher.freed > 1 {
                     self.dispatcher.pause.take_if(|pause| pause.seen.is_some());
                 }
             }
+            // `receivers` counts the subscribers that got the release's signal, which may include this process. If
+            // others are among them, they are waiting, and this process may have to yield.
             let is_subscribed = self.dispatcher.live_channel().is_some();
             self.yielding.freed(receivers, is_subscribed, settings, now);
         }
@@ -427,7 +448,8 @@ impl QueueState {
         self.yielding.until(self.dispatcher.signals(), now)
     }
 
-    /// Whether an attempt may still be granted.
+    /// Whether an attempt may still be granted. A running dispatcher counts, because it may have a request in flight or
+    /// an entry in the server's queue.
     pub(super) const fn is_attempting(&self) -> bool {
         self.dispatcher.is_running || self.direct_attempts > 0
     }

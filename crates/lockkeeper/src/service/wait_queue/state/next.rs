@@ -9,9 +9,13 @@
 //! 4. If the pause after the last attempt has not ended, continue it.
 //! 5. Otherwise make an attempt for the head. After a busy reply, subscribe first.
 //!
-//! The *head* is the first waiter. A waiter *picks up* the guard that it was given when its future is next polled. The
-//! *shared hold* is this process's one hold on a mutex. To *yield* here means that this process pauses for the sake of
-//! others; see [`Yielding`].
+//! This file uses four terms:
+//!
+//! - The *head* is the first waiter.
+//! - A waiter *picks up* the guard that it was given when its future is next polled. A future that is never polled
+//!   again would block the lock, hence rule 1.
+//! - The *shared hold* is this process's one hold on a mutex, which moves between its callers by local hand-offs.
+//! - To *yield* here means that this process pauses for the sake of others; see [`Yielding`].
 
 use std::sync::Arc;
 
@@ -38,7 +42,8 @@ pub(super) struct DispatcherState {
     /// When the attempt in flight began.
     pub(super) asks_since: Option<Moment>,
     pub(super) last_busy_reply: Option<LastBusyReply>,
-    /// The attempt that has an entry in the server's queue.
+    /// The attempt whose owner id waits in the server's queue. The dispatcher runs this same attempt again, so that the
+    /// process keeps its position there.
     pub(super) entry: Option<Arc<Attempt>>,
     subscription: Option<(Topic, Arc<Channel>)>,
     /// The number of grants since the last attempt that found the object busy or failed.
@@ -70,14 +75,16 @@ pub(super) struct LastBusyReply {
     pub(super) since: Moment,
     /// When the holder's lease expires, if known.
     pub(super) expires: Option<Moment>,
-    /// Until when `try` calls get this reply without a request.
+    /// Until when a local try is told that the object is busy, without sending a request of its own.
     pub(super) fresh_until: Moment,
     /// Whether the object is a semaphore whose number of permits is not set.
     pub(super) is_unset: bool,
 }
 
-/// A pause that ends at `until`, or at the first signal after `seen`, a snapshot of the signal count. Without `seen`,
-/// signals do not end it.
+/// A pause of the dispatcher. It ends at `until`, or earlier if a signal arrives.
+///
+/// `seen` is the number of signals that had arrived before, so that only a further one ends the pause. If it is `None`,
+/// signals do not end the pause.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::service::wait_queue) struct DispatcherPause {
     pub(crate) until: Moment,
@@ -98,12 +105,12 @@ pub(in crate::service::wait_queue) enum DispatcherStep {
     Stop(Option<Arc<Attempt>>),
     /// Take back the guard that this waiter did not pick up.
     TakeBack(Arc<LocalWaiter>),
-    /// Sleep until the pause ends or the hold is lost.
+    /// Sleep until the pause ends, or until the given shared hold is lost.
     Pause(DispatcherPause, Option<Arc<Hold>>),
     /// Subscribe to the topic.
     Subscribe(Topic),
-    /// Try to acquire for this waiter, reserving `block` fencing tokens, and at the same time for `followers` behind
-    /// it.
+    /// Try to acquire for this waiter, reserving `block` fencing tokens. At a semaphore, also try at the same time for
+    /// the next `followers` waiters behind it.
     Attempt {
         waiter: Arc<LocalWaiter>,
         block: u32,
@@ -111,9 +118,10 @@ pub(in crate::service::wait_queue) enum DispatcherStep {
     },
 }
 
-/// When a sleeping dispatcher must next check for a guard that was not picked up, or for a release without a reply.
+/// The latest time at which a sleeping dispatcher must wake up, and apply its rules again.
 ///
-/// It needs this timer because neither a local hand-off nor the start of a release wakes it.
+/// Neither a local hand-off nor the start of a release wakes the dispatcher. Without this timer, it would not notice in
+/// time that the new guard is not picked up, or that the release gets no reply.
 fn next_check(settings: &Settings, now: Moment) -> Moment {
     now.plus(
         settings
@@ -128,7 +136,8 @@ impl QueueState {
     /// `answered` is when the server last replied to any request of the keeper.
     pub(crate) fn next(&mut self, settings: &Settings, answered: Moment, now: Moment) -> DispatcherStep {
         self.forget_lost(now);
-        // Fail the waiters of a counting semaphore whose unanswered attempt has become too old to undo.
+        // An unanswered attempt on a counting semaphore may have taken permits, which can be returned only for a while.
+        // Fail the waiters for which that time is up, or a further attempt could take the permits twice.
         self.fail_in_doubt(now);
         self.not_picked_up.retain(|(waiter, _)| !waiter.has_left());
         // Rule 1. `pickup` is when the oldest such guard is taken back, or `Moment::MAX` if there is none.
@@ -192,8 +201,11 @@ impl QueueState {
             if now < retry_deadline.end() {
                 return Some(DispatcherPause::until(retry_deadline.end()));
             }
-            // The release has had no reply for a long time. If the server replies to other requests, the future of the
-            // unlock is probably not being polled, and the waiters proceed. If the server is silent, this is an outage.
+            // The release has had no reply for a long time. That has one of two causes:
+            //
+            // - The server replies to other requests, so the future of the unlock is probably not being polled.
+            //   `note_answer` then moves the deadline ahead, and the waiters proceed.
+            // - The server is silent. In this outage, the waiters without a wait timeout fail, and the others wait on.
             retry_deadline.note_answer(answered);
             if now >= retry_deadline.end() {
                 let cause = Cause::no_reply("reply", &settings.servers, now.since(retry_deadline.since));
@@ -203,8 +215,8 @@ impl QueueState {
             }
         }
         let until = self.yields_until(now)?;
-        // Signals can end the yield early. `false` counts all of them, including those that a waiter in the server's
-        // queue ignores.
+        // The yield ends early once the other processes have had their turns, which their signals show. So every signal
+        // must wake the dispatcher. With `true` instead of `false`, `seen` would leave some signals out.
         let seen = self.dispatcher.live_channel().map(|channel| channel.seen(false));
         Some(DispatcherPause { until, seen })
     }
@@ -212,6 +224,7 @@ impl QueueState {
     /// Starts an attempt for the head of the queue. After a busy reply, the dispatcher subscribes first.
     fn attempt(&mut self, settings: &Settings, now: Moment) -> DispatcherStep {
         let waiter = Arc::clone(&self.waiters[0]);
+        // A waiter with the option `polling` retries on a schedule, and needs no subscription.
         let needs_signals = self.dispatcher.last_busy_reply.is_some() && waiter.request.polling.is_none();
         if needs_signals && self.wanted_channel().is_none() {
             return DispatcherStep::Subscribe(self.wanted_topic());
@@ -233,9 +246,11 @@ impl QueueState {
 
     /// For a semaphore: how many *followers*, the waiters behind `head`, get an attempt at the same time as the head.
     ///
-    /// With one attempt for each round trip, a semaphore with many permits would stay mostly unused. So the number of
-    /// attempts doubles for as long as all are granted. It is also at least the number of holds that this process has
-    /// just released.
+    /// With one attempt for each round trip, a semaphore with many permits would stay mostly unused. So the dispatcher
+    /// makes as many attempts at once as are likely to be granted. That is the higher of two numbers:
+    ///
+    /// - The grants in a row so far. While all attempts are granted, their number thus keeps doubling.
+    /// - The holds that this process has just released.
     fn followers(&mut self, head: &LocalWaiter) -> usize {
         if self.target.spec.local_callers != LocalCallers::Concurrent {
             return 0;
@@ -247,12 +262,13 @@ impl QueueState {
 
     /// Resets the dispatcher's state, and returns the step that stops it.
     fn stop(&mut self, now: Moment) -> DispatcherStep {
-        // Local contention is remembered only while a caller still holds or releases the lock, and so may come back.
+        // `is_contended` makes attempts reserve tokens for local hand-offs. Keep it only while a caller still holds or
+        // releases the lock, because that caller may soon want the lock again.
         self.is_contended &= self.releasing > 0 || !self.holds.is_empty();
         let entry = std::mem::take(&mut self.dispatcher).entry;
         if entry.is_some() {
-            // The lock may just have been handed off to this entry. So its revocation counts as a release, for which
-            // the next attempt waits.
+            // The server may just have handed the lock off to this entry, and its revocation then releases the lock. So
+            // count it as a release in flight. The next attempt then waits for it, instead of finding the lock busy.
             self.begin_release(now);
         }
         DispatcherStep::Stop(entry)
@@ -265,7 +281,8 @@ impl QueueState {
 
     /// The topic whose signals wake the head of the queue.
     fn wanted_topic(&self) -> Topic {
-        // If the server wakes each waiter separately, the topic includes the owner id of the waiter's entry.
+        // Some objects, such as the fair mutex, wake one waiter at a time, on a channel named after its owner id. The
+        // topic then includes the owner id of this process's entry. Otherwise all waiters share one topic.
         let entry = self.dispatcher.entry.as_ref();
         let entry = entry.filter(|_| self.target.wakes_each_waiter());
         Topic::Change {
@@ -313,10 +330,11 @@ impl Yielding {
     }
 
     /// Handles the reply to a release that signalled `receivers` subscribers. `is_subscribed` says if this process is
-    /// one.
+    /// one of them.
     ///
-    /// Starts a pause if the run has used up the hand-off budget, and another process was signalled. If the configured
-    /// budget is below the default, the default counts here, so that the pauses do not become more frequent.
+    /// Starts a pause if the run has used up the hand-off budget, and another process was signalled. A user may
+    /// configure a smaller budget than the default, to have fewer local hand-offs. That should not cause more pauses,
+    /// so at least the default budget applies here.
     pub(super) fn freed(&mut self, receivers: u64, is_subscribed: bool, settings: &Settings, now: Moment) {
         let Some((started, grants)) = self.run else { return };
         let (budget, least) = (settings.handoff, HandoffBudget::default());
@@ -325,8 +343,8 @@ impl Yielding {
         }
         self.run = None;
         if receivers > u64::from(is_subscribed) {
-            // The pause ends early once each subscriber can have had its turn. That takes one signal per subscriber:
-            // the signal of this release, and one for the release of each other process.
+            // The pause ends early once each other subscriber can have had its turn. For example, with this process and
+            // two others, that is after three signals: that of this release, and one for each other's release.
             self.pause = Some((now.plus(settings.yield_time), self.signals_at_release + receivers));
         }
     }

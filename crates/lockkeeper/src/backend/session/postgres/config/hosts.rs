@@ -1,7 +1,11 @@
 //! Works out the hosts and ports of a PostgreSQL URL, by the rules of libpq, PostgreSQL's standard client library.
 //!
-//! They can come from three places. The parameters `host`, `hostaddr` and `port` take precedence, then comes the URL's
-//! `host:port` list, and last the environment variables, such as `PGHOST`.
+//! A URL should lead to the same server here as in the application's own database client. The hosts and ports can come
+//! from three places, and the first that is present wins:
+//!
+//! - the URL's parameters `host`, `hostaddr` and `port`, as in `?host=a`;
+//! - the URL's `host:port` list, as in `postgres://a:5432,b`;
+//! - the environment variables, such as `PGHOST`.
 //!
 //! `hostaddr` gives an IP address for each host, which saves resolving its name. A host that starts with a slash is the
 //! folder of a unix socket.
@@ -19,8 +23,10 @@ const DEFAULT_PORT: u16 = 5432;
 /// Where Debian's and Red Hat's servers have their sockets.
 const SOCKET_FOLDER: &str = "/var/run/postgresql";
 
-/// Returns the hosts and ports to connect to. If `hostaddr` replaces a host by an IP address, the host's name is stored
-/// in `tls`, for checking the certificate.
+/// Returns the hosts and ports to connect to.
+///
+/// With `hostaddr`, the result has IP addresses in place of the hosts' names. The server's certificate must still be
+/// checked against the name, so this function stores that name in `tls`.
 pub(super) fn hosts(url: &ServerUrl<'_>, tls: Option<&mut TlsSettings>) -> Result<Vec<(String, u16)>, Error> {
     let (parameters, (hosts_in_url, ports_in_url)) = (&url.parameters, hosts_and_ports(url)?);
     let list = |name, in_url| {
@@ -29,8 +35,9 @@ pub(super) fn hosts(url: &ServerUrl<'_>, tls: Option<&mut TlsSettings>) -> Resul
     };
     let names_host = hosts_in_url.is_some() || parameters.get("host").is_some();
     let (mut hosts, addresses) = (list("host", hosts_in_url), list("hostaddr", None));
-    // The URL names a host, while the variable `PGHOSTADDR` gives other addresses. The Rust driver sqlx disagrees with
-    // libpq about which of them wins. A guess could put the locks on another server than the application's data.
+    // Suppose that the URL names a host, while the variable `PGHOSTADDR` gives another address. libpq would connect to
+    // that address, but the Rust driver sqlx to the URL's host. Lockkeeper cannot know which of them the application
+    // uses, and a wrong guess would put the locks on another server than the data. So it rejects the URL.
     if names_host && !addresses.is_empty() && parameters.get("hostaddr").is_none() && hosts != addresses {
         return Err(invalid(
             "libpq would connect to PGHOSTADDR, and sqlx to the URL's host; add hostaddr= with the address that the \
@@ -64,7 +71,9 @@ pub(super) fn hosts(url: &ServerUrl<'_>, tls: Option<&mut TlsSettings>) -> Resul
     Ok(hosts.into_iter().zip(ports.iter().copied().cycle()).collect())
 }
 
-/// Turns `one:1,two` into the values `one,two` and `1,` of the parameters `host` and `port`, as libpq does.
+/// Splits the URL's `host:port` list into a list of hosts and a list of ports, in the form of those two parameters.
+///
+/// For example, `a:5433,b` gives the hosts `a,b` and the ports `5433,`. The empty second port stands for the default.
 fn hosts_and_ports(url: &ServerUrl<'_>) -> Result<(Option<String>, Option<String>), Error> {
     let (_, authority) = url.login_and_hosts();
     if authority.is_empty() || authority.starts_with(':') {
@@ -91,7 +100,8 @@ fn replace_by_addresses(
     if addresses.len() != hosts.len() || !addresses.iter().all(is_valid) {
         return Err(invalid("hostaddr must have one IP address for each host"));
     }
-    // The TLS settings have room for only one name. That is a problem only if the hosts differ and names are checked.
+    // Remember the name for the certificate check, unless the URL has given one as `tls-server-name`. The TLS settings
+    // have only one such name for all hosts. So hosts with different names are an error if that name is checked.
     if let Some(tls) = tls.filter(|tls| tls.server_name.is_none()) {
         if hosts.iter().all(|host| *host == hosts[0]) {
             tls.server_name = Some(hosts[0].clone()).filter(|host| !host.is_empty() && !host.starts_with('/'));

@@ -39,7 +39,8 @@ impl PostgresConfig {
         let url = parse(&url)?;
         let (parameters, login) = (&url.parameters, url.login()?);
         let login = Login {
-            // `setting` looks in the query parameters, then at its last argument, then in the environment.
+            // `setting` prefers the query (`?user=`) to its last argument, here the `user@` part of the URL. If both
+            // are missing, it reads the environment (`PGUSER`).
             user: setting(parameters, "user", login.user).or_else(|| env::var("USER").ok()),
             password: setting(parameters, "password", login.password),
         };
@@ -57,8 +58,8 @@ impl PostgresConfig {
             Some("require") => ChannelBinding::Require,
             Some(_) => return Err(invalid("channel_binding must be disable, prefer or require")),
         });
-        // libpq's `connect_timeout` can only lengthen the default, and is ignored if the URL has Lockkeeper's own
-        // `connect-timeout`.
+        // Two parameters set the connect timeout. Lockkeeper's own `connect-timeout` is already in `options`, and wins
+        // if it is given. Otherwise libpq's `connect_timeout` applies, but only if it is longer than the default.
         if let (Some(seconds), None) = (get("connect_timeout"), parameters.get("connect-timeout")) {
             let seconds = seconds.parse::<u16>();
             let timeout = seconds.map_err(|_| invalid("connect_timeout must be a number of seconds"))?;
@@ -90,6 +91,9 @@ impl PostgresConfig {
     }
 
     /// Whether a failed TLS handshake is followed by an attempt in plain text.
+    ///
+    /// That needs `sslmode=prefer`. It is never done if the certificate is checked, because a server that fails the
+    /// check would then be accepted in plain text.
     pub(super) fn may_be_plain(&self) -> bool {
         self.driver.get_ssl_mode() == SslMode::Prefer && !self.checks_certificate()
     }
@@ -100,10 +104,12 @@ impl PostgresConfig {
 fn encryption(parameters: &UrlParameters) -> Result<(SslMode, Option<TlsSettings>), Error> {
     let get = |ours, libpq| (parameters.get(ours).map(str::to_owned)).or_else(|| setting(parameters, libpq, None));
     let (ca, server_name) = (get("tls-ca", "sslrootcert"), parameters.get("tls-server-name"));
-    // `sslrootcert=system` means the system's certificate authorities. Like Lockkeeper's own TLS parameters, it asks
-    // for a full check of the certificate.
+    // Three settings ask for a full check of the certificate, its issuer and its host name, even if `sslmode` does not:
+    // Lockkeeper's `tls-ca` and `tls-server-name`, and libpq's `sslrootcert=system`. The value `system` stands for the
+    // certificate authorities of the operating system.
     let must_verify = ca.as_deref() == Some("system") || parameters.get("tls-ca").or(server_name).is_some();
-    // The check for the modes that ask for none: as in libpq, a given authority is still used to check the issuer.
+    // The check for `allow`, `prefer` and `require`, which do not demand one. As in libpq, the issuer is still checked
+    // if `sslrootcert` names a certificate authority.
     let default_check = ca.as_ref().map_or(CertificateCheck::None, |_| CertificateCheck::Issuer);
     let (mode, check) = match setting(parameters, "sslmode", None).as_deref() {
         Some("disable") if must_verify => return Err(invalid("sslmode is disable, but TLS settings are given")),
@@ -112,7 +118,7 @@ fn encryption(parameters: &UrlParameters) -> Result<(SslMode, Option<TlsSettings
         None | Some("allow" | "prefer" | "require" | "verify-ca") if must_verify => {
             (SslMode::Require, CertificateCheck::IssuerAndName)
         }
-        // TLS is optional in these modes, so a build without the cryptography for it connects in plain text.
+        // TLS is optional in these modes. So if rustls has no cryptography provider, connect in plain text.
         None | Some("allow" | "prefer") if !TlsSettings::has_provider() => return Ok((SslMode::Disable, None)),
         None | Some("allow" | "prefer") => (SslMode::Prefer, default_check),
         Some("require") => (SslMode::Require, default_check),

@@ -1,4 +1,4 @@
-//! The query parameters that a PostgreSQL URL may have, and the environment variables that stand in for them.
+//! The query parameters that a PostgreSQL URL may have, and the environment variables that supply their defaults.
 //!
 //! The URL is often shared with the application's own driver, so it may have parameters that are not meant for
 //! Lockkeeper. Each known parameter takes effect, is ignored because it is harmless, or is rejected because ignoring it
@@ -11,10 +11,10 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use crate::connect::url::{ServerUrl, UrlParameters, decode, invalid};
 use crate::error::Error;
 
-/// Lockkeeper's own parameters that only PostgreSQL has, in the order of the documentation.
+/// Lockkeeper's own parameters that only PostgreSQL has. A test compares this list with the guide's table.
 pub(crate) const OWN_PARAMETERS: [&str; 1] = ["lockkeeper-schema"];
 
-/// The parameters of libpq that take effect, each with the environment variable that stands in for it.
+/// The parameters of libpq that take effect, each with the environment variable that is read if the URL lacks it.
 const LIBPQ_PARAMETERS: [(&str, &str); 14] = [
     ("host", "PGHOST"),
     ("hostaddr", "PGHOSTADDR"),
@@ -77,8 +77,10 @@ const REJECTED_PARAMETERS: [(&str, &str, &[&str], &str); 8] = [
     ),
 ];
 
-/// The parameters that concern only the application's own connections. They include `target_session_attrs`, because a
-/// keeper always looks for the primary.
+/// The parameters that are accepted and ignored, because they concern only the application's own connections.
+///
+/// Some are libpq's, and the rest belong to other drivers and poolers. `target_session_attrs` does choose a server, but
+/// it is safe to ignore: a keeper must write, so it always looks for the primary.
 const IGNORED_PARAMETERS: [&str; 26] = [
     "schema",
     "currentSchema",
@@ -108,7 +110,9 @@ const IGNORED_PARAMETERS: [&str; 26] = [
     "pool_max_conns",
 ];
 
-/// Replaces other drivers' spellings of parameters by those of libpq.
+/// Replaces other drivers' spellings of parameters by those of libpq, such as `ssl=true` by `sslmode=require`.
+///
+/// It also merges all settings for the server, such as `statement_timeout`, into one parameter `options`.
 pub(super) fn normalized(url: &str) -> Result<String, Error> {
     let Some((start, query)) = url.trim().split_once('?') else {
         return Ok(url.to_owned());
@@ -118,16 +122,17 @@ pub(super) fn normalized(url: &str) -> Result<String, Error> {
         let (name, value) = pair.split_once('=').unwrap_or_default();
         let name = decode(name)?;
         if let Some(option) = name.strip_prefix("options[").and_then(|rest| rest.strip_suffix(']')) {
-            // `options[name]=value` is how the Rust driver sqlx passes a server setting, which libpq writes as
-            // `options=-c name=value`. For sqlx, a plus is a space. The server splits options at spaces, so those in
-            // the value are escaped.
+            // The Rust driver sqlx passes a setting for the server as `options[name]=value`, with a plus for each
+            // space. libpq writes it as `options=-c name=value`. The server splits `options` at spaces, so a space or a
+            // backslash in the value must be escaped with a backslash.
             let option = format!("{option}={}", decode(&value.replace('+', " "))?);
             let option = format!("-c {}", option.replace('\\', r"\\").replace(' ', r"\ "));
             options.push(utf8_percent_encode(&option, NON_ALPHANUMERIC).to_string());
             continue;
         }
         match (&*name, value) {
-            // `-c+` makes sense only if the plus stands for a space, so this value was encoded that way.
+            // Some tools encode a space as a plus, which libpq does not. In `options=-c+name=value` the plus can only
+            // be a space, so treat all pluses in such a value as spaces.
             ("options", _) if value.contains("-c+") => options.push(value.replace('+', "%20")),
             ("options", _) => options.push(value.to_owned()),
             ("ssl", "true") | ("sslmode", "no-verify") => pairs.push("sslmode=require".to_owned()),
@@ -142,7 +147,7 @@ pub(super) fn normalized(url: &str) -> Result<String, Error> {
     if !options.is_empty() {
         pairs.insert(0, format!("options={}", options.join("%20")));
     }
-    // For libpq a plus is not a space. Escape the remaining ones, so that the URL parser keeps them.
+    // Any plus that is left is a real one, as it is for libpq. `ServerUrl` would decode it as a space, so escape it.
     Ok(format!("{start}?{}", pairs.join("&").replace('+', "%2B")))
 }
 
@@ -150,7 +155,8 @@ pub(super) fn normalized(url: &str) -> Result<String, Error> {
 pub(super) fn parse(url: &str) -> Result<ServerUrl<'_>, Error> {
     let libpq = LIBPQ_PARAMETERS.map(|(name, _)| name);
     let rejected = REJECTED_PARAMETERS.map(|(name, ..)| name);
-    // The parser accepts the names in both lists, and rejects any other. Its error suggests only those in the first.
+    // `parse_shared` fails on a name that is in neither list, and its error lists only the first as known. The second
+    // includes the unsupported parameters, so that `check_supported` can reject them with specific advice.
     let url = ServerUrl::parse_shared(
         url,
         &[&OWN_PARAMETERS[..], &libpq].concat(),
@@ -159,6 +165,7 @@ pub(super) fn parse(url: &str) -> Result<ServerUrl<'_>, Error> {
     check_supported(&url.parameters).map(|()| url)
 }
 
+/// Fails if one of `REJECTED_PARAMETERS` has a value that is not harmless, in the URL or in the environment.
 fn check_supported(parameters: &UrlParameters) -> Result<(), Error> {
     for (name, variable, harmless, advice) in REJECTED_PARAMETERS {
         let (source, value) = match parameters.get(name) {
@@ -177,8 +184,11 @@ fn check_supported(parameters: &UrlParameters) -> Result<(), Error> {
     Ok(())
 }
 
-/// Looks up a libpq setting: first in the query parameters, then `in_url` (the value from another part of the URL), and
-/// last in the environment. An empty value counts as unset.
+/// Looks up a libpq setting. The first of these that is present decides, and an empty value counts as unset:
+///
+/// 1. The query parameter, as in `?user=app`.
+/// 2. `in_url`, the value from another part of the URL, as in `postgres://app@host`.
+/// 3. The environment variable, such as `PGUSER`.
 pub(super) fn setting(parameters: &UrlParameters, name: &str, in_url: Option<String>) -> Option<String> {
     let (_, variable) = LIBPQ_PARAMETERS.iter().find(|(known, _)| *known == name)?;
     let value = parameters.get(name).map(str::to_owned).or(in_url);

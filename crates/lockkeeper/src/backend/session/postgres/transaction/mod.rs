@@ -1,10 +1,12 @@
-//! Encodes the engine's transactions for PostgreSQL, and merges those of several callers into one request.
+//! Encodes the transactions of `backend/session/` for PostgreSQL, and merges those of several callers into one request.
 //!
 //! A *call* is the transaction of one caller, as a `TransactRequest`. The queue in `calls.rs` collects concurrent calls
-//! in a `TransactBatch`. The batch is sent as JSON to the SQL function `transact` (`postgres/v1/changes.sql`), which
-//! applies or skips each call by itself. The batch then splits the reply into one `TransactReply` for each call.
+//! in a `TransactBatch`. The batch is sent as JSON to the SQL function `transact` (`postgres/v1/changes.sql`). That
+//! function skips each call whose conditions fail, and applies the others. The batch then splits the reply into one
+//! `TransactReply` for each call.
 //!
-//! A batch that only locks or only unlocks uses a cheaper procedure instead (`typed.rs`).
+//! A batch that only acquires or only releases locks uses a cheaper procedure instead (`typed.rs`). Such a procedure is
+//! called *typed*, because its arguments are SQL values and not JSON.
 
 mod typed;
 
@@ -23,26 +25,33 @@ use crate::backend::session::store::{MAX_ENTRIES_PER_COMMIT, NameChange};
 use crate::base::random::HashMap;
 use crate::engine::StepError;
 
-/// The most calls in one batch. The calls that add entries under one name divide a block of up to 1,024 fencing tokens
-/// among them, and this limit leaves at least 16 for each.
+/// The most calls in one batch.
+///
+/// For each name, the server reserves a block of up to 1,024 fencing tokens. It divides them among the calls that add
+/// entries under that name, and this limit leaves at least 16 for each.
 const MAX_CALLS: usize = 64;
 
 /// The argument of the SQL function `transact`: one call, or the merged calls of a batch.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct TransactRequest {
     session: Option<i64>,
-    /// The session's *generation*: a counter that `Session::settle` raises, to stop the commits that are still on their
-    /// way. If this is set, the server refuses the request if the session has ended or has a higher generation. Reads
-    /// and plain removals leave it unset.
+    /// The session's *generation* when the request was made.
+    ///
+    /// To stop its unanswered commits from taking effect later, a session raises its generation on the server
+    /// (`Session::settle`). The server refuses a request with an older generation, or from a session that has ended.
+    /// `None` skips both checks, and is used for reads and for removals without a condition.
     pub(super) generation: Option<u64>,
-    /// Whether the changes must be flushed before other clients can see them.
+    /// Whether the changes must stay invisible to other clients until they are flushed. Otherwise a flush, if one is
+    /// needed, follows the commit, so that the names are unlocked sooner.
     is_durable: bool,
-    /// Whether what the request has read must be flushed before the reply.
+    /// Whether the reply must wait for a flush even if nothing is written, so that no crash or failover can undo what
+    /// the request has read.
     must_flush: bool,
-    /// The names that are written or have a condition. The server locks them for the duration of its transaction.
+    /// The names that are written or have a condition. The server takes row locks for them, which keep other writers of
+    /// these names out until its transaction ends.
     locks: Vec<String>,
-    /// The largest number of calls that add entries under one name. The server divides its block of tokens by this
-    /// number.
+    /// Into how many shares the server divides a name's block of fencing tokens: the highest `AdditionRow::turn` plus
+    /// one.
     turns: usize,
     conditions: Vec<CallRow<ConditionRow>>,
     removals: Vec<CallRow<RemovalRow>>,
@@ -79,8 +88,8 @@ struct RemovalRow {
 
 #[derive(Clone, Debug, Serialize)]
 struct AdditionRow {
-    /// How many earlier calls of the request write this name. It selects the entry's position and its share of the
-    /// tokens.
+    /// How many earlier calls of the request write this name. It selects the entry's share of the name's block of
+    /// fencing tokens. The first token of that share is also the entry's position, unless `position` is set.
     turn: usize,
     id: i64,
     owner: String,
@@ -116,14 +125,16 @@ pub(super) struct TransactReply {
     pub(super) snapshots: Vec<SnapshotRow>,
 }
 
-/// A procedure's reply, and what it has read afterwards.
+/// The reply of a procedure that has also read names: its own result, and the snapshots from after its changes.
 #[derive(Deserialize)]
 struct TransactRows<T> {
     reply: T,
     snapshots: Vec<SnapshotRow>,
 }
 
-/// Parses a procedure's reply. It is a JSON object with snapshots if the procedure has read names, and otherwise bare.
+/// Parses a procedure's reply into its result and its snapshots.
+///
+/// If the procedure has read names, the reply is a JSON object (`TransactRows`). Otherwise it is only the result.
 fn parse<T: DeserializeOwned>(text: &str) -> Result<(T, Vec<SnapshotRow>), StepError> {
     let parsed = if text.starts_with('{') {
         serde_json::from_str(text).map(|TransactRows { reply, snapshots }| (reply, snapshots))
@@ -204,13 +215,16 @@ impl TransactRequest {
             }));
         }
         let owners = change.excerpt_for.as_ref();
-        // An entry is stored with its owner id, or at a semaphore with one of the permit ids in that owner id.
+        // Ask for the entries of this owner id. A semaphore stores each permit as an entry under the permit's own id,
+        // so ask for those ids too.
         let owners = owners.map(|owner| owner.permits().chain([owner.as_str()]).map(str::to_owned).collect());
         self.reads.push(ReadRow { name: name(), owners });
     }
 
-    /// Adds the removal of an entry. It must be flushed only if the entry belongs to another session. If a crash
-    /// restores one of this session's own entries, the session removes it again.
+    /// Adds the removal of an entry.
+    ///
+    /// A crash can undo a removal that is not flushed. That is harmless for this session's own entry, because the
+    /// session removes it again. The removal of another session's entry has no such repair, so it must be flushed.
     fn remove(&mut self, mut key: RowKey) {
         self.is_durable |= Some(key.session) != self.session;
         let name = take(&mut key.name);
@@ -220,11 +234,14 @@ impl TransactRequest {
         self.removals.push(first_call(RemovalRow { name, key }));
     }
 
+    /// Whether the request only reads: it has no writes and no conditions.
     pub(super) const fn is_read(&self) -> bool {
         self.locks.is_empty()
     }
 
-    /// Whether the request may wait for a flush. Any request with a generation counts, because it may add entries.
+    /// Whether the request may have to wait for a flush.
+    ///
+    /// Added entries are always flushed. A request that adds some has a generation, so any request with one counts.
     pub(super) const fn may_flush(&self) -> bool {
         self.is_durable || self.must_flush || self.generation.is_some()
     }
@@ -246,8 +263,10 @@ impl TransactBatch {
     /// Whether a call can join the batch.
     ///
     /// The server checks the conditions of all calls before it applies any. So a call with a condition cannot join if
-    /// an earlier call writes one of its names, because the check would miss that write. `if_empty` is exempt, because
-    /// it is only an optimisation: a caller whose entry is added anyway finds the lock busy, and removes the entry.
+    /// an earlier call writes one of its names, because the check would miss that write.
+    ///
+    /// The condition `if_empty` is exempt. A try uses it to avoid adding an entry to a busy lock, which is only an
+    /// optimisation. If the entry is added anyway, the caller finds the lock busy, and removes the entry.
     pub(super) fn has_room_for(&self, next: &TransactRequest) -> bool {
         let own = &self.request;
         let is_binding = |condition: &CallRow<_>| !matches!(condition.row, ConditionRow::Empty { .. });
@@ -314,8 +333,9 @@ impl TransactBatch {
         let text = serde_json::to_string(request).expect("the request has only strings and numbers");
         let mut call = ProcedureCall::step(request.session, "transact", text);
         if request.session.is_none() && request.is_read() {
-            // Some logins must not run the schema's procedures for such a read. This makes the schema's check decline
-            // it for them, and their caller then copies the tables.
+            // This is a read without a session, such as an inspection. Some logins may not call the schema's
+            // procedures, or should not trust them. With `Look`, the call fails for such a login before it is sent, and
+            // the caller then reads the tables with `COPY`.
             call.purpose = SchemaUse::Look;
         }
         call
@@ -323,8 +343,12 @@ impl TransactBatch {
 
     /// Splits the procedure's reply into one reply for each call.
     pub(super) fn decode(self, reply: &str) -> Result<Vec<TransactReply>, StepError> {
-        // The reply has two lists: the calls whose conditions failed, counted from 0, and the removals that found their
-        // entry, counted from 1. `remove_v1` has no conditions, and replies with only the second list.
+        // The reply of `transact` has two lists of indices:
+        //
+        // - the calls whose conditions failed, counted from 0;
+        // - the removals that found their entry, counted from 1.
+        //
+        // The typed procedure for removals has no conditions, and replies with only the second list.
         let ((unapplied_calls, removed), snapshots): ((Vec<usize>, Vec<usize>), _) = match self.typed {
             Some(TypedProcedure::Add) => {
                 let (numbers, snapshots): (Vec<_>, _) = parse(reply)?;

@@ -1,8 +1,13 @@
 //! The fast path for a batch that only acquires locks, or only releases the session's own entries.
 //!
-//! A *batch* is one request with the transactions of several callers, each of which is a *call*. A batch of one of
-//! those two kinds uses the procedure `add_v1` or `remove_v1`. These are *typed*: they take SQL arrays instead of JSON.
-//! They have the same effect as the general function `transact`, at a fraction of its cost for the server.
+//! A keeper sends the transactions of several callers as one request, a *batch*. Each caller's transaction is a *call*
+//! of that batch. In general a batch goes as JSON to the SQL function `transact`.
+//!
+//! Two common kinds of batch use a *typed* procedure instead, which takes SQL arrays. It has the same effect, at a
+//! fraction of the cost for the server:
+//!
+//! - `add_v1`, if each call adds one entry to the queue of a lock.
+//! - `remove_v1`, if each call only removes entries of this session.
 
 use tokio_postgres::types::Type;
 
@@ -12,8 +17,10 @@ use crate::backend::session::postgres::procedure::ProcedureCall;
 use crate::backend::session::postgres::rows::{EntryRow, SnapshotRow};
 use crate::engine::StepError;
 
-/// The roles whose fencing tokens are fixed when their entries are added. A writer gets its token only at the grant,
-/// and a reader gets none.
+/// The roles of entries that get their fencing token as soon as they are added. An entry's *role* says what it is for,
+/// and a candidate is the entry of an election.
+///
+/// The roles of a read-write lock are not listed: a writer gets its token only at the grant, and a reader gets none.
 const EXCLUSIVE_ROLES: [&str; 2] = ["mutex", "candidate"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,14 +32,20 @@ pub(super) enum TypedProcedure {
 impl TypedProcedure {
     /// The typed procedure that can perform the request of one call. `None` if it needs `transact`.
     pub(super) fn of(request: &TransactRequest) -> Option<Self> {
-        // The typed procedures cannot flush on request, and know only one condition: that the name has no entries.
+        // A call needs `transact` if it asks for either of these:
+        //
+        // - A flush that the typed procedures do not offer: before other clients see the write (`is_durable`), or
+        //   although nothing is written (`must_flush`).
+        // - Any condition other than "the name has no entries". That one is called a hint, because it only saves a try
+        //   from adding an entry to a busy lock.
         let is_hint = |condition: &CallRow<_>| matches!(condition.row, ConditionRow::Empty { .. });
         let is_lock = |role| EXCLUSIVE_ROLES.contains(&role) || matches!(role, "reader" | "writer");
         match (&request.additions[..], &request.reads[..]) {
             _ if request.is_durable || request.must_flush || !request.conditions.iter().all(is_hint) => None,
             ([], []) if !request.removals.is_empty() => Some(Self::Remove),
-            // One new entry at the end of the queue. `add_v1` reads only what matters to that entry's owner id, so the
-            // call must have asked for just that.
+            // One new entry without a fixed position, so at the end of the queue. Of a long queue, `add_v1` returns
+            // only the entries that matter to the new entry's owner id. So the call's read must be limited to that
+            // owner id too.
             ([CallRow { row, .. }], [read]) if is_lock(row.role) && row.position.is_none() => {
                 (read.owners.as_ref()?.last() == Some(&row.owner)).then_some(Self::Add)
             }
@@ -40,13 +53,15 @@ impl TypedProcedure {
         }
     }
 
+    /// Builds the call of the SQL procedure for a whole batch. Each field of the rows becomes one array.
     pub(super) fn call(self, request: &TransactRequest) -> ProcedureCall {
         fn column<R, T>(rows: &[CallRow<R>], value: impl Fn(&R) -> T) -> Vec<T> {
             rows.iter().map(|row| value(&row.row)).collect()
         }
         let added = &request.additions;
         let removed = &request.removals;
-        // Each call of an `Add` batch adds exactly one entry, so an entry's index is also that of its call.
+        // For each call, whether it has the condition "the name has no entries". Each call of an `Add` batch adds
+        // exactly one entry, so an entry's index is also that of its call.
         let if_empty = (0..added.len()).map(|call| request.conditions.iter().any(|condition| condition.call == call));
         match self {
             Self::Add => ProcedureCall::new("add_v1", request.session)
@@ -67,9 +82,12 @@ impl TypedProcedure {
 
 /// Decodes the reply of `add_v1`, which has two `numbers` for each call.
 ///
-/// If the name was empty, they are the first token and the number of tokens. The server then sends no snapshot, because
-/// the name has only the new entry. Otherwise the first number is 0, the second says whether the entry was added, and
-/// `snapshots` has the name's state.
+/// Their meaning depends on whether the name had entries before:
+///
+/// - If it had none, they are the first reserved fencing token and the number of tokens. The server sends no snapshot,
+///   because the name has only the new entry. The snapshot is built here.
+/// - Otherwise the first number is 0, and the second is nonzero if the entry was added. The next item of `snapshots`
+///   has the name's state.
 pub(super) fn added(
     request: TransactRequest,
     numbers: &[u64],
@@ -83,8 +101,9 @@ pub(super) fn added(
         let snapshot = match first {
             0 => snapshots.next()?,
             _ => SnapshotRow {
-                // Tokens, positions and the name's revision come from one counter. The first token is the entry's
-                // position, and the last one is the revision.
+                // The server takes three things from one counter: fencing tokens, positions in the queue, and the
+                // *revision* that dates a snapshot. The first reserved token is also the entry's position, and the last
+                // one is the revision.
                 revision: Some(first.checked_add(count)? - 1),
                 entries: vec![stored(session, row, first, count)],
                 ..SnapshotRow::default()
@@ -100,7 +119,8 @@ pub(super) fn added(
     replies.ok_or_else(|| malformed_reply("an entry is missing"))
 }
 
-/// The row that the server has stored for an entry under an empty name.
+/// Reconstructs the row that the server has stored for the first entry of a name. `first` and `count` describe its
+/// reserved tokens.
 fn stored(session: i64, row: AdditionRow, first: u64, count: u64) -> EntryRow {
     EntryRow {
         session,

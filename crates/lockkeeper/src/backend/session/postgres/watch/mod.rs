@@ -3,10 +3,13 @@
 //! A *watch* is a wait for a change under one name. One task for each keeper polls the watched names, many of them in
 //! one request. `table.rs` decides when each name is due. There are three kinds of watch:
 //!
-//! - A *waiter* watches the entry ahead and its own. The watch ends when it has the lock, or when either entry is gone.
+//! - A *waiter* watches two entries: the one ahead of its own, and its own. The watch ends when the waiter has the
+//!   lock, or when either entry is gone.
 //! - A *holder* watches its own entries, to notice a forced release.
-//! - An *observer* watches no entries. Its watch ends when the name's *revision* changes, a counter that rises with
-//!   each write. Callers that wait for a latch, a barrier or a free permit can be observers in this sense too.
+//! - An *observer* is any caller that watches no entries, such as one that follows an election or waits for a latch.
+//!   Its watch ends when the name's *revision* changes, a counter that rises with each write.
+//!
+//! A queue *moves* when its holder changes. A name is polled often just after a move, and then less and less often.
 //!
 //! A notification (`listen.rs`) never ends a watch, because any role can send one, so it could be forged. It only makes
 //! its name due for a poll at once.
@@ -35,7 +38,7 @@ use crate::base::lock;
 use crate::base::random::HashSet;
 use crate::engine::StepError;
 
-/// A poll takes no further names once it has this many names and entries.
+/// The size of a *full* poll, counted as its names plus its entries. Further names wait for the next poll.
 const ROWS_PER_POLL: usize = 1_200;
 
 /// How many recent notifications are kept.
@@ -48,20 +51,24 @@ const KEPT_MESSAGES: usize = 256;
 /// otherwise be zero, and the waiter would retry without a pause.
 const MIN_WATCH: Duration = Duration::from_millis(50);
 
-/// In a long queue for a semaphore, each waiter ahead adds this to the shortest timeout of a watch.
+/// Lengthens the shortest timeout of a watch in a long queue for a semaphore (see `watch_timeout`).
+///
+/// An *applicant* is a waiter for permits. Each applicant ahead, beyond the first `SHORT_QUEUE`, adds this time.
 const WATCH_PER_APPLICANT: Duration = Duration::from_millis(100);
 
 /// The event for a waiter whose entry has become the holder of a mutex or an election.
 ///
-/// The revision would serve only to compute fencing tokens. It is 0, because such an entry has had its tokens since it
-/// was added.
+/// It says that the entry ahead was removed, and that no other is left ahead. Other stores compute the fencing tokens
+/// from `revision`. Here it is 0, because an entry gets its tokens when it is added.
 const GRANTED: WatchEvent = WatchEvent::FirstRemoved {
     revision: 0,
     none_ahead: true,
 };
 
-/// The reply to a poll. For each name, it has the revision and the entry that holds the mutex or the election. It also
-/// has the indices of the polled entries that are gone, counted from 1.
+/// The reply to a poll, in two parts:
+///
+/// - For each polled name: its revision, and the entry that holds it if it is a mutex or an election.
+/// - The polled entries that are gone, as indices into the request's list, counted from 1.
 type PollReply = (Vec<(Option<u64>, Option<EntryNumbers>)>, HashSet<usize>);
 
 /// All watches of one keeper.
@@ -78,8 +85,12 @@ pub(super) struct PolledWatches {
 
 /// Removes a watch when its future ends or is dropped.
 ///
-/// The `PolledKey` is the name and a number: 0 for all waiters and observers, and a unique one for each holder. The
-/// `WatchKey` is the position of the watch's own entry, which is 0 for an observer, and the watch's unique number.
+/// The two keys locate the watch in the table:
+///
+/// - The `PolledKey` selects a group of watches that are polled together. All waiters and observers of a name are in
+///   the group `(name, 0)`. Each holder is alone in a group `(name, n)`, where `n` is its watch's unique number.
+/// - The `WatchKey` selects the watch in that group. It is the queue position of the watch's own entry, or 0 for an
+///   observer, and the watch's unique number.
 struct WatchRegistration<'a>(&'a PolledWatches, PolledKey, WatchKey);
 
 impl Drop for WatchRegistration<'_> {
@@ -89,7 +100,8 @@ impl Drop for WatchRegistration<'_> {
         let table = &mut *lock(&watches.table);
         table.observers -= u32::from(watch.0 == 0);
         let Some(name) = table.names.get_mut(key) else { return };
-        // The watch is still there only if it got no event. Save its timing for the waiter's next watch (see `watch`).
+        // The watch is still in the table only if it was dropped without an event, as after a timeout. The waiter will
+        // then start a new one, so save when the queue last moved (see `watch`).
         if let Some(watch) = name.watches.remove(watch).filter(|watch| watch.is_waiting) {
             let ahead = watch.entries.first().map(RowKey::numbers);
             let holder = name.holder;
@@ -127,8 +139,8 @@ impl PolledWatches {
         revision: u64,
         entries: Vec<Entry>,
     ) -> Result<WatchEvent, StepError> {
-        // True for an observer, which has no entries, and for a waiter, which has two. A holder has two entries only if
-        // they are permits.
+        // Tell the kind of watch from its entries. An observer has none, and a waiter has two. A holder of two permits
+        // has two as well, so their role decides. `is_waiting` is false only for a holder.
         let is_waiting = match &entries[..] {
             [] => true,
             [_, own] => own.role != Role::Permit,
@@ -144,9 +156,8 @@ impl PolledWatches {
             let key = (name, if is_waiting { 0 } else { number });
             let ahead = entries.first().map(RowKey::numbers_of);
             // A waiter's watch times out whenever the session ahead may have expired, and the waiter starts a new one.
-            // If the same entry is still ahead, the queue has not moved. Polls are frequent just after a queue has
-            // moved, and then slow down. So keep the old time of the last move, or each restart would speed up the
-            // polls.
+            // A new watch normally counts as a move of the queue, so each such restart would speed up the polls. But if
+            // the same entry is still ahead, nothing has moved. Keep the old time of the last move in that case.
             let earlier = table
                 .interrupted
                 .remove(&key.0)
@@ -244,8 +255,8 @@ impl PolledWatches {
                 continue;
             }
             let names = Vec::from_iter(keys.iter().map(|key| &key.0));
-            // For names with observers, the poll also asks the server to notify this keeper's channel of the next
-            // release.
+            // The server finds the keepers to notify through their entries, but an observer has none. So for names with
+            // observers, the poll also asks the server to notify this keeper's channel of the next release.
             let observed = lock(&self.table).observed(&keys);
             let request = json!({ "names": names, "entries": entries, "observed": observed, "channel": self.channel });
             self.apply(&keys, &entries, &calls.step(None, "poll", request).await);
@@ -265,8 +276,12 @@ impl PolledWatches {
         let mut entries = Vec::new();
         let table = &mut *lock(&self.table);
         let now = Instant::now();
-        // Schedule 1 has the holders. They get a quarter of the poll first, so that even very many waiters cannot keep
-        // them from learning of a loss. The waiters come next, and further holders fill the rest.
+        // Each of three passes takes groups from one schedule until the poll has `rows` names and entries. Schedule 1
+        // has the holders, and schedule 0 the waiters and observers. The holders get a quarter of the poll first, so
+        // that even very many waiters cannot keep them from learning of a loss. Further holders fill what is left at
+        // the end.
+        //
+        // The first group must be due. The others may be taken up to half of their interval early.
         for (schedule, rows) in [(1, ROWS_PER_POLL / 4), (0, ROWS_PER_POLL), (1, ROWS_PER_POLL)] {
             while let Some((due, key)) = table.schedules[schedule].first().cloned()
                 && keys.len() + entries.len() < rows
@@ -312,8 +327,8 @@ impl PolledWatches {
             if std::mem::replace(&mut name.holder, holder) != holder {
                 name.moved = Instant::now();
             }
-            // A poll covers only the first watches of a name. If some have ended, poll again at once for those behind
-            // them.
+            // In a long queue, a poll covers only the waiters nearest to the head. If some of their watches have ended,
+            // poll again at once for the waiters behind them.
             let has_more = has_ended && reply.is_ok() && !name.watches.is_empty();
             let pause = if has_more { Duration::ZERO } else { table.interval(key) };
             table.poll_within(key, pause);
@@ -327,7 +342,8 @@ impl PolledWatches {
 /// session if it is overdue.
 ///
 /// For a semaphore, that read returns all waiters, which is expensive. So waiters far from the head of the queue get a
-/// longer timeout. They lose little, because the heartbeats of other keepers find expired sessions too.
+/// longer timeout. An expired session is still found in time, because keepers also look for those with their
+/// heartbeats.
 pub(super) fn watch_timeout(seen: &Snapshot, entries: &[Entry]) -> Duration {
     let awaited = if entries.is_empty() { &seen.entries } else { entries };
     let time_left = awaited.iter().filter_map(|entry| entry.time_left).min();

@@ -1,12 +1,17 @@
 //! The table of a keeper's watches on PostgreSQL, and the schedule by which their names are polled.
 //!
-//! The interval between polls adapts. A name is polled often just after its queue has *moved*, that is, after its
-//! holder has changed, and less often the longer it stands still. Without notifications the intervals are much shorter,
-//! because a poll is then the only way to notice a release.
+//! A *watch* is a wait for a change under one name. The keeper notices changes by *polling*: one task reads many names
+//! in each request. There are three kinds of watch:
 //!
-//! A *watch* is a wait for a change under one name, and there are three kinds. A *waiter* watches the entry ahead and
-//! its own. A *holder* watches its own entries, to notice a forced release. An *observer* watches no entries, but the
-//! name's *revision*, a counter that rises with each write.
+//! - A *waiter* watches the entry ahead and its own. The *next* waiter is the one directly behind the holder.
+//! - A *holder* watches its own entries, to notice a forced release.
+//! - An *observer* watches no entries, but the name's *revision*, a counter that rises with each write.
+//!
+//! The interval between polls adapts. A name is polled often just after its queue has *moved*, that is, after its
+//! holder has changed, and less often the longer it stands still.
+//!
+//! A notification (`NOTIFY`) makes its name due for a poll at once. But notifications may not arrive, as behind a
+//! pooler. The intervals are then much shorter, because only a regular poll can notice a release.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -22,8 +27,10 @@ use crate::engine::StepError;
 /// The longest regular interval. It applies to holders, and to waiters in a queue that stands still.
 pub(super) const QUIET_INTERVAL: Duration = Duration::from_secs(1);
 
-/// This interval has two uses. While notifications arrive, it is the shortest interval for any waiter. Without them, it
-/// is the longest interval for the *next* waiter, which is the one directly behind the holder.
+/// A bound with two uses:
+///
+/// - While notifications arrive, it is the shortest interval for any waiter.
+/// - Without them, it is the longest interval for the next waiter.
 const WAITER_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Without notifications, the shortest interval for the next waiter.
@@ -31,8 +38,8 @@ const NEXT_INTERVAL: Duration = Duration::from_millis(2);
 /// Without notifications, the shortest interval for a waiter further back.
 const MOVING_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A name that has only observers is polled at most once in this time, multiplied by the keeper's number of observers.
-/// That bounds the load from many observers.
+/// Bounds the load from many observers. A name that has only observers is polled at most once in this time multiplied
+/// by the keeper's number of observers. With 2,000 observers, that is once a second.
 const INTERVAL_PER_OBSERVER: Duration = Duration::from_micros(500);
 
 /// Only the first this many waiters of a name are polled. The others cannot get the lock before them.
@@ -41,10 +48,10 @@ const POLLED_PER_NAME: usize = 64;
 /// The session and the id of an entry.
 pub(super) type EntryNumbers = (i64, i64);
 
-/// What is scheduled for polling: a name in its stored, percent-encoded form, and a number.
+/// Identifies a group of watches that are polled together: a name in its stored, percent-encoded form, and a number.
 ///
-/// All waiters and observers of a name share the number 0. Each holder's watch is scheduled by itself, under its own
-/// number.
+/// - `(name, 0)` is the group of all waiters and observers of the name.
+/// - `(name, n)` with `n > 0` is one holder's watch, whose unique number is `n`. It is scheduled by itself.
 pub(super) type PolledKey = (String, u64);
 
 /// Orders the watches of a name: the queue position of the watch's own entry (0 for an observer), and its unique
@@ -56,23 +63,31 @@ pub(super) type WatchKey = (i64, u64);
 
 #[derive(Debug, Default)]
 pub(super) struct WatchTable {
-    /// The number of the latest watch.
+    /// The unique number that the latest watch got. The first gets 1.
     pub(super) last_number: u64,
     /// Whether notifications arrive.
     pub(super) is_listening: bool,
-    /// The number of watches without entries.
+    /// The number of observers, over all names.
     pub(super) observers: u32,
     pub(super) names: HashMap<PolledKey, PolledName>,
-    /// When each key is due. Index 0 has the waiters and observers, and index 1 the holders.
+    /// The groups in the order in which they are due. Index 0 has the waiters and observers, and index 1 the holders.
+    ///
+    /// Holders are separate because each poll reserves a share for them. Otherwise very many waiters could keep a
+    /// holder from learning of a loss.
     pub(super) schedules: [BTreeSet<(Instant, PolledKey)>; 2],
-    /// For each name, what the last waiter's watch knew when it was dropped without an event, as after a timeout. The
-    /// waiter's next watch takes this over, so that a mere restart does not count as a move of the queue.
+    /// For each name, the state of the latest waiter's watch that was dropped without an event.
+    ///
+    /// A waiter's watch times out now and then, and the waiter starts a new one. A new watch normally counts as a move
+    /// of the queue, which speeds up the polls. If the same entry is still ahead, it resumes this state instead.
     pub(super) interrupted: HashMap<String, InterruptedWatch>,
-    /// The revision and the name of the latest notifications. A new watch checks them, in case its own notification has
-    /// arrived before it started.
+    /// The recent notifications, each as the revision and the name that it reported.
+    ///
+    /// A change may be notified after a caller has read the name, but before its watch starts. So a new watch looks
+    /// here, and polls at once if it finds a later revision than the one that was read.
     pub(super) messages: VecDeque<(u64, String)>,
 }
 
+/// The watches under one `PolledKey`, and the timing of their polls.
 #[derive(Debug)]
 pub(super) struct PolledName {
     pub(super) watches: BTreeMap<WatchKey, PolledWatch>,
@@ -80,8 +95,7 @@ pub(super) struct PolledName {
     pub(super) due: Option<Instant>,
     /// The entry that held the mutex or the election at the last poll.
     pub(super) holder: Option<EntryNumbers>,
-    /// When the queue last moved: the holder has changed, or a watch has started that does not resume an interrupted
-    /// one.
+    /// When the queue last moved. The start of a watch counts as a move too, unless it resumes an interrupted one.
     pub(super) moved: Instant,
 }
 
@@ -98,6 +112,7 @@ pub(super) struct InterruptedWatch {
 pub(super) struct PolledWatch {
     /// For a waiter, the entry ahead and then its own. Without entries, the watch ends when the revision changes.
     pub(super) entries: Vec<RowKey>,
+    /// The name's revision that the caller had read before it started the watch.
     pub(super) revision: u64,
     /// False for the watch of a holder.
     pub(super) is_waiting: bool,
@@ -111,7 +126,10 @@ impl WatchTable {
         }
     }
 
-    /// Polls the name after `pause` at the latest. Returns whether no other name is due before it.
+    /// Schedules a poll after `pause`, unless one is already due by then.
+    ///
+    /// Returns true if the new poll is the earliest of all. The caller must then wake the polling task, which may be
+    /// sleeping until a later time.
     pub(super) fn poll_within(&mut self, key: &PolledKey, pause: Duration) -> bool {
         let due = Instant::now() + pause;
         if self
@@ -137,8 +155,10 @@ impl WatchTable {
             .min()
     }
 
-    /// The pause until the next poll of a name: an eighth of the time since its queue has moved, within the bounds
-    /// above.
+    /// The pause until the next poll of a name.
+    ///
+    /// It is an eighth of the time since the queue has moved, so 50 ms if the holder changed 400 ms ago. The constants
+    /// at the top of this file bound it.
     pub(super) fn interval(&self, key: &PolledKey) -> Duration {
         // A key with a number above 0 is a holder's.
         let Some(name) = self.names.get(key).filter(|_| key.1 == 0) else {
@@ -159,17 +179,19 @@ impl WatchTable {
         (name.moved.elapsed() / 8).clamp(shortest, longest).max(least)
     }
 
-    /// Those of the polled names that have an observer, provided that notifications arrive.
+    /// The names among `keys` that have an observer. Empty if notifications do not arrive.
     ///
-    /// An observer has no entry from which the server could tell whom to notify. So the poll registers the keeper's
-    /// channel on the name's first entry, whose removal then sends a notification.
+    /// The server finds the keepers to notify through their entries, but an observer has none. So for these names, the
+    /// poll registers the keeper's notification channel on the first entry of the queue. The removal of that entry then
+    /// notifies this keeper.
     pub(super) fn observed<'a>(&self, keys: &'a [PolledKey]) -> Vec<&'a str> {
         let is_observed = |name: &PolledName| self.is_listening && name.watches.range(..(1, 0)).next().is_some();
         let observed = keys.iter().filter(|key| self.names.get(*key).is_some_and(is_observed));
         observed.map(|key| &*key.0).collect()
     }
 
-    /// Ends those of the name's first watches that have an event. Returns whether there were any.
+    /// Calls `event` for each watch that a poll covers (`first_watches`). If it returns a result, the watch ends with
+    /// that result. Returns whether any watch has ended.
     pub(super) fn end_watches(
         &mut self,
         key: &PolledKey,
