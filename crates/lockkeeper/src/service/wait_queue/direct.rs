@@ -126,8 +126,7 @@ impl WaitQueue {
         // there is a backlog of revocations, or a release of this name is in flight. The wait fails if the server stays
         // silent until the retry deadline.
         if !first || server.is_backlogged() || core.releases.includes(name) {
-            let admitted =
-                core.wait_while_answered(name, "reply to a release", &mut retry_deadline, self.admitted(&server));
+            let admitted = core.wait_while_answered(name, "reply", &mut retry_deadline, self.admitted(&server));
             if let Err(failures) = Box::pin(admitted).await {
                 return AttemptOutcome::Failed(failures);
             }

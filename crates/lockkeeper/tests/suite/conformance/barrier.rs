@@ -347,11 +347,8 @@ async fn bad_arguments_are_rejected_before_anything_is_sent(stage: Stage) {
         })
     ));
     // untimed: the lease is rejected
-    let hasty = keeper
-        .barrier("x", 1)
-        .lease(Lease::renewed(Duration::ZERO))
-        .wait()
-        .await;
+    let zero = Lease::renewed(Duration::ZERO);
+    let hasty = keeper.barrier("x", 1).lease(zero).wait().await;
     assert_invalid(hasty, "lease: 0ns is too short");
     let fixed = keeper
         .barrier("x", 1)
