@@ -44,8 +44,8 @@ pub(crate) enum Cause {
     ///   step twice. That can happen after a suspend of the client's machine.
     /// - On PostgreSQL, it arrived after its session had stopped all unanswered writes (`Session::settle`).
     Late,
-    /// The quorum engine did not send this acquire, because the revocation of its owner id has begun. An acquire with a
-    /// new owner id may succeed.
+    /// The engine did not send this acquire, because the revocation of its owner id has begun. An acquire with a new
+    /// owner id may succeed.
     Revoked,
     /// The reply to a write was lost, and then the session ended. The write's receipt would have shown its result, but
     /// was deleted with the session. So no retry can learn whether the write took effect.
@@ -69,8 +69,8 @@ pub(crate) enum Cause {
     Quarantined { left: Duration },
     /// The store cannot use the name or the lease.
     ///
-    /// For example, a holder's deadline comes a safety margin before its session would expire. The session's timeout
-    /// may be too short to leave any time before that margin.
+    /// For example, a guard's deadline lies a safety margin before the expiry of its session. If the session's timeout
+    /// is shorter than that margin, a guard would never be valid.
     Invalid(Box<Error>),
     /// The hold that the step should upgrade or downgrade does not exist.
     NotHeld,
@@ -157,9 +157,9 @@ impl StepError {
 
     /// Merges the error of a retry into this error, so that the caller is told the most useful cause.
     ///
-    /// Normally the later cause replaces the earlier one. But the last retries before a deadline have little time, so
-    /// they may time out even on a healthy server. Such a brief timeout, below `NO_REPLY_AFTER`, must not hide a real
-    /// cause, such as a failover. So it replaces only another brief timeout.
+    /// Normally the later cause replaces the earlier one. But a call's last retries get only the rest of its time, so
+    /// they may time out even on a healthy server. Such a *brief* timeout, shorter than `NO_REPLY_AFTER`, must not hide
+    /// a real cause, such as a failover. So it replaces only another brief timeout.
     ///
     /// If either request may have taken effect, the merged error says so.
     pub(crate) fn follow_with(&mut self, later: Self) {

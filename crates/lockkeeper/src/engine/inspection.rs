@@ -36,11 +36,11 @@ pub struct Inspection {
     pub layout: Option<Layout>,
     /// The holders. A semaphore with leased permits has one entry per permit, with the permit id as the owner.
     pub holders: Vec<Holder>,
-    /// The mark of a [`Job`](crate::Job): the start of the latest period whose run is recorded.
+    /// The mark of a [`Job`](crate::Job): the start of the latest period whose run has succeeded.
     pub mark: Option<SystemTime>,
-    /// The waiters that the server has on record.
+    /// The waiters that the server knows of.
     ///
-    /// Redis records only these waiters:
+    /// Redis stores only these waiters:
     ///
     /// - Fair mutex: every waiter, in queue order.
     /// - Mutex in Redisson's layout: one entry per waiting Lockkeeper process, in queue order.
@@ -293,8 +293,10 @@ impl Holder {
 
     /// The hash of the owner id, as eight hexadecimal digits.
     ///
-    /// The holder's log events show this hash in their field `owner`, so it links an inspection to the holder's log. An
-    /// inspection lists each permit as a holder, but a hold of several permits is logged with the hash of only one.
+    /// The holder's log events show this hash in their field `owner`, so it links an inspection to the holder's log.
+    ///
+    /// A hold of several permits appears in an inspection as several holders, one for each permit. Its log events show
+    /// the hash of only one of them.
     ///
     /// **Unstable:** public only for the CLI.
     #[doc(hidden)]

@@ -21,9 +21,10 @@ pub(crate) struct Acquire {
     pub(crate) lease: u64,
     /// The part of `lease` that was added for local hand-offs, in milliseconds.
     ///
-    /// This applies to a *fixed* lease, one that is never renewed. A caller that gets the lock by a local hand-off
-    /// expects a full lease, but no request extends the key for it. So the acquire asks for the hand-off budget in
-    /// addition. A store with sessions subtracts it again, to choose the session by the caller's own lease.
+    /// A caller that gets the lock by a local hand-off expects a full lease. But if the lease is fixed, no renewal
+    /// extends the key for that caller. So the acquire asks for the caller's lease plus the hand-off budget.
+    ///
+    /// A store with sessions needs the caller's own lease to choose a session, and subtracts this field to get it.
     #[cfg_attr(
         not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
         expect(dead_code, reason = "no engine has sessions")
@@ -47,10 +48,11 @@ pub(crate) struct Acquire {
     /// During a yield or a priority (see `ARCHITECTURE.md`), the server keeps a free mutex or permit for certain
     /// waiters. If this is set, the caller gets a busy reply during that time. Otherwise it may acquire anyway.
     pub(crate) yields: bool,
-    /// Tells the server that this caller polls for the mutex, instead of waiting for a signal. 0 if it does not.
+    /// For how many milliseconds after a busy reply the server should assume that this caller polls for the mutex. 0
+    /// for a caller that does not poll.
     ///
     /// A contended mutex is handed from one queued waiter to the next, so a caller that polls would never find it free.
-    /// For this many milliseconds after a busy reply, releases therefore occasionally leave it free, which is a yield.
+    /// While the server knows of such a caller, releases therefore occasionally leave the mutex free (the yield).
     pub(crate) polls_for: u64,
     /// Set to ask the server for the priority, because other processes have long been winning the race for the object.
     /// Only objects without a queue on the server have priorities.
@@ -117,8 +119,9 @@ pub(crate) struct Starving {
     pub(crate) id: u32,
     /// How long the process claims to have found the object busy, in milliseconds. The longest wait gets the priority.
     ///
-    /// At first this is the true time. But the process that has waited longest may be unable to use its turn, and would
-    /// then keep the priority forever. So after a long wait each process claims a random time.
+    /// At first this is the true time. But the longest waiter may never manage to acquire, for example because its
+    /// requests arrive too late. With true times it would keep the priority forever. So after a long wait each process
+    /// claims a random time, which lets the priority move among them.
     pub(crate) waited: u64,
 }
 
@@ -189,11 +192,11 @@ pub(crate) struct Renew {
     pub(crate) owner: Owner,
     /// The new TTL in milliseconds. If more time is left already, the server keeps that, up to `longest`.
     pub(crate) lease: u64,
-    /// The longest TTL that was ever requested for this hold, in milliseconds.
+    /// The longest TTL that was ever requested for this hold, in milliseconds. It exceeds `lease` if the holder has
+    /// extended the hold beyond its usual lease.
     ///
-    /// It exceeds `lease` if the holder has extended the hold beyond its usual lease. The key can have more time left
-    /// than this only if the server's clock has stepped back. The renewal then cuts the TTL to this value, so that a
-    /// crashed holder's lock does not stay for too long.
+    /// The renewal cuts a longer TTL down to this value. Such a TTL arises if the server's clock steps back, and would
+    /// keep a crashed holder's lock for too long.
     pub(crate) longest: u64,
     /// The same value as `Acquire::requests` of this hold.
     pub(crate) requests: Arc<InFlightRequests>,

@@ -152,9 +152,10 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
     /// The services use this time to distinguish a slow server from an unreachable one. With `None`, they assume that
     /// the server last replied when the last step returned.
     ///
-    /// An engine with sessions must override this method, because that assumption fails in both directions. It
-    /// completes some steps without any request, so a dead server would look alive. It needs several requests for
-    /// others, so a live server would look silent.
+    /// An engine with sessions must override this method, because that assumption fails in two ways:
+    ///
+    /// - Some of its steps need no request. They return even if the server is dead, which would then look alive.
+    /// - Some of its steps need several requests. The server would look silent until the last of them is answered.
     fn last_reply(&self) -> Option<Moment> {
         None
     }
@@ -223,10 +224,10 @@ pub(crate) struct Answer<R = Reply> {
     /// A delayed acquire could grant the lock again during that time, so the release must be retried after it. `None`
     /// if no such request can run any more, which makes the release final.
     pub(crate) open_for: Option<Duration>,
-    /// For a release on a quorum: whether a majority of the nodes is certainly free of this owner id.
+    /// For a release on a quorum: whether a majority of the masters certainly has no key with this owner id.
     ///
-    /// A slow node may still have the owner's key, or create it later. But that majority outvotes such *leftovers*, so
-    /// the next acquire need not wait for their removal.
+    /// A slow master may still have such a key, or create it later. The next acquire need not wait for the removal of
+    /// these *leftovers*, because it can succeed on that majority.
     pub(crate) outvotes_leftovers: bool,
 }
 
@@ -266,9 +267,9 @@ pub(crate) enum Step {
 }
 
 impl Step {
-    /// The record of sent requests, which all retries of the step share. `None` if the step keeps no such record.
+    /// The tracker of sent requests, which all retries of the step share. `None` if the step has none.
     ///
-    /// In a batch of renewals each hold has its own record, and this returns that of the first.
+    /// In a batch of renewals each hold has its own tracker, and this returns that of the first.
     pub(crate) fn requests(&self) -> Option<&Arc<InFlightRequests>> {
         match self {
             Self::Acquire(Acquire { requests, .. }) | Self::Operate(Operation { requests, .. }) => Some(requests),
@@ -290,10 +291,10 @@ impl Step {
         action.is_change() || matches!(action, Action::Barrier(BarrierAction::Arrive { .. }))
     }
 
-    /// The lease that the step requests or renews. [`Duration::MAX`] if it has none.
+    /// The lease that the step requests or renews, which caps the timeouts of its requests.
     ///
-    /// On a slow server, the services lengthen the timeout of a request. They cap it at a fraction of this lease, so
-    /// that several retries still fit into the lease.
+    /// On a slow server, the services lengthen the timeout of a request, but only up to a fraction of this lease, so
+    /// that several retries still fit into the lease. A step without a lease returns [`Duration::MAX`], for no cap.
     pub(crate) fn lease(&self) -> Duration {
         let lease = match self {
             Self::Acquire(step) => Some(Duration::from_millis(step.lease)),

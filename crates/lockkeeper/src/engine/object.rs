@@ -40,7 +40,7 @@ pub(crate) static FAIR_MUTEX: ObjectSpec = ObjectSpec {
     server_queue: ServerQueue::InOrder,
     ..ObjectSpec::new(ObjectKind::FairMutex)
 };
-/// The mark of a job, which records its last successful period. The job's lock is an ordinary mutex of the same name.
+/// The mark of a job: the start of its last successful period. The job's lock is an ordinary mutex of the same name.
 pub(crate) static JOB: ObjectSpec = ObjectSpec::new(ObjectKind::Job);
 /// The read side of a read-write lock.
 pub(crate) static READER: ObjectSpec = ObjectSpec {
@@ -177,9 +177,9 @@ impl ObjectSpec {
 
     /// Whether the object's grants expire by themselves.
     ///
-    /// The permits of a counting semaphore do not, so the client must return a permit whose caller has given up. But
-    /// these permits have no owner. The only evidence that an unanswered acquire was granted is the result under its
-    /// idempotency key. The client can therefore undo such a grant only until that key expires.
+    /// Only the permits of a counting semaphore do not. If a caller gives up while its acquire is unanswered, the
+    /// client must therefore return the permits, provided that they were granted. They have no owner, so only the
+    /// stored result of the acquire shows that. Once that result has expired, the client cannot undo the grant.
     pub(crate) fn is_leased(&self) -> bool {
         self.kind != ObjectKind::CountingSemaphore
     }
@@ -237,11 +237,11 @@ pub(crate) struct Support {
     pub(crate) unsupported: Option<&'static str>,
     /// How this engine records waiters. It replaces the value in the spec.
     pub(crate) server_queue: ServerQueue,
-    /// Whether the engine lets a release grant the object to a queued waiter, and inform that waiter by a
-    /// [`Notice`](super::Notice). The object must also have a `server_queue` that is served in this way.
+    /// Whether the engine can do remote hand-offs, in which a release grants the object to a queued waiter, and informs
+    /// that waiter by a [`Notice`](super::Notice). They happen only if the object's `server_queue` uses them too.
     ///
-    /// Such a remote hand-off is impossible if other servers must confirm each grant, such as replicas or the nodes of
-    /// a quorum.
+    /// A remote hand-off is impossible if other servers must confirm each grant, such as replicas or the nodes of a
+    /// quorum.
     pub(crate) hands_off_remotely: bool,
     /// Only holds with the same number here may be renewed in one step.
     ///
@@ -310,7 +310,7 @@ impl Target {
         self.support.server_queue == ServerQueue::Session
     }
 
-    /// Whether the server keeps a record for a single waiter, which that waiter must remove if it gives up.
+    /// Whether the server stores an entry for each single waiter, which that waiter must remove if it gives up.
     ///
     /// That is so for a writer's intent, for the fair mutex, and on stores with sessions. It is not so for the ordinary
     /// mutex on Redis, whose queue entry stands for a whole process.

@@ -60,14 +60,14 @@ pub(crate) enum Action {
     AwaitLatch { since: u64 },
     /// Deletes a latch whatever its count. Returns 1 if it existed, else 0.
     RemoveLatch,
-    /// Makes one node of a quorum adopt the fencing token that was chosen for a hold. Returns that token.
+    /// Makes one master of a quorum adopt the fencing token that was chosen for a hold. Returns that token.
     ///
-    /// Each node grants with a token of its own, but the hold needs one token that the nodes agree on. So the quorum
-    /// engine chooses one node's token, and sends it to the others. `granted_at` is the time of the grant on that
-    /// node's clock, in microseconds.
+    /// Each master grants with a token of its own, but the hold needs a single one. So the quorum engine chooses one
+    /// master's token, and sends it to the others, whose later tokens will then be higher. `granted_at` is when the
+    /// chosen master granted the lock, in microseconds on its clock.
     ///
-    /// The operation's idempotency key is the hold's owner id. The action succeeds only on a node where that owner id
-    /// holds the lock.
+    /// The action succeeds only on a master where the hold exists. The hold's owner id is passed as the operation's
+    /// idempotency key.
     RaiseToken { token: u64, granted_at: u64 },
     /// An operation on a barrier.
     Barrier(BarrierAction),
@@ -167,8 +167,10 @@ pub(crate) enum Outcome {
     Latch {
         count: i64,
         time_left: Option<u64>,
-        /// The value for `since` in the waiter's next [`Action::AwaitLatch`]. With `None`, the waiter uses
-        /// `Answer::stamp` instead, which says when the store ran this step.
+        /// The value for `since` in the waiter's next [`Action::AwaitLatch`].
+        ///
+        /// A store with sessions gives the version of the latch's record. With `None`, the waiter uses `Answer::stamp`
+        /// instead, which says when the store ran this step.
         version: Option<u64>,
     },
     /// For a participant of a barrier.

@@ -44,8 +44,9 @@ pub(crate) struct Channel {
     messages: AtomicU64,
     /// The number of messages that were 0.
     zeros: AtomicU64,
-    /// Like `count`, but without the signals that announce a yield. A yield leaves the lock free only for clients
-    /// outside the server's queue, so it need not wake the waiters in that queue.
+    /// The number of signals that concern the waiters in the server's queue: all except those that announce a yield.
+    ///
+    /// A yield leaves the lock free only for clients outside that queue.
     for_queue: AtomicU64,
     notices: Mutex<VecDeque<Notice>>,
     live: AtomicBool,
@@ -240,14 +241,17 @@ pub(crate) struct RemoteGrant {
     pub(crate) block: u32,
     /// The length of the provisional lease.
     pub(crate) life: Duration,
-    /// When the provisional lease ends, by the store's clock. Only `outlasts` interprets it.
+    /// When the provisional lease ends, by the store's clock (in milliseconds on Redis). Only `outlasts` interprets it.
     pub(crate) ends: u64,
     /// Computes how long the grant lasts, counted from the waiter's last request that found the lock busy.
     ///
-    /// A deadline must count from when a request was sent, but the waiter sent none for this grant. So it counts from
-    /// that earlier request. The second argument is the *stamp* of the busy reply: the store's time when the request
-    /// ran. For example, if the stamp is 3 seconds before `ends`, the grant lasts for 3 seconds after that request was
-    /// sent.
+    /// A deadline must count from when a request was sent, but the waiter sent none for this grant. So it uses its last
+    /// request instead:
+    ///
+    /// 1. The waiter sends an acquire, and gets a busy reply. The reply's *stamp*, the store's time when the acquire
+    ///    ran, is this function's second argument.
+    /// 2. The holder releases. The store hands the lock off, and sets `ends` to, say, 3 seconds after the stamp.
+    /// 3. The function returns 3 seconds. The grant lasts at least that long after the waiter sent its acquire.
     ///
     /// The function returns `None` if the grant looks stale or forged. A request must then confirm it.
     pub(crate) outlasts: fn(&Self, u64) -> Option<Duration>,

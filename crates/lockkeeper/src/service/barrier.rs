@@ -59,10 +59,12 @@ pub(crate) enum BarrierEvent {
 impl BarrierParticipant {
     /// Arrives at the barrier in the background. `acts` says whether the participant has an action to run.
     ///
-    /// `has_timeout` says whether the caller has a wait timeout, which decides how long the task retries an unreachable
-    /// server. Without one, it gives up after the setting `unreachable_after`, ten seconds by default. With one, it
-    /// retries until the caller leaves, or until the server may have forgotten the request, so that a retry could run
-    /// it twice.
+    /// `has_timeout` says whether the caller has a wait timeout. That decides how long the task retries an unreachable
+    /// server:
+    ///
+    /// - Without a wait timeout, it gives up after the setting `unreachable_after`, ten seconds by default.
+    /// - With one, it retries until the caller leaves. It stops sooner if the server may have forgotten an earlier
+    ///   request, because a retry could then run twice.
     #[inline]
     pub(crate) fn arrive(queue: &WaitQueue, parties: u32, lease: Terms, acts: bool, has_timeout: bool) -> Self {
         let WaitQueue { core, target, .. } = queue;
@@ -173,8 +175,10 @@ struct BarrierHeartbeat {
     lease: Terms,
     has_timeout: bool,
     should_open: SetOnce<()>,
-    /// Set when the caller leaves. As long as the `Unflushed` in it exists, a thread that ends waits for it
-    /// (`flush.rs`). It is dropped with this struct, so the process does not exit before the request to leave is sent.
+    /// Set when the caller leaves.
+    ///
+    /// The `Unflushed` in it delays the exit of the process (`flush.rs`), so that the request to leave is still sent.
+    /// That delay ends when this struct is dropped.
     should_leave: SetOnce<Option<Unflushed>>,
 }
 
@@ -215,8 +219,8 @@ impl BarrierHeartbeat {
         let mut watch = Watch::new(core, target, None);
         let mut operation = self.arrival.clone();
         loop {
-            // Count the signals before the request. If the round ends right after the server has replied, its signal
-            // may arrive before that reply, and must still end the pause below.
+            // Count the signals before the request, so that the pause below ends on any signal from now on. The round
+            // may end right after the server has replied, and its signal may even overtake that reply.
             let seen = watch.signal_counts();
             let sent = core.clock_now();
             let state = self.ask(&operation).await;
@@ -260,9 +264,11 @@ impl BarrierHeartbeat {
     /// Sends an operation, and retries it until the server replies or the retry deadline passes.
     async fn ask(&self, operation: &Operation) -> Result<ParticipantState, StepError> {
         let core = &self.core;
-        // If the caller has a wait timeout, it ends these retries itself, by leaving. So they need no end of their own,
-        // hence `Duration::MAX`. Despite its name, `Unlimited` ends sooner. It stands for a call without a wait
-        // timeout, which gives up once the server has been silent for `unreachable_after`.
+        // Choose when the retries end:
+        // - A caller with a wait timeout ends them itself, by leaving. So they get no end of their own
+        //   (`Duration::MAX`).
+        // - Otherwise they end once the server has been silent for `unreachable_after`. That is the rule for any call
+        //   without a wait timeout (`Unlimited`).
         let wait_timeout = if self.has_timeout {
             WaitTimeout::Within(Duration::MAX)
         } else {
@@ -294,8 +300,8 @@ impl BarrierHeartbeat {
             Ok(answer) => Some(match answer.reply.participant_state() {
                 ParticipantState::Opened(seat) => RoundProgress::Ended(Ok(seat)),
                 // `Broken` normally means that the round had broken before this participant left. But if an earlier
-                // request to leave is unanswered (`is_open`), that request may have broken it. The result is then
-                // `Left`.
+                // request to leave got no reply (`is_open`), this participant may have broken the round itself. That
+                // case counts as `Left`.
                 ParticipantState::Broken if !leave.requests.is_open() => RoundProgress::Ended(Err(self.broken())),
                 _ => RoundProgress::Left,
             }),

@@ -1,4 +1,4 @@
-//! The client's record of a lock that it holds, from the grant to the release or loss.
+//! What the client knows about a lock that it holds, from the grant to the release or loss.
 //!
 //! A [`Hold`] knows its deadline, and so can say by the local clock alone whether it is still valid. The wait queue
 //! creates it from a grant. `service/renewal.rs` moves its deadline with each confirmed renewal, and the guards read
@@ -158,8 +158,8 @@ impl Hold {
             self.lose(self.why_expired(now));
         }
         let mut doubtful_from = self.doubtful_from.get();
-        // On a store with sessions, the hold is also doubtful once the session's heartbeat is overdue, which is after
-        // half of the session's timeout. That timeout counts from `session.since()`, which confirmed heartbeats move.
+        // On a store with sessions, the hold is also doubtful once the session's heartbeat is overdue. That is half a
+        // session timeout after `session.since()`, the latest time at which the session was proven to be alive.
         if let Some((session, _)) = &self.grant.session {
             doubtful_from = doubtful_from.min(session.since().plus(session.timeout / 2));
             if session.is_gone() {
@@ -312,8 +312,8 @@ impl Hold {
         self.longest_lease_ms.load(Ordering::Acquire)
     }
 
-    /// Records how long the hold's previous request has waited. After a long wait, the next request gets a longer
-    /// timeout, so that it can succeed on a slow server.
+    /// How long the hold's previous request has waited. After a long wait, the next request gets a longer timeout, so
+    /// that it can succeed on a slow server.
     pub(super) fn pace(&self) -> &ReplyPace {
         &self.grant.attempt.step.requests.pace
     }

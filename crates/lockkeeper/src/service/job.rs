@@ -4,8 +4,9 @@
 //! mutex stores the start of the latest period whose run has succeeded. A call runs the job if it holds the mutex, and
 //! the mark has not reached the call's period. `object/job.rs` has the public API, and runs the work.
 //!
-//! The mark is written before the mutex is released, and the next holder reads it after its own grant. So a run that is
-//! recorded in the mark never happens twice. If a run ends without raising the mark, the next holder runs the job.
+//! A run is *recorded* once the mark has reached its period. The mark is written before the mutex is released, and the
+//! next holder reads it after its own grant. So a recorded run never happens twice. If a run ends without being
+//! recorded, the next holder runs the job.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -93,8 +94,11 @@ impl JobCall {
 
     /// Caps a wait timeout at nine tenths of the mark's TTL. The last tenth allows for clock drift.
     ///
-    /// During a longer wait, another replica could run the job, and its mark could expire before this caller reads it.
-    /// The caller would then run the job a second time.
+    /// A longer wait could make the job run twice:
+    ///
+    /// 1. Replica A waits for the lock, while replica B runs the job and writes the mark.
+    /// 2. Other callers get the lock before A, until the mark has expired.
+    /// 3. A gets the lock, finds no mark, and runs the job again.
     pub(crate) fn cap_at_mark_ttl(&self, wait_timeout: &mut WaitTimeout) {
         if let WaitTimeout::Within(wait) = wait_timeout {
             *wait = (self.mark_ttl() * 9 / 10).min(*wait);
@@ -129,9 +133,10 @@ impl JobCall {
         match locked {
             // This read decides (`true`: under the lock). If the run is recorded, dropping the guard releases the lock.
             Ok(guard) => Ok((!self.is_recorded(true, retry_deadline()).await?).then_some(guard)),
-            // The lock is busy, but the run may have succeeded since the first read, with other callers holding the
-            // lock afterwards. So read the mark once more, and skip the job instead of failing. A call with a wait
-            // timeout cannot do that, because it has used up its time.
+            // The lock is busy, but its holder need not be running this period's job. That run may have been recorded
+            // since the first read. So read the mark once more, to skip the job in that case instead of failing.
+            //
+            // Only a call without a wait timeout (`Moment::MAX`) does this. Any other has used up its time.
             Err(busy) if busy.is_busy() && deadline == Moment::MAX => {
                 let is_recorded = self.is_recorded(false, retry_deadline()).await;
                 if is_recorded == Ok(true) { Ok(None) } else { Err(busy) }
@@ -184,8 +189,9 @@ impl JobCall {
 
     /// Raises the mark to the call's period, and retries if that fails.
     ///
-    /// The caller cancels this future if the hold is lost. That alone might never end the retries, because a server may
-    /// accept renewals and still refuse to write the mark. So they also end after about one lease.
+    /// The retries end after one lease, or at the hold's current deadline if that is later. The caller also cancels
+    /// this future if the hold is lost. But that alone might never happen, because a server may accept renewals and
+    /// still refuse to write the mark.
     pub(crate) async fn record(&self, guard: &GuardInner) -> Result<(), Error> {
         let (core, hold, now) = (self.core(), &guard.hold, self.core().now());
         let action = Action::RaiseMark {
@@ -235,7 +241,7 @@ fn period_start(time: Duration, period: Duration) -> Option<i64> {
 
 /// Whether a failed write of the mark is retried.
 ///
-/// Without the mark, another replica runs the whole job again. So besides transient errors, this also retries a write
+/// Without the mark, another process runs the whole job again. So besides transient errors, this also retries a write
 /// that too few Redis replicas have confirmed, and one that the server refused for lack of memory.
 fn is_worth_retrying(error: &StepError) -> bool {
     error.is_transient()

@@ -110,12 +110,11 @@ pub(crate) struct Core {
 
 /// The source of time for one keeper: real time with a server, or the virtual time of the embedded engine.
 ///
-/// Tests move virtual time in jumps, and two things could go wrong with that. The services announce both to the time
-/// source:
+/// Tests move virtual time in jumps. Two things could go wrong with that, so the services announce them in advance:
 ///
 /// - A jump over a due renewal would let a held lock expire (`expect_renewal`).
-/// - A thread in one of the blocking calls may still be working, and time must not advance until it waits
-///   (`add_thread`).
+/// - A thread that is inside a call of the blocking API may still be working. Time must not advance until that thread
+///   waits (`add_thread`).
 pub(crate) trait Timebase: fmt::Debug + Send + Sync {
     /// Reads the deadline clock. If virtual time has jumped over some renewals, this runs them first.
     fn now(&self) -> Moment;
@@ -205,6 +204,7 @@ impl Settings {
 /// The hand-off budget: how often and for how long a process may hand a lock off locally before it must release it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HandoffBudget {
+    /// The most guards that one hold may have, one after another.
     pub(crate) count: u32,
     pub(crate) time: Duration,
 }
@@ -212,9 +212,9 @@ pub(crate) struct HandoffBudget {
 impl HandoffBudget {
     /// The number of fencing tokens to reserve for local hand-offs.
     ///
-    /// On Redis, tokens are the server's time in microseconds, and reserving 1,000 of them uses up the next
-    /// millisecond. So the block has at most one token for each microsecond of the budget. With larger blocks, a
-    /// contended lock would reserve tokens faster than time passes, and they would run ever further ahead of the clock.
+    /// The block has at most one token for each microsecond of the budget. On Redis, tokens are the server's time in
+    /// microseconds, so reserving 1,000 of them uses up the next millisecond. With larger blocks, a contended lock
+    /// would reserve tokens faster than time passes, and they would run ever further ahead of the clock.
     fn block(&self) -> u32 {
         let microseconds = u32::try_from(self.time.as_micros()).unwrap_or(u32::MAX);
         self.count.min(microseconds).max(1)
@@ -334,9 +334,9 @@ impl Core {
 
     /// When a lease of `lease_ms` has certainly expired, if no further request is sent for it.
     fn latest_expiry(&self, lease_ms: u64) -> Moment {
-        // An unanswered request may still run, and restart the lease, until its timeout. `timeout_after` gives the
-        // timeout of a request from how long the previous one took. Passing `Duration::MAX` for that yields the longest
-        // timeout that any request can have had.
+        // An unanswered request may still run until its timeout, and restart the lease. So add the longest timeout that
+        // any request can have had. Timeouts grow with the duration of the previous request, and `Duration::MAX` as
+        // that duration gives their upper bound.
         let lease = Duration::from_millis(lease_ms);
         let longest_timeout = timeout_after(Duration::MAX, self.settings.response_timeout, lease);
         self.clock_now().plus(longest_timeout).plus(lease)

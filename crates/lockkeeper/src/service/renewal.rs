@@ -64,7 +64,8 @@ pub(crate) struct Renewal {
     /// Counts failovers, so that a batch can tell whether one happened while its request was in flight.
     failovers: AtomicU64,
     last_failover: AtomicMoment,
-    /// The due time that the driver sleeps for. It changes only while `holds` is locked.
+    /// When the driver plans to wake, or `Moment::MAX` if nothing is scheduled. It changes only while `holds` is
+    /// locked.
     wakes_at: AtomicMoment,
     /// Wakes the driver when a hold is due before `wakes_at`.
     wake: Notify,
@@ -199,9 +200,9 @@ impl Renewal {
             due = due.min(hold.max_deadline.get());
         }
         let mut holds = lock(&self.holds);
-        // A hold may end while its renewal is in flight, and the reply must not put it back on the schedule. A hold is
-        // marked as ended before `remove` takes this lock. So either this check sees the mark, or `remove` runs after
-        // the insertion below.
+        // A hold may end while its renewal is in flight, and the reply must not put it back on the schedule. Ending a
+        // hold first makes `is_live` false, and then calls `remove`, which takes this lock. So either this check fails,
+        // or `remove` runs after the insertion below.
         if !hold.is_live() {
             return;
         }
@@ -326,9 +327,9 @@ impl Renewal {
     fn renew_due(self: &Arc<Self>, now: Moment) {
         let mut groups: HashMap<_, Vec<Arc<Hold>>> = HashMap::default();
         for hold in self.take_due(now, batch_window) {
-            // A hold whose last request was slow gets a longer timeout for its next one. But a batch uses the shortest
-            // timeout of its holds, so slow holds must not share a batch with others. How long their timeout may grow
-            // depends on the lease, so they are also grouped by the length of their lease.
+            // A batch uses the shortest timeout of its holds. A hold whose last request was slow needs a longer one, so
+            // it must not share a batch with the fast holds. The lease caps that longer timeout, so the slow holds are
+            // also grouped by the length of their lease.
             let is_slow = hold.request_timeout(self.response_timeout) > self.response_timeout;
             let group = (
                 hold.target().support.renewal_group,
@@ -426,7 +427,8 @@ fn next_due(hold: &Hold, sent: Moment) -> Moment {
         sent.plus(hold.spec().terms.renewal_period())
     } else {
         // A fixed lease needs no renewal. It becomes due only so that the driver finds it lost, and drops it from the
-        // schedule. The driver may take a hold one `BATCH_WINDOW` early, and two windows keep that after the deadline.
+        // schedule. That must happen after the deadline. The driver may take a hold one `BATCH_WINDOW` early, so the
+        // hold is due two windows after its deadline.
         hold.deadline().plus(2 * BATCH_WINDOW)
     }
 }

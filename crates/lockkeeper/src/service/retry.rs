@@ -24,10 +24,10 @@ use crate::error::{Effect, Error};
 pub(crate) struct FailureStreak {
     /// When the first failed request was sent.
     pub(super) sent: Moment,
-    /// The latest time at which the server is known to have been only slow, and not down.
+    /// The latest time at which the server is known to have been only slow, and not down. `Moment::ZERO` if no such
+    /// time is known.
     ///
-    /// When a request of the streak times out, this is set to the time of the server's last reply to any request. It is
-    /// `Moment::ZERO` if none has timed out.
+    /// When a request of the streak times out, this is set to the time of the server's last reply to any request.
     answered: Moment,
     /// The latest error that explains the failure.
     pub(crate) error: StepError,
@@ -88,17 +88,18 @@ impl Core {
             // True for a step that must not run twice, such as counting down a latch. The server has to recognise its
             // retry.
             let must_be_recognised = step.must_be_recognised();
-            // `pace` remembers how long the previous request waited, and lengthens the timeout after a slow one. Most
-            // steps carry an `InFlightRequests`, which outlives this call. Use the pace in there, so that a later call
-            // with the same value starts from what this one has learned.
+            // `pace` lengthens the timeout after a slow request, so that a slow server still gets the time to reply.
+            // Most steps bring their own pace, in their `InFlightRequests`. That one outlives this call, so later
+            // steps of the same owner id start with the longer timeout too.
             let requests = step.requests().map(Arc::clone);
             let pace = requests.as_ref().map_or(&own_pace, |requests| &requests.pace);
             let left = retry_deadline.end().since(sent).max(Duration::from_millis(1));
             let timeout = left.min(pace.timeout(self.settings.response_timeout, step.lease()));
             if let Some(requests) = &requests {
-                // The engine must not send the request after this time. Suppose that the machine is suspended just
-                // before a retry is sent. The retry would go out much later, when the server has forgotten the first
-                // request, and the step would run twice.
+                // Forbid the engine to send the request much later than planned. Otherwise a step could run twice:
+                // 1. A request runs, but its reply is lost.
+                // 2. The client's machine is suspended just before it sends the retry.
+                // 3. The server forgets the first request. The machine then resumes, and sends the retry.
                 requests.send_by.set(sent.plus(timeout.max(NO_REPLY_AFTER)));
             }
             let result = self.send::<S>(connection_kind, name, step, timeout).await;
@@ -119,9 +120,9 @@ impl Core {
                 // would run the step a second time.
                 retry_deadline = retry_deadline.at_most(sent.plus(RETRY_WINDOW));
             } else if retry_deadline.deadline == Moment::MAX && streak.answered > sent {
-                // This call has no fixed end, so only a long silence ends it. But the server replies to other requests,
-                // which restarts the silence each time. If this one step kept failing, the call would retry forever, so
-                // give it a fixed end.
+                // This call has no wait timeout (`Moment::MAX`), so only a long silence ends it. But the server replies
+                // to other requests, which restarts the silence each time. If this one step kept failing, the call
+                // would retry forever, so give it a fixed end.
                 retry_deadline = retry_deadline.at_most(now.plus(RETRY_WINDOW));
             }
             // `Revoked` means that the owner id is being released, so the engine will send no further acquire for it.
@@ -160,8 +161,8 @@ impl Core {
             kept.filter(|kept| error.cause == Cause::Revoked || was_cut_short && matches!(kept, Cause::Refused(..)));
         let mut streak = FailureStreak::of(error, sent, self.last_answer(name)).after(earlier);
         streak.error.cause = kept.unwrap_or(streak.error.cause);
-        // If the request ended long after its timeout, this process was paused. That time is not a silence of the
-        // server.
+        // If the request ended long after its timeout, this process was paused. The server is not to blame for that
+        // time, so count its silence only from now.
         let now = self.clock_now();
         if now.since(sent) > timeout + NO_REPLY_AFTER {
             streak.answered = now;
@@ -177,8 +178,8 @@ impl Core {
         step: Step,
         timeout: Duration,
     ) -> Result<Answer<S::Reply>, StepError> {
-        // `of` converts the reply to the type for this step. A renewal is sent as a batch, so its failure can be inside
-        // a reply that is `Ok`. `of` turns that into an error too, and it then does not count as a reply.
+        // `of` converts the reply to the type for this step. It can fail too: renewals are sent in batches, and the
+        // reply to a batch can contain an error for this one. Such an error is not noted as a reply.
         let answer = self.engine.perform(connection_kind, step, timeout).await?.of::<S>()?;
         self.server_of(name).note_answer(self.clock_now());
         Ok(answer)
@@ -217,9 +218,12 @@ impl Core {
 
     /// Chooses the error of a call that began at `started`, and has reached its wait timeout.
     ///
-    /// `failures` describes the call's failed or unanswered requests. If they show an outage or an error reply, the
-    /// error reports that, and `doing` names the activity in its message, such as "waiting". Otherwise the error is
-    /// `TimedOut`. Its `was_busy` is true if the object was busy, and false if the server was only slow.
+    /// `failures` describes the call's failed or unanswered requests:
+    ///
+    /// - If they show an outage or an error reply, the error reports that. `doing` names the activity in its message,
+    ///   such as "waiting".
+    /// - Otherwise the error is `TimedOut`. Its `was_busy` is true if the object was busy, and false if the server was
+    ///   only slow.
     pub(super) fn deadline_error(
         &self,
         target: &Target,

@@ -44,7 +44,8 @@ pub(crate) struct EmbeddedEngine {
     clock: Arc<dyn Clock>,
     /// The clock's reading when the engine was created.
     origin: Moment,
-    /// The time of the modelled server at `origin`, in microseconds since 1970. Only tests change it.
+    /// The time of the modelled server at `origin`, in microseconds since 1970. Only tests change it, to make that
+    /// server's clock step back.
     epoch: AtomicU64,
     state: Mutex<EmbeddedState>,
     timeline: Timeline,
@@ -132,9 +133,9 @@ impl EmbeddedEngine {
 
     /// Runs all scheduled work that is due, and returns the current time.
     ///
-    /// Some work may be left over, for example because there was too much for one call. The result is then the earlier
-    /// time up to which the work has run. Steps use that time, because at the current time a lock could look
-    /// expired only because its renewals have not run yet.
+    /// If some due work is left over, for example because there was too much for one call, it returns the earlier time
+    /// up to which the work has run. Steps run at the returned time. At the current time, a lock could look expired
+    /// only because its renewals have not run yet.
     pub(crate) fn settle(&self) -> Moment {
         let now = Moment::of(&*self.clock);
         if self.timeline.advance_to(now, self) {
@@ -278,8 +279,8 @@ impl Engine for EmbeddedEngine {
     fn processes(&self, request: ProcessRequest, _timeout: Duration) -> ProcessFuture<'_> {
         let mut process = Process::current();
         process.connected = Some(true);
-        // A *listable* process counts as disconnected if it is missing from the reply to `ListConnected`. That reply is
-        // always empty here, so the process must not be listable.
+        // An inspection reports a *listable* process as disconnected if the reply to `ListConnected` lacks it. That
+        // reply is always empty here, so the process must not be listable.
         let is_listable = false;
         let list = match request {
             ProcessRequest::Read(id) => ProcessList::of(id, process, is_listable),

@@ -129,7 +129,7 @@ pub(crate) struct RequestOptions {
     traffic: ApiTraffic,
     /// The timeout of each single request.
     each: Duration,
-    /// The timeout of all requests together, counted from `began`.
+    /// The timeout of all requests together, counted from `began`. `Duration::MAX` if there is none.
     total: Duration,
     began: Instant,
 }
@@ -208,10 +208,10 @@ impl ApiClient {
 
     /// The options for a step of the keeper's background work, such as a renewal.
     ///
-    /// Each request gets the whole `timeout`, and the step has no total timeout. Suppose that the reply to a renewal is
-    /// lost, so that the client does not know the Lease's new version. The next renewal then needs three requests: a
-    /// write that conflicts, a read, and another write. If they shared one `timeout`, the leader could never renew on a
-    /// slow server.
+    /// Each request gets the whole `timeout`, and the step has no total timeout. The reason is that one renewal can
+    /// need three requests. If the reply to the previous renewal was lost, the client does not know the Lease's new
+    /// version. It then sends a write that conflicts, a read, and another write. If these shared one `timeout`, the
+    /// leader could never renew on a slow server.
     ///
     /// If the previous request was slow, the timeout grows beyond `timeout`, up to an eighth of `lease`.
     pub(super) fn in_background(&self, timeout: Duration, lease: Duration) -> RequestOptions {

@@ -177,10 +177,13 @@ impl LeaseObject {
 
     /// The write that keeps the holder for another `duration`. `now` is a Unix time.
     ///
-    /// A client-go candidate notices a renewal by a change of `renewTime`, but ignores fractions of a second. After a
-    /// renewal at 10.1 s, it would miss one at 10.9 s. It would count the duration from the first, and take over before
-    /// the holder's deadline. So each renewal stores a later second than the previous one, even if the wall clock has
-    /// not reached that second.
+    /// Each renewal stores a `renewTime` in a later second than the previous one, even if the wall clock has not
+    /// reached that second. The reason is that client-go ignores fractions of a second when it compares that field.
+    /// Otherwise this could happen:
+    ///
+    /// 1. The holder renews at 10.1 s, and a client-go candidate starts to count the duration.
+    /// 2. The holder renews at 10.9 s, and moves its deadline. The candidate sees no change.
+    /// 3. The candidate takes over one duration after 10.1 s, which is before the holder's deadline.
     pub(super) fn renewed(&self, duration: Duration, now: Duration) -> LeaseWrite {
         let previous = self.json["spec"]["renewTime"].as_str();
         let previous = previous.and_then(|text| humantime::parse_rfc3339(text).ok()?.duration_since(UNIX_EPOCH).ok());

@@ -86,9 +86,11 @@ impl LeaseClient {
     pub(super) async fn release(&self, step: &Release, options: RequestOptions) -> Result<Released, StepError> {
         // If an acquire of this owner id is still unanswered, this is the version that it would replace.
         //
-        // It must be fetched before the Lease is read. In the opposite order, the acquire could run and get its reply
-        // between the two. The read would show no holder, the acquire would not count as unanswered, and its term would
-        // stay unreleased.
+        // Fetch it before the Lease is read. In the opposite order, a term could stay unreleased:
+        //
+        // 1. The release reads the Lease, and finds no holder.
+        // 2. The acquire runs, starts a term, and gets its reply.
+        // 3. The release finds no unanswered acquire, and so writes nothing.
         let open_version = step.unanswered.as_ref().map(|requests| requests.open_until());
         let release = |ObservedLease { lease, .. }: &ObservedLease| {
             if lease.is_held_by(&step.owner) {
@@ -203,8 +205,9 @@ impl LeaseClient {
     ///
     /// Returns the latest known state. That is not `lease` if a newer reply or watch event has overtaken it.
     ///
-    /// `version_at_send` is the latest version that this keeper knew when it sent the request, or `None` for a watch
-    /// event. If the known version is still the same, nothing has overtaken the reply.
+    /// `version_at_send` serves to detect such overtaking. It is the latest version that this keeper knew when it sent
+    /// the request, or `None` for a watch event. If the known version is still the same, nothing has overtaken the
+    /// reply.
     pub(super) fn observe(&self, name: &str, lease: LeaseObject, version_at_send: Option<u64>) -> ObservedLease {
         let (observed, has_new_holder) = self.observations.record(name, lease, version_at_send, self.api.now());
         if has_new_holder && let Some(channel) = self.signals.get(name) {

@@ -34,8 +34,8 @@ const UNDECIDED_GRACE: Duration = Duration::from_millis(10);
 
 /// Like `UNDECIDED_GRACE`, for the case that too many nodes have replied busy for a majority to grant.
 ///
-/// The result is already known, but the short wait can save a release. A node without a reply may have a record,
-/// whereas a node that has replied busy has none.
+/// The result is already known, but the short wait can save a release. A node without a reply may have a record, and so
+/// needs a release. A node that has replied busy does not.
 const BUSY_GRACE: Duration = Duration::from_millis(2);
 
 /// The replies to the first round, from at least a majority of the nodes.
@@ -48,9 +48,10 @@ struct FirstRound {
 /// Performs both rounds, and returns the grant or a busy reply.
 pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquired, StepError> {
     let quorum = &call.quorum;
-    // `step.requests` tells the service layer whether this owner id may have left something on the servers. The step
-    // counts there as one request, and stays unanswered until all nodes are clean. It has no use-by, because the nodes
-    // have no common clock. The request to each node gets its own.
+    // `step.requests` tells the service layer whether this owner id may have left something on the servers. The whole
+    // step counts there as one request, which stays unanswered until all nodes are clean.
+    //
+    // That request has no use-by, because the nodes have no common clock. The request to each node gets its own.
     let no_use_by = u64::MAX;
     let in_flight = step.requests.acquiring(call.sent, no_use_by)?;
     // A restarted node may have lost locks, so its grants are ignored until those locks have expired. That time must
@@ -73,6 +74,7 @@ pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquire
                 let token_count = 1;
                 return Ok(Acquired::granted(*state.token.get_or_init(|| token), token_count));
             }
+            // This attempt never held the lock, so the release that removes its records must not wake the waiters.
             state.was_busy.store(true, Ordering::Release);
             // Report the time until a majority could be free. The nodes that have granted count as free, and the busy
             // ones follow in the order in which their holds expire. With five nodes and one grant, two more nodes are

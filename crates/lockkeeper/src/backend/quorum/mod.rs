@@ -222,17 +222,18 @@ fn perform(
         // For a release: how much longer an earlier, unanswered request of the owner id may still create a record. The
         // services retry the release until this is `None`.
         let mut open_for = None;
-        // For a release: whether a majority of the nodes certainly has no record of the owner id. Others can then
-        // acquire the lock, whatever records are left over on the remaining nodes.
+        // For a release: whether a majority of the nodes certainly has no record of the owner id. The next acquire can
+        // then succeed, whatever records are left over on the remaining nodes.
         let mut outvotes_leftovers = false;
         let reply = match step {
             Step::Acquire(step) => Reply::Acquired(acquire::acquire(&call, &step).await?),
             Step::Renew(entries) => Reply::Renewed(renewal::renew(&call, entries).await),
             Step::Release(step) => {
                 let (released, is_final) = release::release(&call, &step).await?;
-                // `step.unanswered` is set if an earlier request of this owner id may still be on its way. Each node
-                // judges that request's use-by on its own clock, so no single duration says when it is too late on all
-                // of them. `Duration::MAX` makes the services retry the release until all nodes are clean.
+                // `step.unanswered` is set if an earlier request of this owner id may still be on its way. `open_for`
+                // should say for how long, but each node judges the use-by on its own clock, so there is no single
+                // duration. `Duration::MAX` stands for "unknown": the services keep retrying the release, until all
+                // nodes are clean (`is_final`).
                 open_for = (step.unanswered.is_some() && !is_final).then_some(Duration::MAX);
                 let state = call.quorum.owners.get(&step.owner);
                 outvotes_leftovers = state.is_some_and(|state| state.vacated_nodes() >= call.quorum.majority);

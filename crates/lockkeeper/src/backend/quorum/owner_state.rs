@@ -41,8 +41,10 @@ pub(super) struct OwnerState {
     revoked: AtomicBool,
     /// Notified when the owner id is revoked and when a request ends.
     changed: Notify,
-    /// Shows whether the service layer still uses this owner id. That layer keeps an `InFlightRequests` for each owner
-    /// id, apart from those of the nodes. Once it has dropped that value, the owner id is abandoned.
+    /// Shows whether the services still use this owner id, so that the state of an abandoned one can be removed.
+    ///
+    /// It points to a value that the services keep for as long as they use the id. Only that value's existence matters
+    /// here, not its content.
     in_use: Weak<InFlightRequests>,
 }
 
@@ -125,9 +127,13 @@ impl OwnerState {
 
     /// Stops all acquires of this owner id that have not been sent yet.
     ///
-    /// A release calls this, and then checks which nodes are clean. An acquire may start on another thread at the same
-    /// time, and does the reverse: it calls `acquiring`, and then checks `revoked`. So at least one sees the other.
-    /// Either the acquire is not sent, or the release finds that node not clean.
+    /// A release and an acquire may run on two threads at once. Each writes first, and then reads what the other
+    /// writes:
+    ///
+    /// - The release calls `revoke`, and then checks which nodes are clean.
+    /// - The acquire calls `acquiring`, and then checks `is_revoked`.
+    ///
+    /// So at least one sees the other: either the acquire is not sent, or the release finds its node not clean.
     pub(super) fn revoke(&self) {
         self.revoked.store(true, Ordering::SeqCst);
         self.changed.notify_waiters();
@@ -163,8 +169,9 @@ impl NodeState {
 
     /// Like [`held_at`](Self::held_at), but `None` while any request to the node may still run.
     ///
-    /// This serves the cheap release of an uncontended mutex, whose reply has no server time. If no other request can
-    /// still run, that release is known to come after `held_at`, and can be recorded with a time just after it.
+    /// `is_clean` needs the time of each release, but the reply to the cheap release of an uncontended mutex has none.
+    /// If no other request can still run, the release certainly comes after `held_at`. The caller then notes it as one
+    /// microsecond later.
     pub(super) fn held_at_if_settled(&self) -> Option<u64> {
         // `open_until` is the latest use-by of the requests, or 0 if all were answered.
         let is_settled = self.acquiring.load(Ordering::SeqCst) == 0 && self.requests.open_until() == 0;
@@ -187,8 +194,12 @@ impl NodeState {
 
     /// Whether the node has no record of the owner, and no earlier request can still create one.
     pub(super) fn is_clean(&self) -> bool {
-        // `acquiring` must be read first. An acquire stores its result in `requests` and `held_at` before it lowers
-        // that counter. In the opposite order, an acquire that ends between the reads would be missed by all of them.
+        // `acquiring` must be read first. An acquire stores its result in `requests` and `held_at`, and then lowers
+        // that counter. If the counter were read last, the node could wrongly seem clean:
+        //
+        // 1. This function reads `held_at`, which is still 0.
+        // 2. An acquire is granted, sets `held_at`, and lowers the counter.
+        // 3. This function reads the counter, which is 0 too.
         if self.acquiring.load(Ordering::SeqCst) > 0 {
             return false;
         }

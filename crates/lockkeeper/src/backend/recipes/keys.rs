@@ -21,9 +21,10 @@ const REVEALING_PREFIXES: [&str; 2] = ["redisson_lock_queue:", "lockkeeper_mark:
 
 /// The start of the *clock key*, which remembers the latest time that was used for a fencing token.
 ///
-/// Tokens come from the server's clock, and this key keeps them rising if that clock steps back. The whole key is this
-/// text followed by the keeper's *prefix*, the optional text that a keeper puts before all its names. So all names with
-/// the same prefix share one clock key.
+/// Tokens come from the server's clock, and this key keeps them rising if that clock steps back.
+///
+/// A keeper may have a *prefix*, a text that it puts before all its names. That prefix completes the key, as in
+/// `lockkeeper_clock:{aaaa}:shop:`. So all names with the same prefix share one clock key.
 ///
 /// A cluster requires all keys of a script to be in one slot, and so do some proxies. There the connection replaces the
 /// hash tag `aaaa` with a tag that hashes to the slot of the lock's name. Each slot then has its own clock key.
@@ -131,7 +132,8 @@ impl Target {
         &self.keys().queue
     }
 
-    /// The yield record, which stores the state of the object's yield and priority (see `turns/record.rs`).
+    /// The *yield record*, which says for which waiters a free object is kept during a yield or a priority (see
+    /// `turns/record.rs`).
     pub(in crate::backend) fn yield_key(&self) -> &str {
         &self.keys().yielding
     }
@@ -155,7 +157,7 @@ impl Target {
         self.name.prefixed("lockkeeper_number")
     }
 
-    /// The mark of a job: the start of its latest recorded period, in Unix milliseconds.
+    /// The mark of a job: the start of the latest period whose run has succeeded, in Unix milliseconds.
     pub(in crate::backend) fn mark_key(&self) -> String {
         self.name.prefixed("lockkeeper_mark")
     }
@@ -261,7 +263,7 @@ impl Target {
 ///
 /// Returns `None` for a helper key that exists only beside its main key, because the listing finds that object anyway.
 pub(crate) fn name_of(key: &str) -> Option<&str> {
-    // Helper keys have reserved forms, which no object's name may have.
+    // No object may be named like a helper key. So a key that passes the check for names is a main key.
     name_revealed_by(key).or_else(|| check_unreserved(key).is_ok().then_some(key))
 }
 

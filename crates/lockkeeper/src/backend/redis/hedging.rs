@@ -72,9 +72,10 @@ pub(super) async fn perform(
 
 /// The hedge delay of a step: how long its first connection may be silent before a second one is tried.
 ///
-/// The reply to the second request must come within the timeout. For an acquire it must also come within the lease, or
-/// the grant is useless. So the delay is only a fraction of that time. For a step that must not run twice, the delay is
-/// the whole timeout, so it is never hedged.
+/// The delay is only a fraction of the time in which a reply is useful, so that the second request has time to get one.
+/// That time is the timeout, or an acquire's lease if that is shorter.
+///
+/// For a step that must not run twice, the delay is the whole timeout, so the step is never hedged.
 fn delay_of(step: &Step, timeout: Duration, is_confirmed: bool) -> Duration {
     let useful = match step {
         Step::Acquire(acquire) => timeout.min(Duration::from_millis(acquire.lease)),
@@ -199,8 +200,8 @@ impl<'a> HedgedStep<'a> {
             // After this time, a further attempt to connect starts beside one that has not finished.
             stalled_after: self.delay.min(NO_REPLY_AFTER),
             // After a failed attempt to connect, the client pauses for a growing time (the backoff). A renewal caps
-            // that pause, because its lease would run out meanwhile. Other steps accept any pause. If they capped it
-            // too, many calls with short timeouts would cause a flood of connections.
+            // that pause, because its lease would run out meanwhile. Other steps set no cap (`Duration::MAX`), or many
+            // calls with short timeouts would cause a flood of connections.
             max_pause: match self.step {
                 Step::Renew(_) => self.delay,
                 _ => Duration::MAX,

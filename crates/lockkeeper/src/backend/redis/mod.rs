@@ -107,8 +107,9 @@ impl RedisEngine {
             background: ReconnectingConnection::new(&server, keeper.clone()),
             foreground: RwLock::default(),
             confirming: ConfirmingPool::new(&server, &keeper).map(Arc::new),
-            // A proxy that spreads the keys over several servers matters only with `replicas=`, which uses `WAIT`. And
-            // the addresses that a cluster or sentinels report are never those of such a proxy.
+            // Only `replicas=` needs the check, because only its `WAIT` goes wrong behind a sharding proxy. A cluster
+            // and a Sentinel deployment skip it, because the addresses that they report are never those of such a
+            // proxy.
             needs_sharding_check: AtomicBool::new(
                 server.config.replicas > 0 && !server.config.of_cluster && !server.config.has_sentinels(),
             ),
@@ -145,7 +146,7 @@ impl RedisEngine {
     /// Starts opening the background connection, if there is none. The caller needs no tokio runtime.
     pub(crate) fn reach(&self) -> BoxFuture<'static, Result<(), StepError>> {
         let background = Arc::clone(&self.background);
-        // Twice `connect_timeout`, because a user's credentials function may take that long before connecting starts.
+        // Allow one `connect_timeout` for the user's function that fetches the credentials, and one for connecting.
         let timeout = self.server.config.options.connect_timeout;
         self.on_keeper(async move { background.connection(Instant::now() + timeout * 2).await.map(drop) })
     }
@@ -304,7 +305,8 @@ impl Engine for RedisEngine {
             {
                 return Err(connecting_error(error));
             }
-            // If replicas must confirm each grant, a master that is cut off from them cannot complete one.
+            // With `confirming`, no warning is needed: a master that is cut off from its replicas cannot get a grant
+            // confirmed.
             if self.confirming.is_none() && self.server.config.has_sentinels() {
                 self.warn_of_split_brain();
             }

@@ -48,7 +48,7 @@ struct ReconnectState {
     attempt: Weak<Instant>,
     /// Shows whether a `probe` task is pinging the connection, so that no second one starts. That task owns the `Arc`.
     probe: Weak<()>,
-    /// Yields the growing pauses between the attempts to connect.
+    /// Computes the growing pauses between the attempts to connect.
     backoff: Backoff,
     /// The current pause between two attempts, as its start and its length. `None` if an attempt may start at once.
     ///
@@ -65,11 +65,13 @@ impl ReconnectState {
 /// How soon a caller needs another attempt to connect.
 #[derive(Clone, Copy)]
 pub(super) struct ConnectPace {
-    /// How long the caller waits for a running attempt before it starts another.
+    /// How long the caller waits for a running attempt before it starts another. `Duration::MAX` means that it never
+    /// starts another.
     ///
     /// A single lost packet can stall an attempt for longer than a lease.
     pub(super) stalled_after: Duration,
-    /// The longest pause between two attempts that the caller accepts. It shortens a longer backoff.
+    /// The longest pause between two attempts that the caller accepts. It shortens a longer backoff. `Duration::MAX`
+    /// accepts any backoff.
     pub(super) max_pause: Duration,
     /// When the caller's timeout ends. If the backoff lasts beyond that, the caller gets the last error at once.
     pub(super) until: Instant,
@@ -155,9 +157,11 @@ impl ReconnectingConnection {
                 }
                 let pause = pace.stalled_after.min(due.min(pace.until) - now);
                 if timeout(pause, last_error.changed()).await.is_ok() {
-                    // An attempt has ended, or a failover has reset the state. If the attempt has failed, return its
-                    // error. Otherwise accept any open connection from here on. An attempt keeps the silent connection
-                    // only if that has replied after all.
+                    // An attempt has ended, or a failover has reset the state.
+                    //
+                    // - If the attempt has failed, return its error.
+                    // - Otherwise accept any open connection from here on, even the one that was silent. An attempt
+                    //   keeps that connection only if it has replied after all.
                     last_error.borrow().clone().map_or(Ok(()), Err)?;
                     silent = None;
                 }
@@ -268,8 +272,8 @@ async fn connect_beside(silent: Option<Arc<Connection>>, server: &Arc<Server>) -
     // The race ends with the first `Ok`. A failure to connect must end it too, because the ping may never return. So
     // each result is wrapped in another `Ok`.
     let attempt = |candidate| match &silent {
-        // The request that went unanswered cannot serve as the sign of life. If its caller has given up, its late reply
-        // is discarded without being counted in `replies`. So a ping is sent.
+        // Send a ping instead of waiting for the reply to the unanswered request. That request's caller may have given
+        // up, and its late reply would then be discarded without being counted in `replies`.
         Some(silent) if candidate == 0 => silent.ping().map(|()| Ok(Ok(Arc::clone(silent)))).boxed(),
         _ => Connection::open(server).map(|opened| Ok(opened.map(Arc::new))).boxed(),
     };

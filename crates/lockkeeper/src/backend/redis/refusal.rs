@@ -41,8 +41,8 @@ const CODES: [(&str, Refusal); 21] = [
     ("NOPROTO", Refusal::Unsupported),
     // From Lockkeeper's scripts: no fencing token is left.
     ("TOKENEXHAUSTED", Refusal::TokenExhausted),
-    // From Lockkeeper's scripts: a semaphore's count would exceed the range of exact integers. The class `Other` is
-    // also that of unknown errors, but being listed here shows that the script has written nothing.
+    // From Lockkeeper's scripts: a semaphore's count would exceed the range of exact integers. An unlisted code gets
+    // the class `Other` too, but with the effect `Possible`. This row gives the error the effect `None`.
     ("PERMITSRANGE", Refusal::Other),
 ];
 
@@ -143,11 +143,12 @@ pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepErr
                 // The driver opens a connection with `HELLO 3`, which selects RESP3. So an unknown command or protocol
                 // here means that the server lacks RESP3.
                 Refusal::Unsupported => without_resp3(config),
-                // Before a login, Valkey 9 replies "Authentication required" to any command that it does not know.
-                // `HELLO` itself carries the password here, so this reply means that `HELLO` is unknown.
+                // Valkey 9 has another reply for an unknown command before the login: "Authentication required". The
+                // command here is `HELLO` with the password, which is the login itself. So this reply can only mean
+                // that the server does not know `HELLO`.
                 _ if config.sends_password() && detail.starts_with("Authentication required") => without_resp3(config),
-                // With a password, any error but a failed `SELECT` may be the reply to the login. That reply may quote
-                // the password, so it is not shown. `SELECT` is a later command, and its reply is safe to show.
+                // The reply to a login may quote the password, so it must not be shown. Any error here may be that
+                // reply, except that of `SELECT`, which the driver sends after the login.
                 refusal if config.sends_password() && !error.to_string().starts_with(SELECT_FAILED) => {
                     Cause::Refused(refusal, format!("{}: {}", config.server(), login_refused(code, detail)))
                 }

@@ -154,8 +154,8 @@ impl Subscriber {
                 () = sleep_until(next_heartbeat), if !self.wanted.is_empty() => {
                     next_heartbeat = Instant::now() + PING_INTERVAL;
                     // If the counter has risen, this connection may lead to a former master that has become a replica.
-                    // It still works, and relays most messages. But the new master does not see a replica's
-                    // subscribers. It would take this process for crashed, and skip it in remote hand-offs. So
+                    // The replica still relays most messages, but the new master does not see a replica's subscribers.
+                    // The new master would take this process for crashed, and skip it in remote hand-offs. So
                     // reconnect.
                     if demotions != self.server.demotions() {
                         return None;
@@ -252,7 +252,8 @@ impl Subscriber {
 struct PushState {
     /// Whether the server sent anything since the last heartbeat.
     had_traffic: AtomicBool,
-    /// How many confirmations of `UNSUBSCRIBE` are outstanding.
+    /// How many confirmations of `UNSUBSCRIBE` are outstanding. `handle` uses this to notice a subscription that the
+    /// server has ended by itself.
     expected_unsubscribes: AtomicI64,
     /// Notified when the connection must be replaced.
     broken: Notify,

@@ -32,7 +32,8 @@ impl Window {
     /// Computes the *window* of a request that is sent at `sent`: its use-by and its timeout, both in microseconds.
     ///
     /// The use-by is the estimated server time at `until`, when the caller stops waiting for the reply. The timeout
-    /// lets the script check that estimate: it rejects a use-by that is more than two timeouts ahead.
+    /// lets the script check that estimate. A correct use-by is at most one timeout ahead of the server's clock, so the
+    /// script rejects one that is more than two timeouts ahead.
     pub(super) fn of(connection: &Connection, sent: Moment, until: Instant) -> Self {
         let left = until.saturating_duration_since(Instant::now());
         let timeout = u64::try_from(left.as_micros()).unwrap_or(0);
@@ -179,8 +180,8 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<A
 /// such request or its use-by has passed.
 pub(super) fn open_for(step: &Release, server_time: u64) -> Option<Duration> {
     let use_by = step.unanswered.as_ref()?.open_until();
-    // Both numbers use 0 for "none": `use_by` if all requests were answered, and `server_time` if the reply to the
-    // release had no time. If both are 0, no request is open, and `max(1)` makes the result `None` instead of zero.
+    // `use_by` is 0 if all requests were answered, and the result must then be `None`. But `server_time` can be 0 too,
+    // if the reply to the release had no time. Without `max(1)`, 0 minus 0 would give `Some`.
     use_by.checked_sub(server_time.max(1)).map(Duration::from_micros)
 }
 

@@ -106,9 +106,9 @@ fn vacate(draft: &mut RecordDraft<'_>, record: &mut RecordFields) {
 fn create(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
     let (action, participant) = (action_of(operation)?, &operation.idempotency_key);
     let seats = &mut draft.waiters.seats;
-    // A participant whose arrival is in doubt must break the barrier, unless it is leaving (see `end_doubt`). The break
-    // can only be stored in a record. So its seat is kept here: its retried arrival creates the record below, runs
-    // again, and then reaches `end_doubt`.
+    // Without a record, the participant's seat is normally dropped. The exception is an arrival in doubt, which must
+    // break the barrier unless the participant is leaving. A break can only be stored in a record. So the seat stays,
+    // the retried arrival creates the record below, and its second run reaches `end_doubt`.
     let is_in_doubt = seats.get(participant).is_some_and(|local| local.entry.is_none());
     let must_break = is_in_doubt && !matches!(action, BarrierAction::Leave { .. });
     let had_seat = !must_break && seats.remove(participant).is_some();
@@ -159,10 +159,15 @@ impl CurrentRound {
 
     fn apply(&mut self, draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
         let (action, participant) = (action_of(operation)?, &operation.idempotency_key);
-        // A participant has crashed, so the round is broken. But another keeper may have read the barrier before that
-        // entry disappeared, and may be about to open the round. If the break were only reported, some participants
-        // would see the round break, and others see it open. So it is written to the record, where the compare-and-set
-        // lets only one of the two writes succeed.
+        // A participant has crashed, so the round is broken. The break must be written to the record. If it were only
+        // reported, the participants could disagree:
+        //
+        // 1. Keeper A reads the barrier while all entries exist, and prepares the write that opens the round.
+        // 2. A participant crashes, and its entry disappears.
+        // 3. Keeper B misses that entry, and tells its participants that the round is broken.
+        // 4. A's write succeeds, and A's participants see the round open.
+        //
+        // If B writes the break first, the compare-and-set lets only one of the two writes succeed.
         if self.has_lost_participant && action != BarrierAction::Query {
             self.break_round();
         }

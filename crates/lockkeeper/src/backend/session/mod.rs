@@ -214,11 +214,11 @@ impl SessionEngine {
 
     /// Sends an acquire to the contender of its owner id, and starts that task if necessary.
     ///
-    /// Returns the result and its *stamp*, a number that is higher for entries further back in the name's queue. Of a
-    /// process's waiters for one name, only the one with the lowest stamp polls in case a signal is lost.
+    /// Returns the result and its *stamp*, a number that is higher for entries further back in the name's queue. The
+    /// services use it to find the process's first waiter for a fair mutex, which polls for the others too.
     async fn acquire(&self, step: Acquire) -> Result<(Acquired, u64), StepError> {
-        // Record the request as in flight, so that the owner id is revoked if the caller gives up. These stores have no
-        // use-by, which `u64::MAX` expresses.
+        // Note the request as in flight, so that the owner id is revoked if the caller gives up. The use-by `u64::MAX`
+        // means that there is none: these stores stop a late request with `Session::settle` instead.
         let request = step.requests.acquiring(self.now(), u64::MAX)?;
         let (sender, reply) = oneshot::channel();
         let start = || {
@@ -425,8 +425,9 @@ impl Engine for SessionEngine {
     }
 
     fn processes(&self, request: ProcessRequest, timeout: Duration) -> ProcessFuture<'_> {
-        // Only the request to read one process record is served here. Storing a record and listing the connected
-        // processes do nothing, and return an empty list.
+        // Only the request to read one process record is served here. The keeper's own record needs no request, because
+        // each session stores it as an entry. Listing the connected processes is not supported. Both of these requests
+        // return an empty list.
         let ProcessRequest::Read(id) = request else {
             return Box::pin(async { Ok(ProcessList::default()) });
         };
@@ -470,6 +471,8 @@ impl Engine for SessionEngine {
     }
 
     fn last_reply(&self) -> Option<Moment> {
+        // Progress within a call of several round trips counts as a reply too, so that a slow server does not look
+        // unreachable.
         Some(Moment::from_nanos(self.last_reply.load(Ordering::Relaxed)).max(self.ensemble.last_progress()))
     }
 

@@ -157,9 +157,13 @@ impl SessionEngine {
 
     /// Returns a session of any timeout: the oldest one, or a new one if the pool is empty.
     ///
-    /// Always choosing the oldest keeps a watch and the read that follows it in the same session. That read then sees
-    /// the change that the watch has reported, because a session never goes back to an older state. Another session
-    /// might be connected to a server that does not have the change yet.
+    /// Always choosing the oldest keeps a watch and the read that follows it in the same session. Otherwise this could
+    /// happen:
+    ///
+    /// 1. The watch reports a change through session A.
+    /// 2. The read uses session B, whose server lags, and so misses that change.
+    ///
+    /// Within one session the read sees the change, because a session never goes back to an older state.
     pub(super) async fn any_session(&self) -> Result<SessionUse, StepError> {
         self.use_slot(None)?.opened().await
     }
@@ -246,7 +250,7 @@ impl SessionEngine {
         match opened {
             Ok(session) => {
                 // Callers give up once the servers have been silent for too long. Opening the session has shown that
-                // they reply, so restart that count.
+                // the servers reply, so the silence starts anew.
                 self.note_reply();
                 // A slow login may have used up much of the time for which the session is known to be alive. If so,
                 // send a heartbeat before any hold depends on the session.

@@ -11,9 +11,9 @@
 //! all among the N oldest. Otherwise it removes them again. For example, if A and B both see the last free permit and
 //! add an entry, the one whose entry is second finds N older permits, and withdraws.
 //!
-//! This rule alone keeps the limit. Among the holders, take the one with the newest permit. All other held permits were
-//! stored before its read, so it has counted them, and has still found room. Curator, the Java library for ZooKeeper,
-//! follows the same rule, so both can share a semaphore.
+//! This rule alone keeps the limit. To see why, take the holder with the newest permit. All other held permits were
+//! stored before that holder's read. So it has counted them all, and has still found at most N, including its own.
+//! Curator, the Java library for ZooKeeper, follows the same rule, so both can share a semaphore.
 //!
 //! The queue of applicants only decides which waiter tries next. It plays no part in keeping the limit, so it need not
 //! be read at the same instant as the permits.
@@ -42,10 +42,15 @@ const MAX_ROUNDS: usize = 3 * 1_000 / MAX_ENTRIES_PER_COMMIT;
 
 /// A field of the record that protects a *drain*, the operation that removes all available permits.
 ///
-/// A drain counts the held permits, and lowers the total to that count with a compare-and-set on the record. A grant
-/// usually leaves the record unchanged, so the drain would miss a grant after its count, and report that permit as
-/// drained. So a drain first sets this field, and only then counts. A grant that finds the field must remove it, which
-/// changes the record and makes the drain's compare-and-set fail.
+/// A drain counts the held permits, and lowers the total to that count with a compare-and-set on the record. But a
+/// grant usually leaves the record unchanged. With a total of 5, this could happen:
+///
+/// 1. The drain counts 3 held permits.
+/// 2. A grant takes a fourth.
+/// 3. The drain sets the total to 3, and reports 2 permits as drained, although one of them is held.
+///
+/// So a drain first sets this field, and only then counts. A grant that finds the field must remove it, which changes
+/// the record and makes the compare-and-set in step 3 fail.
 const COUNTING: &str = "counting";
 
 impl Contender {
@@ -73,10 +78,13 @@ impl Contender {
         // attempt.
         let mut must_declare = self.entries.is_empty();
         // A caller *respects the queue* if it will wait, or if it lets waiters go first (`yields`). The first read of
-        // such a caller may be out of date (`may_lag`). That is safe, because this read only decides whether to add
-        // permits, and a fresh one decides whether they are held. If it misses a release and the caller waits, the
-        // watch reports that release.
+        // such a caller may be out of date (`may_lag`). That does no harm:
+        //
+        // - If the read shows too many free permits, the caller adds its own, but a fresh read decides whether it holds
+        //   them.
+        // - If the read misses a release and the caller waits, the watch reports that release.
         change.may_lag = will_wait || self.step.yields;
+        // How many permits the last round has seen available (see `commit_for_permits`).
         let mut free = 0;
         for _ in 0..MAX_ROUNDS {
             // The permits that are older than the caller's matter only by their number. This lets the store leave them
@@ -170,10 +178,10 @@ impl Contender {
 
     /// Commits a change. Returns whether it was applied, and a new snapshot.
     ///
-    /// `free` is how many permits the caller has seen available. A shared transaction adds no more than that.
-    ///
     /// The change shares a transaction with those of other local callers (`permit_group.rs`), unless it writes the
     /// record or adds an applicant.
+    ///
+    /// `free` is how many permits the caller has seen available. A shared transaction adds no more permits than that.
     async fn commit_for_permits(&mut self, change: &NameChange, free: usize) -> Result<MergedReply, StepError> {
         if change.record.is_some() || change.add.iter().any(|entry| entry.role != Role::Permit) {
             let (is_applied, snapshot) = self.commit(change).await?;

@@ -70,8 +70,8 @@ pub(crate) struct Entry {
     /// The fencing tokens, if the store fixed them when it added the entry. Otherwise they are computed from the name's
     /// revision at the time of the grant.
     ///
-    /// An ordinary read may leave this `None`. Only the snapshot of the commit which adds the entry, and that of an
-    /// inspection, report it reliably.
+    /// An ordinary read may leave this `None`. Only an inspection, and the reply to the write that adds the entry,
+    /// report it reliably.
     pub(crate) token: Option<TokenBlock>,
     /// The stored text, such as a candidate's description. Only an inspection reports it reliably.
     pub(crate) text: Option<String>,
@@ -247,10 +247,11 @@ impl Snapshot {
         let is_exclusive = |kind| matches!(kind, ObjectKind::Mutex | ObjectKind::Election);
         let found = match (&self.record, self.entries.first()) {
             (Some(record), _) => record.text.split(' ').next().unwrap_or_default(),
-            // Other libraries store a mutex and an election alike, so the kind of a foreign entry is only a guess, and
-            // it fits both. The first of Lockkeeper's own entries then decides. Its mutexes and elections must not
-            // share a name, because their fencing tokens are computed differently, and could fall from one to the
-            // other.
+            // Other libraries store a mutex and an election alike, so a foreign entry fits both. The first of
+            // Lockkeeper's own entries then decides.
+            //
+            // Lockkeeper's mutexes and elections must not share a name, because they compute their fencing tokens
+            // differently. A later holder could get a lower token than an earlier one.
             (_, Some(first)) if first.is_foreign && is_exclusive(first.role.kind()) && is_exclusive(wanted) => {
                 let ours = self.entries.iter().filter(|entry| !entry.is_foreign);
                 let mut kinds = ours.map(|entry| entry.role.kind());

@@ -105,8 +105,8 @@ pub(crate) trait NameAccess: fmt::Debug + Send + Sync + 'static {
 
 /// One session: a lease on etcd, a session on ZooKeeper, or a row on PostgreSQL. Its entries are removed when it ends.
 pub(crate) trait Session: NameAccess {
-    /// The proof of how long this session is certain to last. A call that finds the session ended marks the proof as
-    /// gone.
+    /// The proof of how long this session is certain to last. Any call that finds the session ended must tell the proof
+    /// so, with `mark_gone`.
     fn proof(&self) -> &Arc<SessionProof>;
 
     /// Whether this session has added the entry, judging by the entry's key.
@@ -182,8 +182,10 @@ pub(crate) trait Session: NameAccess {
     /// Waits until one of the `entries` changes after the snapshot `seen`. Without entries, any change of the name
     /// counts.
     ///
-    /// A waiter passes the entry ahead of it and then its own, and a holder passes its own entries. The wait may also
-    /// end without a change. It fails when the connection breaks or stops responding.
+    /// A waiter passes two entries: first the one ahead of it in the queue, and then its own. A holder passes only its
+    /// own entries.
+    ///
+    /// The wait may also end without a change. It fails when the connection breaks or stops responding.
     fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent>;
 
     /// Ends the session on the servers.
@@ -305,10 +307,11 @@ impl NameChange {
             add: entries.iter().map(replacement).collect(),
             remove: entries.to_vec(),
             is_move: true,
-            // The read must be durable because of this case. A move gives the entries new keys, but its reply is lost.
-            // The retry is not applied, because the old entries are gone. Its snapshot shows the new entries, so the
-            // caller starts its hold. If a crash could still undo the move, the hold would rely on entries that no
-            // longer exist.
+            // Without a durable read, this could happen:
+            // 1. The move gives the entries new keys, but its reply is lost.
+            // 2. The retry writes nothing, because the old entries are gone. It only reads.
+            // 3. Its snapshot shows the new entries, so the caller starts its hold.
+            // 4. A crash undoes the move, and the hold relies on entries that do not exist.
             must_be_durable: true,
             ..Self::for_owner(name, owner)
         }
@@ -373,9 +376,9 @@ pub(crate) struct Committed {
 pub(crate) enum WatchEvent {
     /// The first of the watched entries was removed, while the others still existed.
     ///
-    /// `revision` is the name's revision at the removal. If the removal grants the lock to the waiter, the waiter's
-    /// fencing tokens are computed from that revision. They are not if its entry got its tokens when it was added
-    /// (`Entry::token`), and `revision` may then be 0.
+    /// `revision` is the name's revision at the removal. If the removal grants the lock to a waiter, that waiter's
+    /// fencing tokens are computed from it. An entry that got its tokens when it was added (`Entry::token`) needs no
+    /// revision, so the store may then report 0.
     FirstRemoved {
         revision: u64,
         /// Whether the store knows that no entry is left ahead of the last watched one, which is the waiter's own.

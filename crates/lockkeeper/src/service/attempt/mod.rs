@@ -51,9 +51,9 @@ const MAX_PROVISIONAL_LEASE: Duration = DEFAULT_LEASE;
 
 /// The longest provisional lease of a fair mutex, as a multiple of `Settings::fair_grace`.
 ///
-/// That setting is how long the server keeps the queue entry of a silent waiter, and so how long a stalled waiter may
-/// block the others. After a hand-off, it would block them for its provisional lease instead. So a waiter whose
-/// provisional lease is longer than this gets no hand-off, and acquires the lock with a request of its own.
+/// That setting bounds how long a stalled waiter may block the others: the server then removes its queue entry. But a
+/// stalled waiter that has been handed the lock blocks them for its whole provisional lease. So a waiter whose
+/// provisional lease exceeds this limit gets no hand-off, and acquires the lock with a request of its own.
 const MAX_HANDOFF_GRACES: u32 = 3;
 
 /// The hold that a caller wants, and how the caller waits for it.
@@ -63,8 +63,9 @@ pub(crate) struct Request {
     /// Set if the caller polls on a schedule, instead of waiting for signals.
     pub(crate) polling: Option<Polling>,
     pub(crate) wait_timeout: WaitTimeout,
-    /// Whether the caller is willing to wait. During a yield or a priority, the server keeps a free object for other
-    /// waiters. Only a caller that will wait gets a busy reply then (`Acquire::yields`).
+    /// Whether the caller is willing to wait, and so accepts a busy reply for a free object (`Acquire::yields`).
+    ///
+    /// The server gives such a reply during a yield or a priority, when it keeps the object for other waiters.
     ///
     /// This can be true although `wait_timeout` is `Try`. A set of locks first tries all its locks, and waits for the
     /// busy ones afterwards.
@@ -130,8 +131,8 @@ pub(super) struct Attempt {
     handoff_time: Duration,
     /// The stamp of the reply to the last request, or 0 if there is none.
     ///
-    /// It reveals a stale notice. If the lock had been handed off before that request and were still held, the reply
-    /// would have been a grant.
+    /// `handed_off` uses it to compute the deadline of a remote hand-off, and to recognise a stale notice. A hand-off
+    /// from before that request must have ended, or the reply would have been a grant.
     replied_at: AtomicU64,
 }
 
@@ -156,7 +157,8 @@ pub(super) struct Grant {
     /// Whether an unanswered request of this attempt may still arrive, and add an entry to the server's queue. The
     /// release of the hold must then remove that entry too.
     pub(super) may_enqueue_late: bool,
-    /// On a store with sessions: the session with which the hold ends, and the terms that follow from its timeout.
+    /// On a store with sessions: the session with which the hold ends, and the terms of a lease that is as long as the
+    /// session's timeout.
     pub(super) session: Option<(Arc<SessionProof>, Terms)>,
     /// Reports the removal of the hold, if the engine watches for that.
     pub(super) removal: Option<Arc<RemovalNotice>>,
@@ -364,9 +366,8 @@ impl Attempt {
                         }
                     };
                     let mut grant = self.grant(since, first_token, block);
-                    // `self.grant` has replaced `since` by the time of the oldest request. Put it back: on a store with
-                    // sessions, the engine itself expires the lease, and counts it from the moment that it has
-                    // reported.
+                    // `self.grant` counts the lease from the oldest request. But on a store with sessions, the engine
+                    // times the lease itself, from the `since` in its reply. So use that moment instead.
                     grant.since = since;
                     grant.session = Some((session, terms));
                     grant.removal = Some(removal);
@@ -382,9 +383,12 @@ impl Attempt {
     pub(super) fn grant(self: &Arc<Self>, sent: Moment, first_token: u64, block: u32) -> Grant {
         Grant {
             attempt: Arc::clone(self),
-            // The lease counts from the oldest request, not from the one that got the reply. Suppose that the first
-            // request was granted but its reply was lost, and a retry then restarted the lease. A failover may keep the
-            // first write and lose the second, and the lock then expires by the first request's lease.
+            // The lease counts from the oldest request, not from the one that got the reply, because of this case:
+            //
+            // 1. The first request is granted, but its reply is lost.
+            // 2. A retry restarts the lease on the server, and gets a reply.
+            // 3. A failover keeps the first write and loses the second. So the lock expires one lease after the first
+            //    request.
             since: self.step.requests.first_sent().unwrap_or(sent),
             // Only the permits of a counting semaphore have no lease. They never expire.
             trusted: if self.step.target.spec.is_leased() {
@@ -424,9 +428,14 @@ impl Attempt {
         }
         // `certain_life` is the provisional lease less 1% for clock drift.
         //
-        // A caller that has waited for longer than that may have had an earlier grant, which has expired unnoticed.
-        // This notice could be the delayed one of that grant. `outlasts` below would normally see that from the
-        // server's times, but not if the server's clock has stepped back. So do not rely on the notice.
+        // If the caller has waited for longer than that, do not rely on the notice. It could be this one:
+        //
+        // 1. The lock is handed off to this waiter, but the notice is delayed.
+        // 2. The provisional lease expires unnoticed.
+        // 3. The notice arrives, for a lock that the waiter has already lost.
+        //
+        // `outlasts` below normally detects that from the server's times, but not if the server's clock has stepped
+        // back.
         let certain_life = life - life / 100;
         if self.waits_since.is_some_and(|since| now.since(since) >= certain_life) {
             return None;

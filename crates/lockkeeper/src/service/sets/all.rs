@@ -13,9 +13,9 @@
 //! time, its *hold time*, to which it adds a random amount. Then it *gives way*: it releases all its members, but stays
 //! in the queue. Once it gets the busy member, it attempts the others again, which begins a new *round*.
 //!
-//! The wait may have been long because of a slow queue, and not a deadlock. A caller that gave way in every round would
-//! never finish. So its next hold time is twice as long as that whole wait, which is enough to get through such a
-//! queue.
+//! A long wait may also be due to a slow queue, and not to a deadlock. A caller that gave way in every round would then
+//! never finish. So after giving way, its next hold time is twice as long as its whole wait for the busy member, which
+//! is enough to get through such a queue.
 //!
 //! The order is not reliable for *namesakes*: members with the same name on different servers. They are sorted by their
 //! servers' addresses. One process may write a host name where another writes an IP address, and the two may then sort
@@ -97,7 +97,7 @@ struct PartialSet<'a> {
     members: Vec<&'a SetMember>,
     /// For each member, its guard if the caller has it.
     kept: Vec<Option<KeptMember>>,
-    /// Whether a member's hold was lost during the last refresh.
+    /// Whether a member's hold was lost during the last refresh. `refresh` uses this to avoid an endless loop.
     was_refresh_too_slow: bool,
 }
 
@@ -108,15 +108,16 @@ impl PartialSet<'_> {
         // The member that the caller got in the previous round, if it had to give way while it waited for that member.
         let mut won = None;
         while let Some(busy) = self.try_missing().await? {
-            // Release the members that sort after the busy one, except for `won`.
+            // Release the members that sort after the busy one, except for `won`. Without that exception, a caller of
+            // the set `x`, `y` could repeat these steps forever:
             //
-            // Suppose that the caller gave way by releasing `x`, then got `y`, and finds `x` busy. By the order, it
-            // should release `y`. But it would then have to get through the queue of `y` again, and the same could
-            // happen in every round. So it keeps `y` for this one round.
+            // 1. It keeps `x`, and waits for `y`.
+            // 2. It gives way by releasing `x`, and later gets `y`.
+            // 3. It finds `x` busy, and releases `y` as the order demands. It has thus waited for `y` in vain.
             //
-            // That breaks the order, and can deadlock with a rival that keeps `x` and waits for `y`. So the caller uses
-            // a short hold time. Twice `FIRST_HOLD_TIME` is just enough that a rival in its first round gives way
-            // first.
+            // So in step 3 it keeps `y`, for this one round. That breaks the order, and can deadlock with a rival that
+            // keeps `x` and waits for `y`. The round therefore has a short hold time. Twice `FIRST_HOLD_TIME` is just
+            // enough that a rival in its first round gives way first.
             let exception = won.take().filter(|won| *won > busy);
             for later in (busy..self.kept.len()).filter(|later| Some(*later) != exception) {
                 self.kept[later] = None;
@@ -128,9 +129,11 @@ impl PartialSet<'_> {
             // with the exception, whose hold time was short on purpose.
             if self.wait_for(busy, allowed.mul_f64(1.0 + fastrand::f64())).await? && exception.is_none() {
                 won = Some(busy);
-                // The next hold time must normally outlast the whole queue, so it is twice this wait. If the busy
-                // member is a namesake of a kept one, `keep_for_hold_time` restarts the hold time with each new holder.
-                // It then has to outlast only one holder, so it just doubles.
+                // The next hold time depends on what it must outlast:
+                //
+                // - Normally that is the whole queue, so it is twice this wait.
+                // - For a namesake of a kept member, it is only one holder, because `keep_for_hold_time` restarts the
+                //   hold time with each new holder. So the hold time just doubles.
                 hold_time = 2 * if has_namesake {
                     hold_time
                 } else {
@@ -228,10 +231,13 @@ impl PartialSet<'_> {
     /// It normally returns after `hold_time`. But if `busy` is a namesake of a kept member, the hold time starts again
     /// whenever `busy` has a new holder.
     ///
-    /// The reason is that processes may sort namesakes differently. Suppose that many lock `x` on server 1 before `x`
-    /// on server 2, and many others do the opposite. Each group fills the queue that the other needs second. With a
-    /// fixed hold time, every caller would give way before it reached the head of that queue, and none would ever
-    /// finish. With the restart, a caller keeps its members as long as that queue moves, which lets one group win.
+    /// The reason is that processes may sort namesakes differently:
+    ///
+    /// 1. Group A locks `x` on server 1 first, and group B locks `x` on server 2 first.
+    /// 2. A caller of A gets server 1, and waits on server 2 behind the callers of B. The same happens in reverse.
+    /// 3. With a fixed hold time, each caller gives way before it reaches the head of that queue, so none finishes.
+    ///
+    /// With the restart, a caller keeps its members as long as that queue moves, which lets one group win.
     async fn keep_for_hold_time(&mut self, busy: usize, hold_time: Duration) -> Result<(), Error> {
         let core = self.timeout.core;
         let mut holders = self.holders_of_namesake(busy).await?;

@@ -90,7 +90,7 @@ struct WatchedName {
     /// A number that changes with each new holder, from the last read that found the name busy. If the next read gives
     /// another number, the name has moved.
     turn: Option<u64>,
-    /// When the name is read again without a signal.
+    /// When the name is read again without a signal. `Moment::MAX` until its first read.
     due: Moment,
 }
 
@@ -283,17 +283,17 @@ impl Offers {
             let name = &mut *names[position];
             let now = core.clock_now();
             let (index, channel) = (name.index, name.subscription.as_ref().map(Subscription::channel));
-            // `pause` is the time until the name is read again without a signal. It is short, unless the name turns out
-            // to be busy. Signals come from releases, so none tells the search what has become of a free name: another
-            // process may have acquired it, or it may still be free.
+            // `pause` is the time until the name is read again without a signal. The default is the short one of a
+            // waiter that gets no signals. A free name needs that, because only releases are signalled, so the search
+            // would not learn that another process has acquired it.
             let mut pause = settings.recheck_unsubscribed;
             lock(&self.unread).remove(&index);
             match found {
                 // The mutex is busy, so withdraw any offer of it.
                 Ok(Some(found)) => {
                     lock(&self.free).remove(&index);
-                    // Some engines give no `turn`. The number of release messages on the name's channel then takes its
-                    // place, because it also changes with each new holder.
+                    // `turn` is a number that changes with each new holder. If the engine gives none, use the number of
+                    // releases that were signalled on the name's channel, which changes in the same way.
                     let turn = found.turn.or(channel.map(|channel| channel.messages()));
                     if std::mem::replace(&mut name.turn, turn).is_some_and(|last| Some(last) != turn) {
                         self.moved[index].set(now);

@@ -39,7 +39,8 @@ use crate::service::traffic::RequestClass;
 use crate::service::waiting::confirmation;
 use crate::service::{OnDrop, lock};
 
-/// The time that a poll is allowed for reaching the server. It is part of `polls_for` (see `attempt_for`).
+/// The time that a poll may take to reach the server. `attempt_for` adds it when it tells the server for how long to
+/// expect this waiter's next poll.
 const POLL_ALLOWANCE: Duration = Duration::from_millis(100);
 
 /// A process is *starving* if it finds the object busy for this long, although there are releases meanwhile.
@@ -75,10 +76,11 @@ struct Dispatcher {
     subscription: Option<Subscription>,
     /// The subscription to the *process channel*, on which the server announces remote hand-offs to this process.
     handoff_subscription: Option<Subscription>,
-    /// How many signals the channel for notices had received when `read_handoffs` last ran. A higher count ends a
-    /// pause.
+    /// How many signals the channel for notices had received when `read_handoffs` last ran. A higher count means that a
+    /// notice may be unread, and so ends a pause.
     handoffs_seen: u64,
-    /// Whether the notice of a remote hand-off has arrived, even if the grant could not be used without a request.
+    /// Whether the notice of a remote hand-off has arrived, even one whose grant needed a confirming request. `attempt`
+    /// uses this to recognize a grant that no signal has announced.
     was_handed_off: bool,
     /// For a fair mutex: this waiter's position among the waiters of this process.
     ///
@@ -182,8 +184,8 @@ impl Dispatcher {
         let attempt = self.attempt_for(waiter, block);
         *lock(&attempt.starving) = self.starving();
         let (queue, core) = (&self.queue, &self.queue.core);
-        // Read the signal count before sending, so that a signal which overtakes the reply is not missed. `seen` needs
-        // to know of the queue entry, because the start of a yield does not wake a waiter that has one.
+        // Read the signal count before sending, so that a signal which overtakes the reply is not missed. For a waiter
+        // with a queue entry, `seen` leaves out the signal that starts a yield, because a yield is for other clients.
         let subscription = self.subscription.as_ref();
         let seen = subscription.map(|subscription| subscription.channel().seen(attempt.has_entry()));
         let retry_deadline = lock(&queue.state).retry_deadline(&waiter.request, &core.settings, core.clock_now());
@@ -233,19 +235,19 @@ impl Dispatcher {
 
     /// After a busy reply: within how many milliseconds the next attempt is due for the sake of the queue entry.
     ///
-    /// With remote hand-offs, a waiter without an entry must get one soon. A waiter with an entry must still poll, in
-    /// case the lock was handed off to a process that never reacts. Returns 1 for "at once", and `None` if the waiter
-    /// does not use remote hand-offs.
+    /// Returns 1 for "at once". The cases are:
     ///
-    /// `is_kept` is false if the attempt was revoked, and its entry with it.
+    /// - The waiter has an entry. It still polls, in case the lock was handed off to a process that never reacts.
+    /// - The attempt was revoked, and its entry with it (`is_kept` is false). The waiter needs a new entry at once.
+    /// - The waiter has no entry yet. It asks for one as soon as its subscriptions are live.
+    /// - The waiter does not use remote hand-offs. The result is `None`.
     fn next_entry_ms(&self, attempt: &Attempt, is_kept: bool) -> Option<u64> {
         if self.queue.target.hands_off_remotely() && attempt.has_entry() {
             // A revoked queue entry is replaced at once.
             return Some(if is_kept { attempt.retry_after_ms() } else { 1 });
         }
-        // The attempt asked for no entry. That needs two live subscriptions, to the lock's channel and to the process
-        // channel, and one of them was not live yet. Ask for an entry at once if both are live by now, and otherwise
-        // check again soon.
+        // The attempt did not ask for an entry, because a subscription was not live yet. An entry needs both the lock's
+        // channel and the process channel. If both are live by now, ask at once. Otherwise check again soon.
         self.handoff_subscription.as_ref()?;
         let unsubscribed = whole_milliseconds(self.queue.core.settings.recheck_unsubscribed);
         Some(if self.is_subscribed() { 1 } else { unsubscribed })
@@ -253,9 +255,9 @@ impl Dispatcher {
 
     /// Suspends the polling of a fair waiter that is not the first of its process.
     fn leave_polling_to_first(&self, state: &mut QueueState, seen: Option<Seen>) {
-        // The first waiter may be leaving at this moment, which makes this one the first and must resume its polling.
-        // That wake-up cannot be lost. Resuming needs the lock on `state`, which the caller of this function holds. So
-        // it happens only after the polling has been suspended here.
+        // The first waiter may leave right after `is_first` has returned false, and then resumes this waiter's polling.
+        // That cannot happen too early, before the suspension below, because resuming needs the lock on `state`, which
+        // the caller of this function holds.
         if let Some(seen) = seen.filter(|_| self.position.as_ref().is_some_and(|own| !own.is_first())) {
             state.suspend_polling(seen);
         }
@@ -287,9 +289,9 @@ impl Dispatcher {
         if may_enqueue {
             attempt.request_entry(&queue.core.settings, waiter.since);
         }
-        // A waiter that depends on polling tells the server so, once it has found the lock busy. Releases then
-        // occasionally leave the lock free for it, which is a yield. The server does that for `polls_for` milliseconds,
-        // which covers two pauses between polls and the way of one request.
+        // A waiter that depends on polling would never find a contended lock free. So after a busy reply it asks the
+        // server for yields: for the next `polls_for` milliseconds, releases occasionally leave the lock free. That
+        // time covers two pauses between polls, and one request's way to the server.
         let busy_since = lock(&queue.state).busy_since();
         if let Some((since, pause)) = busy_since.zip(self.poll_pause(request, gets_signals)) {
             attempt.step.polls_for = whole_milliseconds(pause.saturating_mul(2).saturating_add(POLL_ALLOWANCE));
@@ -334,7 +336,7 @@ impl Dispatcher {
         let settings = &self.queue.core.settings;
         match request.polling {
             Some(polling) => Some(polling.longest_pause()),
-            // In the plain layout, other libraries release without a signal.
+            // `is_silent` means the plain layout, in which other libraries release without a signal.
             None if self.queue.target.spec.is_silent() => Some(settings.recheck_plain),
             None => (!gets_signals).then_some(settings.recheck_unsubscribed),
         }

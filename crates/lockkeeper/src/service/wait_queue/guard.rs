@@ -189,8 +189,10 @@ impl WaitQueue {
             .request_timeout(core.settings.response_timeout)
             .min(deadline.since(now));
         // Register the release, so that this keeper's next acquires of the name wait for it. An acquire that overtook
-        // it would find the lock busy. This future may never be polled again, so they wait only until `overdue`, a time
-        // well after the request's timeout.
+        // it would find the lock busy.
+        //
+        // The caller may stop polling this future, and the release would then stay registered forever. So the acquires
+        // wait only until `overdue`, a time well after the request's timeout.
         let overdue = now.plus(timeout + NO_REPLY_AFTER);
         let in_flight = core.releases.begin(&self.target, overdue);
         // Each direct request in flight occupies one of a limited number of slots. `Err(Some(_))` means that the
@@ -206,8 +208,8 @@ impl WaitQueue {
                 let first_reply = self.release_for_caller(hold, error.as_ref());
                 // The revocation has registered a release of its own, so later acquires keep waiting without this one.
                 drop(in_flight);
-                // From the outside in, the pattern requires that the deadline has not passed, that the revocation has
-                // sent a report, and that this report contains a reply of the server.
+                // `Some`: the deadline has not passed. `Ok`: the revocation has sent a report. The inner `Some`: that
+                // report contains a reply of the server.
                 let Some(Ok(Some(released))) = core.timeout_at(deadline, first_reply).await else {
                     let detail = match error {
                         Some(error) => error.into_error("releasing", &self.target).to_string(),

@@ -13,15 +13,15 @@
 //! that is not picked up in time is taken back, because the future may never be polled again.
 //!
 //! The queue in this module is in memory. Many objects also have a queue on the server, and a *queue entry* always
-//! means a waiter's record there.
+//! belongs to that one.
 //!
-//! A call's *retry deadline* says when it stops retrying failed requests. It has two bounds:
+//! A call's *retry deadline* says when it stops retrying failed requests. `RetryDeadline::end` returns the earlier of
+//! two bounds:
 //!
-//! - `deadline` is the end of the call's wait timeout, or `Moment::MAX` if there is none.
-//! - `silence` is how long the server may stay silent. The silence counts from `since`, which starts as the time of the
-//!   call.
-//!
-//! The method `end` returns the earlier of the two.
+//! - The field `deadline` is the end of the call's wait timeout, or `Moment::MAX` if there is none. It has nothing to
+//!   do with a guard's deadline.
+//! - The field `silence` is how long the server may stay silent. That time counts from the field `since`, which starts
+//!   as the time of the call.
 //!
 //! [`state`] makes the decisions, without I/O. The other modules carry them out.
 
@@ -140,8 +140,8 @@ impl WaitQueue {
         let core = &self.core;
         let started = retry_deadline.since;
         let is_try = request.wait_timeout == WaitTimeout::Try;
-        // `deadline` is when the loop below stops starting over. A try has no wait timeout to bound that loop, so it
-        // gets the time for which it would wait for a silent server.
+        // The loop below stops starting over at `deadline`, which is normally the end of the wait timeout. A try has no
+        // wait timeout, but must not loop forever. So it stops when it would give up on a silent server.
         let deadline = if is_try {
             retry_deadline.end()
         } else {
@@ -198,6 +198,7 @@ impl WaitQueue {
             .wait_while_answered(&self.target.name, "session", &mut longer, opening)
             .await;
         let now = core.now();
+        // `Moment::ZERO` stands for the time of the server's last reply to another request: none is known here.
         let failed = |error| FailureStreak::of(error, retry_deadline.since, Moment::ZERO);
         match opened.and_then(|opened| opened.map_err(failed)) {
             Err(failures) if !failures.error.is_transient() || now >= retry_deadline.end() => {
@@ -261,8 +262,10 @@ impl WaitQueue {
     /// The error of a call that ends because its direct attempt failed.
     ///
     /// `deadline` is the end of the call's wait timeout. If it has passed, the error is that of a call which ran out of
-    /// time, and otherwise that of the failed request. A try passes `Moment::MAX`, unless it is part of a call on a set
-    /// of locks, whose deadline then applies.
+    /// time, and otherwise that of the failed request.
+    ///
+    /// A single try has no wait timeout, so its `deadline` is `Moment::MAX`. A try on behalf of a set of locks has the
+    /// `deadline` of the call on that set.
     fn attempt_error(&self, failures: FailureStreak, started: Moment, deadline: Moment) -> Error {
         if self.core.clock_now() >= deadline {
             let was_busy = false;
@@ -351,10 +354,9 @@ impl WaitQueue {
 
     /// Ends a hold in this process and stops its renewal. Fails with the reason if the hold was already lost.
     ///
-    /// `will_release` says that the caller intends to release the hold on the server. If this function then succeeds,
-    /// the release counts as in flight, and the caller must send it and report the reply with `released`. The
-    /// dispatcher of a mutex waits for that report, because an acquire that overtook the release would find the lock
-    /// busy.
+    /// `will_release` says that the caller intends to release the hold on the server. If it is set and this function
+    /// succeeds, the caller must send the release, and pass the reply to `released`. Until then the dispatcher of a
+    /// mutex sends no acquire, because one that overtook the release would find the lock busy.
     fn end_hold(self: &Arc<Self>, hold: &Arc<Hold>, will_release: bool, now: Moment) -> Result<(), LossReason> {
         let before = hold.state(now);
         let will_release = will_release && !matches!(before, HoldState::Lost(_));
@@ -395,9 +397,11 @@ impl WaitQueue {
 
     /// Like [`update`](Self::update), for an event that needs to know whether the hold is lost at `now`.
     ///
-    /// Asking a hold for its state has a side effect: if its deadline has passed, it is marked as lost, which wakes the
-    /// tasks that watch it. No waker may run while the queue's state is locked (see `run_commands`). So this function
-    /// first asks an expired hold with the state unlocked. When the event asks again, no task is left to wake.
+    /// The event would ask the hold for its state. If the hold's deadline has passed, that marks it as lost, and wakes
+    /// the tasks that watch it. But no task may be woken while the queue's mutex is locked (see `run_commands`).
+    ///
+    /// So this function first marks an expired hold as lost, outside that mutex. The event then has no task left to
+    /// wake.
     fn update_at<R>(self: &Arc<Self>, now: Moment, event: impl FnOnce(&mut QueueState) -> R) -> R {
         let mut state = lock(&self.state);
         while let Some(expired) = state.expired(now) {

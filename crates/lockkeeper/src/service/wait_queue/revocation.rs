@@ -10,8 +10,8 @@
 //! An acquire that overtook a release of its own keeper would find the lock busy. So later acquires of the name wait:
 //!
 //! - A direct attempt waits until the revocation's first request has ended, with or without a reply.
-//! - The dispatcher of a mutex waits for the first reply, but only if the revocation is *in order*. That is for
-//!   releases which free the lock for the next local waiter, such as that of an unlock.
+//! - The dispatcher of a mutex waits for the first reply, but only to a release that frees the lock for the next local
+//!   waiter, such as that of an unlock. Such a revocation is called *in order*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,9 +66,9 @@ impl WaitQueue {
     /// Continues a release that was answered, but is not final, because an earlier request may still run.
     pub(super) fn revoke_released(self: &Arc<Self>, hold: &Hold, answer: &Answer<Released>) {
         let mut revocation = Revocation::of_hold(self, hold).after_fault();
-        // On a quorum, a release returns once a majority of the masters has replied, and the slower ones remain to be
-        // cleaned up. Later acquires can already succeed, so they need not wait for this revocation. If they did, each
-        // attempt after an unlock would wait for the slowest master.
+        // On a quorum, a release returns once a majority of the masters has replied. `outvotes_leftovers` says that
+        // this majority is free, so later acquires can already succeed, and need not wait for this revocation. If they
+        // did, each attempt after an unlock would wait for the slowest master.
         revocation.only_retries = answer.outvotes_leftovers;
         revocation.start();
     }
@@ -100,10 +100,11 @@ pub(super) struct Revocation {
     requests: Arc<InFlightRequests>,
     /// The hold's lease, which caps the timeout of each request.
     lease: Duration,
-    /// When the lock has certainly expired on the server, even if no release arrives. The revocation gives up then.
+    /// When the lock will certainly have expired on the server, even if no release arrives. The revocation gives up
+    /// then.
     expires: Moment,
-    /// Whether an earlier release without a reply may have ended the hold. If a later one then finds no hold, that does
-    /// not show that the lock was lost, and is reported as `Released::Unclear`.
+    /// Whether an earlier release without a reply may have ended the hold. If a later release then finds no hold, the
+    /// lock may have been either released or lost, so the result is `Released::Unclear`.
     may_have_released: bool,
     /// Whether a majority of a quorum has already released the lock, so that only its slower masters remain.
     ///
@@ -165,9 +166,10 @@ impl Revocation {
 
     /// Starts the background task, unless no request of the owner id can have had an effect.
     pub(super) fn start(mut self) {
-        // Forbid further acquires under this owner id. A caller outside tokio passes its acquire to the keeper's
-        // thread. If that caller was cancelled, the acquire may still be on its way there, and must not be sent after
-        // this release.
+        // Forbid further acquires under this owner id. Otherwise one could follow this release:
+        // 1. A caller outside tokio passes its acquire to the keeper's thread, which has yet to send it.
+        // 2. The caller is cancelled, which starts this revocation.
+        // 3. The keeper's thread sends the acquire, and gets a lock that no caller uses.
         self.requests.retire();
         if self.requests.had_no_effect() {
             // No request had an effect, so there is nothing to undo. The server may not even be reachable.
@@ -247,8 +249,9 @@ impl Revocation {
                 // `open_for` is how much longer an earlier request may still run. It is `None` if the reply is final,
                 // and `?` then ends the revocation.
                 //
-                // Otherwise the final release is one just after that time. But a delayed acquire usually arrives much
-                // sooner, and its grant would block the lock until then. So release again after a short backoff.
+                // Otherwise one more release is needed just after that time. But a delayed acquire usually arrives much
+                // sooner, and its grant would block the lock until then. So also release in between, after each
+                // backoff.
                 answer
                     .open_for?
                     .saturating_add(Duration::from_millis(1))

@@ -7,10 +7,13 @@
 //! - A *seat* for each participant: a key with its round and its arrival index. The seat outlives the round, so a
 //!   participant whose request comes late still learns how its round has ended.
 //!
-//! A participant looks up the round of its seat in the hash. The hash lists only the past rounds that have broken, and
-//! stores from which round on that list is complete (`since`). So a past round has opened if it is not older than
-//! `since` and not in the list. An older round counts as broken, because its outcome is unknown. That happens, for
-//! example, if the hash was lost and created again.
+//! To learn how a past round has ended, a participant looks it up in the hash. The hash lists the broken rounds, and
+//! that list is complete from the round `since` on. There are three cases:
+//!
+//! - The round is in the list, so it has broken.
+//! - It is not in the list and not older than `since`, so it has opened.
+//! - It is older than `since`, as when the hash was lost and created again. Its outcome is unknown, so it counts as
+//!   broken.
 //!
 //! Each participant has a lease, which it renews with *heartbeats*. The keys outlast the leases:
 //!

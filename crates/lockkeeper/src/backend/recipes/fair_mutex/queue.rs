@@ -16,14 +16,16 @@
 //!   far, and needs time to begin.
 //! - A step that finds the lock free wakes the head, and leaves it at most one grace to acquire.
 //!
-//! A dead process with many waiters would delay the queue by one grace for each of them. To prevent that, a process
-//! gets a *wake-up record*, a key that its next poll or release deletes. The record is written in two cases:
+//! A dead process with many waiters would delay the queue by one grace for each of them. To prevent that, a step that
+//! expects a request from a process writes a *wake-up record* for it. This is a key, which the process's next poll or
+//! release deletes. It is written in two cases:
 //!
-//! - A step has woken one of the process's waiters. The record then has a deadline. If the process misses it, each of
-//!   its waiters is removed as soon as it becomes the head. So a dead process costs only one grace.
-//! - Another process has handed the lock off to one of its waiters. The record is then empty.
+//! - The step has woken one of the process's waiters. The key then holds a *reply deadline*: the server time by which
+//!   the process must send a request. If the process misses it, each of its waiters is removed as soon as it becomes
+//!   the head. So a dead process costs only one grace.
+//! - The step has handed the lock off from another process to one of this process's waiters. The key is then empty.
 //!
-//! In both cases, the process gets no further hand-off while the record exists.
+//! In both cases, the process gets no further hand-off while the key exists.
 
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::store::{Store, Value, signed};
@@ -219,7 +221,7 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         for _ in 0..MAX_WAITERS_PER_STEP {
             let head = self.at(0)?;
             let deadline = self.woken_key(&head).and_then(|key| self.store.number(&key));
-            // Whether the head's process has missed the deadline in its wake-up record.
+            // Whether the head's process has missed the reply deadline in its wake-up record.
             let is_silent = deadline.is_some_and(|deadline| deadline <= self.now);
             if !is_silent && !self.is_expired(&head) {
                 break;
@@ -250,10 +252,14 @@ impl<'a, 'b> FairQueue<'a, 'b> {
     /// The holder's lease is not added. If it were, and the holder released early, Redisson would wait for a dead
     /// waiter until the end of that lease.
     ///
-    /// This function also protects live Redisson waiters. One that joins behind a Lockkeeper waiter derives its timeout
-    /// from that waiter's, which does not allow for the length of the queue. So the timeout may have passed when the
-    /// Redisson waiter becomes the head. In that case, each subscribed Redisson waiter ahead of the first Lockkeeper
-    /// waiter gets a new timeout too.
+    /// This function also protects live Redisson waiters, in this situation:
+    ///
+    /// 1. Redisson waiter R joins behind a Lockkeeper waiter, and derives its timeout from that waiter's.
+    /// 2. That timeout does not allow for the length of the queue, so it passes while R is still waiting.
+    /// 3. R becomes the head, and would be removed as dead.
+    ///
+    /// If the new head is such a waiter, each subscribed Redisson waiter ahead of the first Lockkeeper waiter gets a
+    /// new timeout too.
     pub(super) fn extend_front(&mut self, handoff_ttl: i64) {
         // `is_stale` becomes true if the new head is a Redisson waiter whose timeout has already passed.
         let (mut span, mut is_stale) = (handoff_ttl + FRONT_GRACE, false);
@@ -274,8 +280,8 @@ impl<'a, 'b> FairQueue<'a, 'b> {
     /// Wakes the head of a free lock, and cuts its timeout to at most one grace. Returns the time that the head has
     /// left.
     pub(super) fn hurry(&mut self, head: &str, grace: i64) -> Option<u64> {
-        // The caller finds the free lock only when it polls, so the head may have had one poll interval to acquire
-        // already. Deduct that interval, but leave the head at least half of the grace.
+        // The caller is a waiter behind the head, and has noticed the free lock by a poll. So the lock may have been
+        // free for one poll interval already. Deduct that interval, but leave the head at least half of the grace.
         let latest = self.now + (grace - signed(FAIR_POLL_INTERVAL)).max(grace / 2);
         self.store.add_score(&self.timeouts, head.into(), latest, i64::min);
         self.wake(head);

@@ -94,8 +94,10 @@ fn read(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Acq
     let waited = step.waiting.map(|waiting| waiting.waited);
     let has_priority = waited.is_some_and(|waited| waited > READER_PRIORITY_AFTER);
     if let Some(lock) = lock.filter(|lock| lock.writes) {
-        // A reader that has waited long sets the reader priority, which must outlast the writer's lease.
-        // `has_timed_turns` is false if the engine has a manual clock, on which the readers' turn would never end.
+        // A reader that has waited long sets the reader priority. That key must outlast the writer's lease, so that the
+        // readers get their turn even if the writer crashes.
+        //
+        // The key is not set on a manual clock (`has_timed_turns` is false), where the readers' turn would never end.
         if has_priority && store.has_timed_turns {
             let ttl = lock.time_left.unwrap_or(0) + PRIORITY_EXTRA_TTL;
             set_flag(store, &target.readers_key(), ttl);
@@ -146,11 +148,13 @@ fn new_hash(step: &Acquire) -> Value {
 /// If the lock is busy and the writer will wait, it records a write intent.
 fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Result<Acquired, StepError> {
     let target = &*step.target;
-    // `busy_for` is `None` if nothing blocks this writer. Otherwise it holds the time for which the writer is blocked,
-    // which is itself `None` for a lock without expiry. Three things block it:
+    // Three things block this writer:
     // - Another writer.
-    // - A read hold that has not expired. Only a longest TTL of `Some(0)` proves that there is none.
+    // - A read hold that has not expired. `longest_read_ttl` returns `Some(0)` if it is certain that there is none.
     // - The readers' turn.
+    //
+    // `busy_for` is `None` if nothing blocks it, `Some(Some(ms))` if it is blocked for that time, and `Some(None)` if
+    // the lock has no expiry.
     let busy_for = if let Some(lock) = lock.filter(|lock| lock.writes) {
         Some(lock.time_left)
     } else {
@@ -158,8 +162,8 @@ fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Re
         let read = lock.filter(|lock| lock.longest_read_ttl(store, target, None) != Some(0));
         read.map(|lock| lock.time_left).or(priority.map(Some))
     };
-    // `check_priority` has nothing to do with the reader priority. It lets a writer's process that keeps losing to
-    // other writers go first, and so may report a free lock as busy.
+    // `check_priority` applies the priority of `ARCHITECTURE.md`, and not the reader priority. If one process keeps
+    // losing to other writers, it goes first, and the others get a busy reply even for a free lock.
     if let Some(mut busy) = check_priority(store, step, busy_for.map(Busy::until)) {
         if step.waiting.is_some() {
             fairness::record_intent(store, target, &step.owner);
@@ -238,8 +242,8 @@ fn release_read(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result
     lock.holders.remove(owner.as_str());
     store.remove_field(target.key(), owner.as_str());
     let mut receivers = 0;
-    // If the hash is in write mode and still has a holder, its TTL is the writer's lease, and must not be replaced by
-    // that of the read holds.
+    // Set the hash's TTL from the remaining read holds, unless a writer holds the lock. Redisson lets a writer have
+    // read holds too, and the TTL must then remain the writer's lease.
     if !lock.writes || lock.holders.is_empty() {
         let longest = lock.longest_read_ttl(store, target, None);
         expire_with(store, target, longest);

@@ -19,9 +19,10 @@
 //! - A script that builds key names must start with `--!df flags=allow-undeclared-keys`. Dragonfly, a server that is
 //!   compatible with Redis, requires that line, and for Redis it is a comment.
 //! - A script whose name ends in `_uncontended` must be fast, and gets no check of its permissions. An ACL must still
-//!   not be able to stop it halfway through a change. There are two ways to ensure that:
-//!   - The script changes the lock with a single command.
-//!   - The script has run each of the commands earlier in the same call, which proves that they are allowed.
+//!   not be able to stop it halfway through a change. So it must do one of these:
+//!   - Change the lock with a single command.
+//!   - First prove that a later command is allowed, by running it where it does no harm. For example, the script calls
+//!     `PEXPIRE` on the lock's key before that key exists.
 //!
 //! If the server refuses a command of an `_uncontended` script, that script declines the request. The client then runs
 //! the object's general script, which reports the error.

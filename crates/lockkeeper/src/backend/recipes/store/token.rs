@@ -37,9 +37,12 @@ pub(crate) const MARK: &str = "";
 
 /// The smallest size to which a block is reduced.
 ///
-/// A name that reserved blocks faster than the clock advances would get ever further ahead. So a block that starts
-/// above the mark is reduced by that *lead*, but not below this size. The clock advances by one token each microsecond,
-/// and a grant takes more than 16 microseconds. So the clock catches up with a name that gets only such small blocks.
+/// A name that reserved blocks faster than the clock advances would get ever further ahead. So a block is reduced by
+/// its *lead*, which is how far its first token is above the mark. For example, with a lead of 300, a request for 1,000
+/// tokens gets 700.
+///
+/// The clock advances by one token each microsecond, and a grant takes more than 16 microseconds. So the clock catches
+/// up with a name whose blocks have this minimum size.
 pub(crate) const MIN_BLOCK: u32 = 16;
 
 /// The maximum number of names that one grant removes from the clock key, because the mark has passed their scores.
@@ -173,9 +176,11 @@ pub(crate) fn remove_record(store: &mut Store<'_>, target: &Target, owner: &str)
 ///
 /// - Usually the token is at most `MAX_MARK_STEP` ahead of this node's mark or of `granted_at`. It then raises the
 ///   mark. If it was stored under its name instead, a node with a slow clock would collect a member for every name.
-/// - A token that is further ahead is stored under its name, so that it does not affect the other names. But if the
-///   mark of another node is far ahead of that node's clock, the tokens of all names are like this, and the members
-///   would pile up. So the mark rises just enough that fewer than [`MAX_NAMES_AHEAD`] names stay above it.
+/// - A token that is further ahead is stored under its name, so that it does not affect the other names.
+///
+/// The second case applies to every name if another node's mark is far ahead of that node's clock. The clock key would
+/// then grow by one member for each name. To prevent that, the mark rises just enough that fewer than
+/// [`MAX_NAMES_AHEAD`] names stay above it.
 pub(crate) fn raise(
     store: &mut Store<'_>,
     target: &Target,

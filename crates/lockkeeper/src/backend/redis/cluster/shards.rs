@@ -55,7 +55,7 @@ pub(super) struct Shards {
     /// the first slot map is installed, so every master's engine is created with the right value.
     is_sharded: OnceLock<bool>,
     table: RwLock<RoutingTable>,
-    /// Counts the changes of the slot map.
+    /// Counts the changes of the slot map, so that tasks can wait for the next one (see `changes`).
     generation: watch::Sender<u64>,
     /// Notified when the slot map may be out of date.
     refresh_wanted: Notify,

@@ -91,8 +91,10 @@ impl Deployment {
             user: settings.username().map(str::to_owned),
             password: settings.password().map(str::to_owned),
         };
-        // An error may quote the name of an unknown parameter. That is risky only in a whole URL, where a piece of the
-        // password could be taken for a parameter. The empty list below is for undocumented parameters.
+        // `may_quote` lets an error quote the name of an unknown parameter. In a whole URL, that name could be a piece
+        // of the password, but `parameters` is only a query string.
+        //
+        // The argument `&[]` is the list of undocumented parameters to accept.
         let may_quote = true;
         let parameters = UrlParameters::parse(parameters, &["prefix", "replicas", "quarantine"], &[], may_quote)?;
         let is_tls_setting = |name: &&str| name.starts_with("tls-") && parameters.get(name).is_some();
@@ -166,7 +168,8 @@ impl RedisConfig {
             durable: parameters.flag("durable")?,
             of_cluster: false,
             replicas: (parameters.read("replicas", "a number", |count| count.parse().ok())?).unwrap_or(0),
-            // Whether to use sharded pub/sub, and to send `ASKING`. Only the cluster engine turns these on.
+            // `sharded` selects sharded pub/sub, and `asking` sends `ASKING` before each request. Only the cluster
+            // engine turns them on.
             sharded: false,
             asking: false,
         })

@@ -39,7 +39,7 @@ const MASTER_CHANGED: &str = "the master has changed";
 
 /// Builds the *follow-ups* of a script: commands such as `WAIT` that are sent right behind it in the same pipeline.
 ///
-/// It is called again for each try, because the commands may contain the time that is left.
+/// It is called again each time that the script is sent, because the commands may contain the time that is left.
 pub(super) type FollowUps<'a> = dyn Fn() -> Vec<Cmd> + Send + Sync + 'a;
 
 /// The reply to a command, and the replies to its follow-ups. A follow-up that failed has its error as its value.
@@ -242,8 +242,8 @@ impl Connection {
 
     /// Waits for the driver's reply. Behind sentinels, it fails early if another server becomes the master.
     ///
-    /// An async function stores a future that it gets by value twice: as its parameter, and while it awaits it. So
-    /// `send` passes a pinned reference for a single command, the common case, which keeps this future small.
+    /// For a single command, the common case, `send` passes `reply` as a pinned reference to keep this future small. A
+    /// future that is passed by value would be stored twice: as the parameter, and while it is awaited.
     async fn round_trip<T>(&self, reply: impl Future<Output = RedisResult<T>>) -> Result<T, StepError> {
         self.server.count_request();
         if !self.server.config.has_sentinels() {

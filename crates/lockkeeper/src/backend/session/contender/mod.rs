@@ -78,9 +78,9 @@ pub(super) struct ContenderHandle {
 /// The servers know only the session's timeout. The contender enforces the lease of each hold, by removing its entries
 /// at this time.
 ///
-/// So the keeper's automatic renewal needs no request, and only raises this time. Heartbeats keep the entries alive,
-/// and a watch reports their removal. That renewal also bypasses the contender's channel, where it could be stuck
-/// behind a read on a silent connection.
+/// The keeper's automatic renewal only raises this time. It needs no request, because heartbeats keep the entries
+/// alive, and a watch reports their removal. The engine raises the time directly, since a step in the contender's
+/// channel could be stuck behind a read on a silent connection.
 #[derive(Debug, Default)]
 pub(super) struct LeaseEnd(Mutex<Option<Moment>>);
 
@@ -139,17 +139,23 @@ pub(super) struct Contender {
     /// Whether a write has failed with an unknown outcome. It may have added entries that `entries` lacks, or may still
     /// do so.
     is_unresolved: bool,
-    /// Whether a try has found the lock busy, but the caller's step had timed out before that reply was ready.
+    /// Whether a try has a busy result that its caller has not received. This happens on a slow server:
     ///
-    /// If the caller's retry is already in the channel, it gets the busy reply from memory. Finding a lock busy can
-    /// take several round trips. On a slow server, each retry that started from the beginning could time out in the
-    /// same way.
+    /// 1. The contender needs several round trips to find the lock busy.
+    /// 2. Meanwhile the caller's step times out, and the caller puts a retry into the channel.
+    /// 3. The contender finishes the first step, but the caller has stopped waiting for that reply.
+    ///
+    /// The retry then gets the busy result from memory. If it asked the servers again, it could time out in the same
+    /// way.
     has_unread_busy: bool,
-    /// When the contender will remove its entries, unless a renewal has raised `lease_end` by then. `Moment::MAX` means
-    /// never, here and in `next_check`.
+    /// When the contender will remove its entries, or `Moment::MAX` if no removal is planned.
+    ///
+    /// For a holder, this is the end of its lease. A renewal raises only `lease_end`, so `serve` checks that value
+    /// again before it removes anything.
     expires: Moment,
     lease_end: Arc<LeaseEnd>,
-    /// When a holder that has no watch will read its entries, and start to watch them.
+    /// When a holder that has no watch will read its entries, and start to watch them. It starts as `Moment::MAX`,
+    /// which means never.
     next_check: Moment,
     /// Tells the guard of the current hold that its entries are gone.
     removal: Arc<RemovalNotice>,
@@ -320,8 +326,9 @@ impl Contender {
                 self.lease_end.raise(self.expires);
                 Acquired::InSession {
                     first_token: tokens.first,
-                    // Never report more tokens than the step has asked for. Each token allows one more local hand-off.
-                    // A fixed lease is never renewed, and its `extra_ms` covers only the hand-offs that were planned.
+                    // Never report more tokens than the step has asked for, because each token allows one more local
+                    // hand-off. A fixed lease has extra time (`extra_ms`) only for the hand-offs that were planned, so
+                    // the caller of a further one would get less than a full lease.
                     block: tokens.size.min(self.step.block),
                     since,
                     session: Arc::clone(self.session.proof()),
@@ -366,10 +373,10 @@ impl Contender {
 
     /// The *stamp* of a reply: a number that orders the waiters of a name like their entries in the queue.
     ///
-    /// Waiters also poll, in case a watch misses a change. Of one process's waiters for a name, only the one with the
-    /// lowest stamp does so (`service/wait_queue/poll_order.rs`).
+    /// Waiters also poll, in case a watch misses a change. The stamp lets a process choose one of its waiters to poll
+    /// for all of them: the one with the lowest stamp (`service/wait_queue/poll_order.rs`).
     ///
-    /// The stamp is 0 if the owner id is not queued, or has no watch that would wake it.
+    /// 0 means no stamp, because the owner id is not queued, or has no watch that would wake it.
     fn stamp(&self) -> u64 {
         let entry = self
             .entries
@@ -417,9 +424,9 @@ impl Contender {
             return;
         };
         match event {
-            // The entry ahead is gone and no other is ahead, so the lock is granted. If the store assigned fencing
-            // tokens when it added this contender's entry, the hold gets those. Otherwise they are computed from the
-            // revision of the removal.
+            // The entry ahead is gone and no other is ahead, so the lock is granted. Some stores assign the fencing
+            // tokens when they add an entry (`fixed`). On the others, the tokens come from `revision`, the store's
+            // count of changes at the removal.
             Ok(WatchEvent::FirstRemoved { revision, none_ahead }) if is_next || none_ahead => {
                 let fixed = self.entries.first().and_then(|entry| entry.token);
                 self.set_standing(Standing::Holding(
@@ -453,12 +460,11 @@ impl Contender {
     async fn check_entries(&mut self) -> Result<bool, StepError> {
         let must_be_durable = false;
         let mut snapshot = self.read(must_be_durable).await?;
-        // Tell the services that the store has replied. Each new holder makes this read, and in a burst the later
-        // acquires wait behind those reads. If the reads did not count as replies, those acquires would take the store
-        // for silent, and time out.
+        // Tell the services that the store has replied. In a burst, acquires wait behind the reads of many new holders.
+        // If those reads did not count as replies, the store would look silent, and the acquires would time out.
         //
-        // This call cannot be in `read`, which also runs after each failed write. A store that serves reads but cannot
-        // commit would then keep replying, and would never count as unreachable.
+        // Not every read may count, so this call is not inside `read`. Each failed write is followed by a read too. If
+        // that one counted, a store that serves reads but cannot write would never be reported as unreachable.
         self.engine.note_reply();
         if self.own_entries(&snapshot).len() < self.entries.len() {
             // Confirm the loss with a durable read, one whose result no failover can undo. After a PostgreSQL failover,

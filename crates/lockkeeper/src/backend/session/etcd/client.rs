@@ -153,8 +153,9 @@ impl EtcdClient {
             let sent = Instant::now();
             let error = match self.supervise(&connection, connection.call(&request).boxed()).await {
                 Ok(response) => {
-                    // `supervise` has only raised the recorded time, if at all. A write may also lower it, and with it
-                    // the reply timeout. A read may not, because reads can be quick while writes wait for slow disks.
+                    // `reply_pace` stores how long requests take, and the reply timeout grows with that time.
+                    // `supervise` only ever raises it, so a quick write lowers it again here. A quick read must not,
+                    // because reads can be quick while writes wait for slow disks.
                     if is_write {
                         self.reply_pace.note(sent.elapsed());
                     }
@@ -235,16 +236,16 @@ impl EtcdClient {
                 return result.clone();
             }
             let current = lock(&self.current).clone();
-            // A new connection can save its login by reusing the auth token. Do that only if the last search succeeded.
-            // The cluster may have been rebuilt, and may then never respond to a request with an old token.
+            // A new connection can skip its login by reusing the auth token. Do that only if the last search succeeded.
+            // A failed search may mean that the cluster was rebuilt, and such a cluster may never respond to a request
+            // with an old token.
             let token = last_search.as_ref().and_then(|(last, _)| last.as_ref().ok()?.token());
             // Two candidates race, and the first `Ok` wins. Candidate 0 probes the current connection. Candidate 1
             // opens a new one, and starts only if the probe has failed or is slow.
             let attempt = |candidate| match candidate {
                 0 => check_member(current.clone()).map_ok(Ok).boxed(),
-                // `map(Ok)` wraps even a failure to connect in `Ok`. So that failure ends the race too, and the search
-                // does not keep waiting for the probe. The race's result is thus nested, which is why the probe's
-                // success gets a second `Ok` as well.
+                // A failure to connect must end the race too, or the search would keep waiting for the probe. So
+                // `map(Ok)` wraps the result in an outer `Ok`. The probe's success above is wrapped to match.
                 _ => self.connect(current.as_deref(), token.clone()).map(Ok).boxed(),
             };
             let race = Race::staggered(self.hedge_delay()).run(2, attempt);

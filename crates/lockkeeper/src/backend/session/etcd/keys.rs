@@ -31,8 +31,11 @@
 //!
 //! A key that ends with `KEEPER-SLOT` is a *slot*. `KEEPER` is a random id of the keeper, and `SLOT` is a small number.
 //! The keeper [reuses these keys](super::slots) for later entries, because each deleted key slows down etcd's reads
-//! until a compaction. But [`Entry::key`] must never be reused, so for an entry in a slot that field is `KEY=VALUE`. A
-//! candidate cannot use a slot, because its value must be its text, which Go's client shows as the leader.
+//! until a compaction. Two details follow:
+//!
+//! - The engine needs a different [`Entry::key`] for each entry. So for an entry in a slot, that field is `KEY=VALUE`,
+//!   where the value is the unique description.
+//! - A candidate cannot use a slot, because its value must be its text, which Go's client shows as the leader.
 //!
 //! An entry's position in the queue is the revision at which its key was created, as in Go's client. An upgrade or
 //! downgrade of a read-write lock replaces an entry with a new one, which must keep the old position. The new
@@ -251,7 +254,7 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
         return ParsedKey::Unrelated;
     }
     let (role, position, owner) = own.unwrap_or_else(|| (foreign_role(rest, &text), None, last));
-    // A mark is not queued, so its `position` carries the mark's value.
+    // A job's mark is in no queue, so its `position` is free to carry the mark itself: the start of a period.
     let position = if role == Role::Mark {
         text.parse().ok()
     } else {

@@ -76,10 +76,11 @@ pub(super) struct KeyCensus {
     /// A revision at which the name is known to have changed, or 0 if none is known. The mirror must reach at least
     /// this revision.
     ///
-    /// The number of keys is not enough, because a mirror that has missed one addition and one deletion has the right
-    /// number too. So the request normally sets this field to the name's latest write. Only deletions can have followed
-    /// that, and each lowers the number of keys. A mirror that has reached this revision is thus current as soon as it
-    /// has the right number of keys.
+    /// The number of keys alone cannot show that a mirror is current. One that has missed an addition and a deletion
+    /// has the right number too. So the request normally sets this field to the revision of the name's newest key:
+    ///
+    /// - A mirror that has reached this revision has every addition, and can lack only deletions.
+    /// - Each missed deletion leaves it with a key too many. So if the number is right, it has missed nothing.
     pub(super) changed: i64,
 }
 
@@ -289,10 +290,12 @@ impl MirroredKeys {
         let Some(own) = watched.last() else {
             return Some(WatchEvent::Changed);
         };
-        // An entry can be gone although its key exists, because a later entry may reuse the key:
+        // An entry can be gone although its etcd key exists, because a later entry may reuse that key. The later entry
+        // is recognised in one of two ways:
         //
-        // - Lockkeeper's later entry has another value. `Entry::key` includes the value, and so differs.
-        // - A later entry of etcd's Go client, which shares these locks, has another position in the queue.
+        // - If Lockkeeper wrote it, it has another value. `Entry::key` contains the etcd key and the value, so it
+        //   differs.
+        // - If etcd's Go client wrote it, which shares these locks, it has another position in the queue.
         let is_gone = |entry: &Entry| {
             let now = self
                 .keys
@@ -300,9 +303,10 @@ impl MirroredKeys {
                 .and_then(|(_, now)| now.as_ref());
             now.is_none_or(|now| now.key != entry.key || now.position != entry.position)
         };
-        // If no entry is gone, `?` returns `None`. If only the first is gone, which for a waiter is the entry ahead,
-        // the event is `FirstRemoved`. If a later one is gone, the caller has lost an entry of its own, and must read
-        // the name again.
+        // There are three cases:
+        // - No entry is gone, so `?` returns `None`.
+        // - An entry after the first is gone. That is one of the caller's own, so the caller must read the name again.
+        // - Only the first is gone, which for a waiter is the entry ahead. The event is then `FirstRemoved`.
         if watched.iter().rposition(is_gone)? > 0 {
             return Some(WatchEvent::Changed);
         }

@@ -153,9 +153,9 @@ impl EtcdSession {
                 continue;
             }
             let mut key = slots.take(&folder, &description);
-            // An entry that this change removes normally still has its slot. But a forced release may have freed it in
-            // the table, and `take` may then return that very key. etcd refuses a transaction that both deletes and
-            // writes one key, so switch to keys that were never used.
+            // `take` may return the key of an entry that this same change removes, if a forced release has already
+            // freed that slot in the table. etcd refuses a transaction that both deletes and writes one key, so switch
+            // to keys that were never used.
             if removed.clone().any(|removed| removed == key) {
                 slots.reset();
                 key = slots.take(&folder, &description);

@@ -56,8 +56,8 @@ pub(super) type RecordWriters = HashMap<(Name, ObjectKind), mpsc::UnboundedSende
 
 /// The result of an operation, kept in case the caller retries it.
 ///
-/// The weak reference points to a value that the caller owns. Once that value is gone, no retry can come, and the
-/// result is dropped.
+/// The weak reference points to the operation's `requests`, which the caller keeps for as long as it may retry. Once
+/// that value is gone, the result is dropped.
 type KeptResult = (Result<Outcome, StepError>, Weak<InFlightRequests>);
 
 struct RecordWriter {
@@ -65,10 +65,10 @@ struct RecordWriter {
     name: Name,
     kind: ObjectKind,
     queue: Vec<QueuedOperation>,
-    /// The lease that selects the session for the next write, because each lease has its own session.
+    /// The lease whose session the next write uses. (Each lease has its own session.)
     ///
-    /// Only a barrier's operations state a lease. This is that of the first such operation in the queue. If there is
-    /// none, the previous value stays, which at first is the default lease.
+    /// It is taken from the first queued operation that has a lease, as only those of a barrier's participants do.
+    /// Without one, the previous value stays, which at first is the default lease.
     lease: Duration,
     /// The results for retries, by idempotency key.
     results: HashMap<Owner, KeptResult>,
@@ -76,10 +76,10 @@ struct RecordWriter {
     waiters: LocalWaiters,
     /// The entries that this task has added and that may still exist, by owner id. Each keeps its session open.
     entries: HashMap<Owner, SessionUse>,
-    /// Set while this task has stored the record as *ephemeral*, so that the servers delete it when the session ends.
+    /// The version of the record that this task has stored as *ephemeral*, if any, and the session that stored it.
     ///
-    /// Only the record of a barrier without participants is stored that way, because no caller depends on it. This
-    /// field has the version of that record, and keeps its session open.
+    /// The servers delete an ephemeral record when its session ends, so this field keeps the session open. Only a
+    /// barrier without participants is stored that way, because no caller depends on its record.
     ephemeral: Option<(u64, SessionUse)>,
     /// The last write, if its reply was lost. Before the next write, `resolve` (`receipt.rs`) must find out whether it
     /// took effect.
@@ -369,8 +369,8 @@ impl RecordWriter {
                     return Err(error);
                 }
             };
-            // This keeper may end before the record expires, and so may all its other users. Schedule a sweep, which
-            // deletes the expired records that are left behind in this way.
+            // All keepers that use the record may exit before it expires, and no record writer would then delete it.
+            // Schedule a sweep, which deletes the expired records that are left behind in this way.
             self.engine.note_lasting_write(&self.name);
             // The reply has arrived, so the receipt is unneeded. There is one snapshot for each of `changes`: first
             // that of the object's name, and then that of the name under which receipts are stored.
@@ -419,9 +419,9 @@ impl RecordWriter {
     /// Removes the entries that no local caller needs, and an expired record. Returns the state after that.
     async fn clean_up(&mut self, session: &dyn Session, mut snapshot: Snapshot) -> Result<Snapshot, StepError> {
         let (unneeded, needed) = (self.unneeded_entries(), self.waiters.entries());
-        // A server's crash or a restored backup can *revive* an entry that this task has removed and forgotten. Its
-        // session may still be alive, so it would not expire. `restore.rs` normally removes revived entries. But while
-        // a record writer runs, it leaves that name's entries of latch and barrier waiters to the writer.
+        // A server's crash or a restored backup can *revive* an entry that this task has removed and forgotten. The
+        // entry's session may still be alive, so the entry would never expire. `restore.rs` removes most revived
+        // entries, but leaves those of latch and barrier waiters to the name's record writer, if one is running.
         let sessions = self.engine.open_sessions();
         let is_revived = |entry: &Entry| {
             let is_own = entry.role == Role::Participant && sessions.iter().any(|own| own.has_added(entry));

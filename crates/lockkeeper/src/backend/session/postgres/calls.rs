@@ -122,11 +122,14 @@ pub(super) struct CallQueue {
     pub(super) pool: Arc<ConnectionPool>,
     kind: CallKind,
     /// A random key for an advisory lock, which each of this queue's requests takes on the server. The SQL calls it
-    /// `route`. It is `None` for the queue that never flushes.
+    /// `route`. It is `None` for a queue that never flushes.
     ///
-    /// If the standby is down, a flush waits for it, and its server process keeps waiting even after the client has
-    /// timed out and disconnected. Each retry would leave another such process, until the server has no connections
-    /// left. But the first process still holds this lock, so the retries fail at once instead.
+    /// The lock keeps retries from using up the server's connections while the standby is down:
+    ///
+    /// 1. A request's flush waits for the standby.
+    /// 2. The client times out and disconnects, but the request's server process keeps waiting, and keeps the lock.
+    /// 3. A retry cannot get the lock, and fails at once. Without the lock, each retry would leave another waiting
+    ///    process.
     flush_lock: Option<i64>,
     calls: Arc<Mutex<Grouping<QueuedCall>>>,
     /// Tracks how long recent replies took, so that the timeout grows on a slow server.
@@ -273,9 +276,9 @@ impl CallQueue {
 
     /// Adapts the timeout to the duration of a request, and handles a failure that ends its connection.
     fn note_result(&self, connection: &PostgresConnection, sent: Instant, error: Option<&StepError>) {
-        // `ReplyPace` makes the next timeout four times the noted duration, so noting half makes it twice the real one.
-        // The duration may itself be a timeout. If timeouts quadrupled, a silent statement would soon block this queue
-        // long after its caller had given up.
+        // Let the next timeout be twice this request's duration. `ReplyPace` multiplies by four, so note half of it.
+        // Four times would grow too fast when requests keep timing out: an unanswered statement would soon block this
+        // queue long after its caller had given up.
         self.pace.note(sent.elapsed() / 2);
         if let Some(error) = error.filter(|error| ends_connection(error)) {
             self.pool.note_failure();

@@ -121,10 +121,10 @@ impl PostgresConnection {
         let warned = Arc::clone(&is_unconfirmed);
         let receive = move |message| match message {
             AsyncMessage::Notification(message) => sink.iter().for_each(|sink| sink(message.payload())),
-            // If a commit's wait for the standby is cancelled, the commit succeeds with only a warning. That warning
-            // must be told from others, such as those about vacuum, but its text may be translated. So it is recognised
-            // by the file of PostgreSQL's source code that raised it, `syncrep.c`. A warning that names no file counts
-            // too, to be safe.
+            // If a commit's wait for the standby is cancelled, the commit succeeds with only a warning. Other warnings,
+            // such as those about vacuum, are harmless. The text cannot tell them apart, because the server may
+            // translate it. So check which file of PostgreSQL's source code raised the warning: this one comes from
+            // `syncrep.c`. A warning that names no file counts too, to be safe.
             AsyncMessage::Notice(notice) if *notice.code() == SqlState::WARNING => {
                 warned.fetch_or(
                     notice.file().is_none_or(|file| file.contains("syncrep")),
@@ -250,9 +250,9 @@ impl PostgresConnection {
     /// Whether the connection goes through Pgpool-II, behind which `copy` must not be used. The driver sends `COPY` as
     /// a prepared statement, which crashes the serving process of Pgpool-II 4.3.
     ///
-    /// The test is `SHOW pool_version`, which only Pgpool-II knows. PostgreSQL itself would log an error for it. So the
-    /// result is cached, and the test is skipped on a direct connection, where the server reports the same address that
-    /// the client connected to.
+    /// The test is `SHOW pool_version`, which only Pgpool-II knows. PostgreSQL itself would log an error for it, so the
+    /// test runs at most once, and not at all on a direct connection. A connection is direct if the server reports the
+    /// address that the client connected to.
     pub(super) async fn is_pgpool(&self) -> Result<bool, StepError> {
         let ask = async {
             let reached: (Option<IpAddr>, Option<u16>) = self

@@ -45,7 +45,7 @@ const COPY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct PostgresDatabase {
     pub(super) pool: Arc<ConnectionPool>,
-    /// The queue for calls whose commit may be *flushed*, that is, wait for the disk and the standby, such as acquires.
+    /// The queue for calls such as acquires, whose commit may be *flushed*: it waits for the disk and the standby.
     ///
     /// Each queue sends one request at a time. There are three, so that quick calls do not wait behind slow ones.
     pub(super) flushed: CallQueue,
@@ -223,9 +223,9 @@ impl PostgresDatabase {
 
     /// Returns a name's snapshot from the copy of a running listing, if that copy is recent.
     ///
-    /// Returns `None`, so that the caller reads the name afresh, unless the copy shows a first entry that cannot have
-    /// expired since. In particular, a name that was free in the copy may be held by now, and must not be reported as
-    /// free.
+    /// The copy is used only if it shows the name as held, by a first entry that cannot have expired since. Otherwise
+    /// this returns `None`, and the caller reads the name afresh. A name that was free in the copy may be held by now,
+    /// and must not be reported as free.
     fn recently_listed(&self, name: &Name) -> Option<Snapshot> {
         let mut listed = lock(&self.listed);
         listed.take_if(|(_, made)| made.elapsed() > COPY_INTERVAL);
@@ -261,7 +261,9 @@ impl PostgresDatabase {
     }
 }
 
-/// The first possible name after an escaped name. Control characters are escaped, so a space is the lowest character.
+/// The first possible name after an escaped name, from which a listing's next page starts.
+///
+/// It appends a space, which is the lowest character because control characters are escaped.
 pub(super) fn successor(name: &str) -> String {
     format!("{name} ")
 }

@@ -57,8 +57,9 @@ fn lacks_grant(error: &DbError) -> bool {
 
 /// Converts an error reply of the server.
 ///
-/// One call of a procedure may commit several transactions, so it can fail after a part has taken effect. Only errors
-/// that cannot occur after the first commit are reported with the effect `none`. All others get `possible`.
+/// One call of a procedure may commit several transactions, so it can fail after a part has taken effect. An error
+/// therefore gets the effect `none` only if it always occurs before the first commit, as a wrong password does. All
+/// others get `possible`.
 fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepError {
     let (code, text) = (error.code().code(), error.message());
     let refused = |refusal, advice: &str| Cause::Refused(refusal, format!("{server}: {text}; {advice}"));

@@ -47,8 +47,8 @@ const STALLS_PER_TIMEOUT: u32 = 6;
 
 /// The `place` of the *listener*, the connection that receives notifications and also serves ordinary calls.
 ///
-/// A place is a connection's rank in the pool, and the free connection with the lowest place is used first. So the
-/// listener gets the most use, and is the last to be closed as idle.
+/// A place is a connection's rank in the pool: the free connection with the lowest place is used first. With place 0,
+/// the listener gets the most use, and is the last to be closed as idle.
 const LISTENER: u64 = 0;
 
 pub(super) struct ConnectionPool {
@@ -89,9 +89,13 @@ pub(super) struct PooledConnection {
     pub(super) schema: Option<SchemaFacts>,
     /// Whether a heartbeat has succeeded on this connection.
     ///
-    /// Heartbeats then keep using this connection, even if a newer connection has made another server current. That
-    /// other server may be an old primary that still accepts connections. This connection's server has finished the
-    /// flushed commit of a heartbeat, which an old primary cannot do.
+    /// Heartbeats then keep using this connection, even if another server becomes current. That matters after a
+    /// failover:
+    ///
+    /// 1. A heartbeat succeeds on server B. Its commit has waited for the standby, which an old primary cannot finish.
+    ///    So B is the real primary.
+    /// 2. The pool opens a connection to the old primary A, which still accepts connections. That makes A current.
+    /// 3. Heartbeats would fail on A, and the session would expire. So they stay on the connection to B.
     pub(super) has_confirmed: bool,
     /// The connection's number in the order of opening. Lower numbers are used first, so that the others can become
     /// idle.
@@ -217,7 +221,7 @@ impl ConnectionPool {
         if state.waited.0.elapsed() > WAIT_WINDOW {
             state.waited = (Instant::now(), Duration::ZERO);
         }
-        // Only an attempt that has failed during this caller's wait counts.
+        // Ignore a failure to connect from before this caller began to wait. The caller gets a fresh attempt.
         let failure = state.failure.as_ref().filter(|(time, _)| *time >= asked);
         // Drop the connections that no call may use: closed ones, and those to a server that is not current, unless a
         // heartbeat has succeeded on them.
@@ -315,7 +319,9 @@ impl ConnectionPool {
         self.keep(&mut state, PooledConnection::new(connection, LISTENER));
     }
 
-    /// Takes the listener. Returns `None` if the pool has none, or if it is still in use after a short wait.
+    /// Takes the listener, to run a statement such as `UNLISTEN` that applies only to its own connection.
+    ///
+    /// Returns `None` if the pool has no listener, or if it is still in use after a short wait.
     pub(super) async fn take_listener(&self) -> Option<TakenConnection<'_>> {
         let _turn = self.turn.lock().await;
         let changed = pin!(self.changed.notified());

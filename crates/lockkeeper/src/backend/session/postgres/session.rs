@@ -1,5 +1,7 @@
 //! A session on PostgreSQL: implements the trait `Session` on a row of the table `session`.
 //!
+//! In this file, a *commit* is a call of `Session::commit`, which changes some names and returns their snapshots.
+//!
 //! Heartbeats extend the row's expiry time. The client has three further jobs:
 //!
 //! - **Expiring other sessions.** An entry is *overdue* if its session has run out of time. A commit that finds such an
@@ -70,7 +72,8 @@ pub(super) struct PostgresSession {
     /// The number of the last heartbeat that the server has confirmed. Each later heartbeat sends it along, and the
     /// server compares it with the number in the session's row to detect a restore from a backup.
     confirmed_heartbeat: AtomicU64,
-    /// The number of the last heartbeat that has revealed a restore from a backup, or 0.
+    /// The number of the last heartbeat that has revealed a restore from a backup, or 0 if none has. `restores` reports
+    /// it to the engine, which only checks whether it has risen.
     restored_at: AtomicU64,
 }
 
@@ -125,8 +128,8 @@ impl PostgresSession {
         // The same changes as mere reads. With `must_be_durable`, the server flushes before it replies.
         let reads = |must_be_durable| Vec::from_iter(changes.iter().map(|change| change.only_reading(must_be_durable)));
         for _ in 0..MAX_CLEARINGS {
-            // Stop if there was nothing to remove, or if the removal has failed. Such a failure need not fail the
-            // commit. An overdue entry blocks its name until it is deleted, so snapshots that show it are correct.
+            // Stop if there was nothing to remove, or if the removal has failed. After such a failure the snapshots can
+            // still be returned: they show a busy name, and an overdue entry does block its name until it is deleted.
             if self.clear(&committed.snapshots).await != Ok(true) {
                 break;
             } else if !committed.is_applied {
@@ -137,10 +140,13 @@ impl PostgresSession {
                 break;
             }
         }
-        // The fencing token of a read-write lock's writer is the revision (the name's counter of changes) in the
-        // snapshot that shows its grant. That revision may come from a removal that is not on the disk yet. If a crash
-        // undid the removal, the counter would fall, and a later writer could get a lower token. So if an unflushed
-        // snapshot grants a write lock, read again with a flush.
+        // If an unflushed snapshot grants a write lock, read again with a flush. A writer's fencing token is the
+        // *revision*, the name's counter of changes, in the snapshot that shows its grant. Without the flush:
+        //
+        // 1. A removal raises the revision, but is not on the disk yet.
+        // 2. Writer A sees its grant, and takes that revision as its token.
+        // 3. A crash undoes the removal, and the revision falls.
+        // 4. A later writer B could get a lower token than A.
         let mut found = changes.iter().zip(&committed.snapshots);
         if committed.is_applied && !is_flushed && found.any(|(change, snapshot)| grants_writer(change, snapshot)) {
             let flushed = self.send(&reads(true)).await;
@@ -220,9 +226,13 @@ impl PostgresSession {
     async fn confirm_removals(&self) -> Result<(), StepError> {
         let removals = lock(&self.removed).to_vec();
         if !removals.is_empty() {
-            // These removals are about to be forgotten, so a backup that still has the entries must be detectable.
-            // Without a heartbeat here, a backup taken just before the removals could have the latest heartbeat number,
-            // and restoring it would go unnoticed. With this heartbeat, any such backup has an older number.
+            // Send a heartbeat before forgetting the removals, so that a backup which still has the entries has an
+            // outdated heartbeat number. Without it:
+            //
+            // 1. A backup is taken after heartbeat 7.
+            // 2. The session removes an entry, and forgets that removal below.
+            // 3. The backup is restored, and brings the entry back. Its row has the number 7, which is still the
+            //    latest, so the session does not notice the restore.
             self.heartbeat().await?;
         }
         for page in removals.chunks(ROWS_PER_PAGE) {
@@ -327,8 +337,11 @@ impl Session for PostgresSession {
     }
 
     fn has_added(&self, entry: &Entry) -> bool {
-        // A restored entry does not count. Suppose that A's entry is removed, B gets the lock, and a failover brings
-        // back A's entry at its old position, ahead of B's. If A took that entry for its own, both would hold the lock.
+        // A restored entry does not count, or the lock could get two holders:
+        //
+        // 1. A's entry is removed, and B gets the lock.
+        // 2. A failover brings back A's entry at its old position, ahead of B's.
+        // 3. A takes that entry for its own, and holds the lock beside B.
         RowKey::numbers_of(entry).0 == self.id && !self.is_restored(entry)
     }
 
@@ -352,8 +365,8 @@ impl Session for PostgresSession {
     /// Returns a number that rises with each restore from a backup. Before that, it removes the entries that a crash or
     /// a failover has brought back.
     ///
-    /// A crash does not raise the number, because `confirm_removals` can repair it more cheaply. After a rise, the
-    /// engine lists all entries of the session, for which the server must also walk the session's deleted rows.
+    /// A crash does not raise the number, because a rise is costly: the engine then lists all entries of the session,
+    /// and the server must walk the session's deleted rows too. `confirm_removals` checks only recent removals.
     fn restores(&self) -> SessionFuture<'_, Option<u64>> {
         self.checked(async {
             self.confirm_removals().await?;

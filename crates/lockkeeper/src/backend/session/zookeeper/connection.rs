@@ -48,10 +48,9 @@ type DriverTask = BoxFuture<'static, ()>;
 
 /// A flag that is set when a connection closes.
 ///
-/// Polling one of the driver's watchers after the connection has closed would panic, so `ZooKeeperConnection::event`
-/// first waits for this flag in a biased `select!`. That is safe only if the wait is always ready once the flag is set.
-/// Most of tokio's primitives may return `Pending` to make a busy task yield (cooperative scheduling), but `SetOnce`
-/// does not.
+/// It must be a `SetOnce`, because a wait for it must be ready whenever the flag is set. Most of tokio's other
+/// primitives may return `Pending` anyway, to let other tasks run. `ZooKeeperConnection::event` would then go on to
+/// poll one of the driver's watchers, which panics on a closed connection.
 pub(super) type ClosedFlag = Arc<SetOnce<()>>;
 
 /// A fake executor that catches the task which the driver spawns, instead of running it.
@@ -131,8 +130,9 @@ pub(super) fn empty_write(client: &Client) -> impl Future<Output = DriverResult<
     let sent = writer.add_check_version("/", any_version).map(|()| writer.commit());
     async {
         match sent?.await {
-            // The user may lack the permission to check `/`. That refusal serves just as well, because the leader has
-            // checked the session first, and commits a refused transaction like any other.
+            // The user may lack the permission to check `/`. That refusal serves just as well as a success. The leader
+            // checks the session before the permission, and orders a refused write among the others like an accepted
+            // one.
             Ok(_)
             | Err(MultiWriteError::OperationFailed {
                 source: DriverError::NoAuth,
@@ -194,17 +194,17 @@ struct MemberTraffic {
     client: Option<Arc<Client>>,
     last_reply: Instant,
     last_probe: Instant,
-    /// The latest heartbeat. Its own reply does not show that the leader has counted it. Only the reply to the next
-    /// heartbeat does, which thus *proves* it (see `liveness.rs`).
+    /// The latest heartbeat, which does not extend the session's proof yet. Its own reply does not show that the leader
+    /// has counted it. Only the reply to the next heartbeat *proves* that (see `liveness.rs`).
     unproven: SignOfLife,
 }
 
 impl ZooKeeperConnection {
     /// Starts the driver's task, and establishes the first proof of the session on this connection.
     ///
-    /// `sent` is when the request to open or resume the session was sent. A member passes that request to the leader at
-    /// once, unlike its reports of heartbeats. So there is no need to wait for a tick: the reply to one write proves
-    /// that the session's timeout counts from `sent` or later.
+    /// `sent` is when the request to open or resume the session was sent. The reply to one write proves that the
+    /// session's timeout counts from `sent` or later. Unlike a heartbeat, this write need not wait for a tick, because
+    /// a member passes the request for a session to the leader at once.
     pub(super) async fn establish(
         client: Client,
         mut driver: DriverTask,

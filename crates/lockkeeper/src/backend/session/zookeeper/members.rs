@@ -37,8 +37,9 @@ const MAX_TICK: Duration = Duration::from_secs(60 * 60);
 
 /// The client waits for a silent member for at most the session timeout divided by this number, so for a quarter of it.
 ///
-/// The session must be resumed at another member before its proof runs out. Up to a third of the timeout may have
-/// passed since the last proven heartbeat when the silence begins. After a further quarter, more than a third is left.
+/// The session must be resumed at another member before its proof runs out. Take a timeout of 30 seconds. When the
+/// member falls silent, the last proven heartbeat may be 10 seconds old. Waiting takes 7.5 more, which leaves 12.5
+/// seconds for resuming.
 const SILENCES_PER_TIMEOUT: u32 = 4;
 
 /// The keeper's access to the ZooKeeper servers. Each session has a connection of its own.
@@ -94,8 +95,8 @@ impl ZooKeeperEnsemble {
         // A session that is being resumed may expire while the client waits for a silent member, so `longest_silence`
         // caps each wait below. A new session has nothing to lose, and its cap is practically infinite.
         let longest_silence = old_timeout.unwrap_or(Duration::MAX) / SILENCES_PER_TIMEOUT;
-        // If a member was reached before, the servers may only have become slow. The search then gets the longer of the
-        // two timeouts: `silence_timeout` starts at twice the configured one.
+        // If a member was reached before, the servers may only have become slow, so the search gets more time.
+        // `silence_timeout` is like `timeout`, but starts at twice the configured value.
         let search_timeout = if lock(&self.previous).is_some() {
             self.pace.silence_timeout(options.connect_timeout, session_timeout)
         } else {

@@ -88,8 +88,8 @@ pub(super) async fn read_nodes(
 pub(super) async fn revision_of(client: &Client, path: String) -> DriverResult<u64> {
     // Only the nodes' metadata is needed, so no children are listed.
     let found = read_nodes(client, &with_folders(path), |_| false).await?;
-    // A snapshot uses the record's `mzxid`, but its `pzxid` is the same number. A node without children keeps the
-    // `pzxid` of its creation, and each write of the record deletes the node and creates it again.
+    // A snapshot uses the record's `mzxid`, while this function uses `pzxid` for all nodes. The result is the same.
+    // Each write of the record deletes its node and creates it again, so both numbers are the zxid of that creation.
     let revisions = found.iter().flatten().map(|node| node.stat.pzxid.cast_unsigned());
     Ok(revisions.max().unwrap_or(0))
 }
@@ -208,8 +208,9 @@ impl NodeTree {
                 return None;
             }
             let all = mirror.children.values().flatten();
-            // An excerpt needs the order of the entries. If the parent's counter of sequence numbers has overflowed,
-            // their names do not show that order, so all entries are returned.
+            // An excerpt needs the order of the entries, which comes from the sequence numbers that ZooKeeper appends
+            // to their names. Once the parent's counter has overflowed (`LAST_NUMBER`), those numbers do not show the
+            // order, so all entries are returned.
             let entries = match excerpt_for.filter(|_| all.clone().all(|entry| entry.position < LAST_NUMBER)) {
                 Some(owner) => excerpt(&all, owner).into_iter().cloned().collect(),
                 None => all.cloned().collect(),
@@ -251,9 +252,10 @@ impl NodeTree {
         }
         let clock = OnceCell::new();
         for (found, entry) in join_all(reads).await {
-            // An entry that was deleted since the listing stays in the snapshot. Suppose that a reader has just become
-            // the writer, which replaces its entry with a new one. The listing lacks the new entry, so without the old
-            // one the lock would look free.
+            // An entry that was deleted since the listing stays in the snapshot. Otherwise a held lock could look free:
+            // 1. The listing shows a reader's entry.
+            // 2. The reader upgrades, which replaces that entry with a writer's entry.
+            // 3. The read here finds the reader's entry gone, and the listing does not have the writer's.
             let Some((data, stat)) = if_present(found)? else {
                 // A deleted mark counts as expired.
                 entry.time_left = (entry.role == Role::Mark).then_some(Duration::ZERO);
@@ -266,8 +268,9 @@ impl NodeTree {
                 let end = since_epoch(stat.ctime.saturating_add(text.parse().unwrap_or(0)).saturating_add(1));
                 entry.time_left = Some(match clock.get_or_try_init(|| self.leader_time(client)).await? {
                     Some(now) => end.saturating_sub(*now),
-                    // The client may not read the leader's clock, so estimate with the local one. That clock may be
-                    // wrong, and must never expire the mark. So at least one second is always left.
+                    // The client lacks the permission or the quota to read the leader's clock, so estimate with the
+                    // local one. That clock may be wrong, and must never expire the mark. So at least one second is
+                    // always left.
                     None => end.saturating_sub(unix_time()).max(Duration::from_secs(1)),
                 });
             }
@@ -324,7 +327,7 @@ impl NodeTree {
             let name = unescape(parent.strip_prefix(&self.root)?.split('/').nth(1)?)?;
             Some((Name::new(&name).ok()?, self.entry(parent, child)?))
         };
-        // The request belongs to `size`, which also needs this list, to track the total length of the session's paths.
+        // `size` tracks the total length of the session's paths. It needs the same list, so it makes the request.
         Ok(self.size.list(client).await?.iter().filter_map(parse).collect())
     }
 

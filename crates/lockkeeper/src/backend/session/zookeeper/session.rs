@@ -77,9 +77,9 @@ impl ZooKeeperSession {
     /// the servers to delete.
     async fn delete_containers(&self, idle: Duration) {
         let _deleting = self.deleting_containers.lock().await;
-        // Use the latest connection even if it has closed, in which case the deletions fail. Reconnecting would restart
-        // the session's timeout. If the engine has given the session up as lost, its entries would then block others
-        // for longer.
+        // Do not reconnect for this: if the latest connection has closed, the deletions simply fail. The engine may
+        // have given the session up as lost, and then wants it to expire. Reconnecting would restart the session's
+        // timeout, so its entries would block others for longer.
         let latest = Arc::clone(&lock(&self.latest));
         // A semaphore has two levels of containers: its own node, and below it the *folders* for its permits and its
         // waiters. Its own node is empty only after the folders are deleted, so there are two passes.
@@ -183,9 +183,9 @@ impl Session for ZooKeeperSession {
 
     fn commit<'a>(&'a self, changes: &'a [NameChange]) -> SessionFuture<'a, Committed> {
         Box::pin(async move {
-            // A commit sends reads as well as its write, and the error of a request does not say how far the commit had
-            // got. For example, after a lost reply to a read before the write, nothing has changed. So `tree.commit`
-            // notes in `effect` whether it may have written, and that replaces the error's own effect.
+            // `tree.commit` sends several requests: some reads, and the write. A request's error does not say whether
+            // the write had been sent. For example, after a lost reply to an earlier read, nothing has changed. So
+            // `tree.commit` notes in `effect` whether it may have written, and that replaces the error's own effect.
             let mut effect = Effect::None;
             let so_far = &mut effect;
             let result = self

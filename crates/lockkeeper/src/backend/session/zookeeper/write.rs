@@ -49,6 +49,7 @@ enum NodeWrite<'a> {
     Delete,
 }
 
+/// With this version, ZooKeeper's `check` only requires that the node exists.
 const ANY_VERSION: i32 = -1;
 
 const NEW_PARENT: NodeWrite<'_> = NodeWrite::Create(CreateMode::Container, CONTAINER_MARK);
@@ -90,8 +91,9 @@ impl NodeTree {
             // A session whose nodes' paths are too long in total can crash the servers. So add the new paths to the
             // session's count before sending, which fails at the limit (`size.rs`).
             //
-            // That count is sometimes replaced by a recount from the server, and `epoch` identifies the current one.
-            // After a recount, `subtract` does nothing, so that it cannot subtract the same nodes twice.
+            // A *recount* sometimes replaces that count with the server's own figure. `epoch` lets `subtract` notice a
+            // recount since this request, and then do nothing. The recount may already lack the nodes that it would
+            // subtract.
             let epoch = self.size.add(client, bytes).await?;
             let written = writer.commit();
             *effect = Effect::Possible;
@@ -192,10 +194,12 @@ impl NodeTree {
 
     /// Adds the operations that compare and write the record. Returns false if its version is already known to differ.
     ///
-    /// A transaction cannot compare the record's version by itself. That version is the id of the record's last write
-    /// (`mzxid`), which no operation checks. So the record has a *stamp*, a sibling node that gets a new name with each
-    /// write (see `STAMP`). This function reads the record, compares the version, and finds the stamp. The transaction
-    /// then deletes or checks that stamp, and so fails if another client has written since.
+    /// The record's version is the id of its last write (`mzxid`), which no ZooKeeper operation can check. So the
+    /// record has a *stamp*, a sibling node that gets a new name with each write (see `STAMP`). The comparison has two
+    /// parts:
+    ///
+    /// 1. This function reads the record, compares the version, and finds the stamp.
+    /// 2. The transaction deletes or checks that stamp, and so fails if another client has written since the read.
     ///
     /// `change.if_record` is `None` for no comparison, and `Some(None)` if the record must be missing. `change.record`
     /// is `None` for no write, and `Some(None)` for a deletion.

@@ -108,8 +108,9 @@ impl QueueState {
         }
         if let Some(polling) = head.request.polling {
             let pause = polling.pause_after(head.attempts.load(Ordering::Relaxed));
-            // A busy reply during a yield has the rest of that yield as its `time_left`. So a time no longer than the
-            // longest yield may mean that the lock is about to be free. Retry then, if the schedule's pause is longer.
+            // During a yield the lock is free, but this waiter gets a busy reply whose `time_left` is the rest of the
+            // yield. The reply looks like any other, so any `time_left` up to the longest yield may mean a yield. Retry
+            // just after that time, if the schedule's pause is longer.
             let yield_left = busy.time_left.filter(|left| *left <= MAX_YIELD_US / 1_000);
             let pause = yield_left.map_or(pause, |left| pause.min(Duration::from_millis(left + 1)));
             self.dispatcher.pause = Some(DispatcherPause::until(now.plus(pause)));
@@ -167,9 +168,11 @@ impl QueueState {
     /// Fails the waiters of a counting semaphore whose unanswered attempt may be too old to undo.
     ///
     /// An attempt without a reply may have taken permits, which never expire. Its revocation returns them, but only
-    /// while the server still has the attempt's stored result. The client can rely on that for `RETRY_WINDOW` after
-    /// it sent the attempt. Later, a further attempt could take the permits a second time, so the waiter gets an error
-    /// instead.
+    /// while the server still stores the attempt's result. The client can rely on that for `RETRY_WINDOW` after
+    /// sending.
+    ///
+    /// After that time, the permits may stay taken, and a further attempt would take them a second time. So the waiter
+    /// gets an error instead.
     pub(super) fn fail_in_doubt(&mut self, now: Moment) {
         let overdue = self
             .in_doubt
@@ -226,8 +229,8 @@ impl QueueState {
                 releasing.or(self.dispatcher.asks_since)?
             }
         };
-        // Both zeros are placeholders. `deadline_error` works out the length of the silence and the time of the last
-        // reply.
+        // The two zeros are placeholders for the length of the silence and the time of the last reply. `deadline_error`
+        // works those out itself.
         let silent = StepError::no_answer(&settings.servers, Duration::ZERO);
         Some(FailureStreak::of(silent, since, Moment::ZERO))
     }
@@ -264,10 +267,9 @@ impl QueueState {
         keep
     }
 
-    /// The *stamp* of the last reply to the attempt that has the queue entry.
+    /// The *stamp* of the last reply to the attempt that has the queue entry. On Redis, that is the server's time.
     ///
-    /// A stamp is a number from the server that is higher for waiters that were enqueued later. On Redis, it is the
-    /// server's time.
+    /// The local waiters of a fair mutex are ordered by it, to decide which of them polls (`poll_order.rs`).
     ///
     /// `None` if there is no such attempt, or its last request failed.
     pub(crate) fn entry_confirmed_at(&self) -> Option<u64> {
@@ -289,7 +291,7 @@ impl QueueState {
         }
     }
 
-    /// Sets the time of the next poll, if polling is suspended.
+    /// Sets the time of the next poll, if polling is suspended. A suspended pause lasts until `Moment::MAX`.
     pub(crate) fn resume_polling(&mut self, at: Moment) {
         if let Some(pause) = self
             .dispatcher

@@ -60,8 +60,10 @@ pub(super) struct QueueState {
     dispatcher: DispatcherState,
     /// The number of direct attempts in flight.
     direct_attempts: u32,
-    /// When the *first* direct attempt began: that of a caller which found no other local caller ahead of it at a
-    /// mutex. While this is set, later callers wait for the outcome of that attempt, unless they only try.
+    /// When the *first direct attempt* began, while it is in flight. That is the attempt of a caller which found no
+    /// other local caller holding or awaiting the mutex.
+    ///
+    /// Later callers wait for its outcome instead of sending requests of their own. Tries do not wait.
     first_direct: Option<Moment>,
     /// The number of releases in flight.
     releasing: u32,
@@ -73,11 +75,11 @@ pub(super) struct QueueState {
     last_busy: Moment,
     /// The failed requests since the last grant or busy reply.
     failures: Option<FailureStreak>,
-    /// For a counting semaphore: the failed attempts that may have been granted, with their waiters.
+    /// For a counting semaphore: the waiters whose attempt has failed, but may have taken permits.
     ///
-    /// Such an attempt may have taken permits, which never expire. The client can undo that only while the server still
-    /// has the attempt's stored result. After that time, a further attempt could take the permits a second time, so
-    /// `fail_in_doubt` fails the waiter.
+    /// Those permits never expire, so the client must return them. It can do that only while the server still stores
+    /// the attempt's result. After that time `fail_in_doubt` fails the waiter, because a further attempt could take the
+    /// permits a second time.
     in_doubt: Vec<(Arc<LocalWaiter>, FailureStreak)>,
     /// The pauses after failed attempts.
     backoff: Backoff,
@@ -213,9 +215,9 @@ impl QueueState {
     /// Removes a waiter that timed out or was cancelled.
     pub(super) fn leave(&mut self, waiter: &Arc<LocalWaiter>) {
         if self.remove(waiter) == Some(0) {
-            // The head has left. The dispatcher may be pausing because of the last reply to that waiter's attempt. That
-            // reply also applies to the new head if both want the same hold, and neither polls on a schedule of its
-            // own. Otherwise end the pause, so that the new head gets an attempt.
+            // The head has left. The dispatcher may be pausing because that waiter got a busy reply. The pause goes on
+            // if the new head would get the same reply: both waiters want the same hold, and both wait for signals
+            // (`waits_like`). Otherwise end the pause, so that the new head gets an attempt.
             if !self.waiters.front().is_some_and(|next| next.waits_like(waiter)) {
                 self.dispatcher.pause = None;
             }
@@ -304,8 +306,9 @@ impl QueueState {
             // When the hand-off budget starts depends on the lease:
             //
             // - With a renewed lease, it starts when the grant arrives, so that a slow network does not use it up.
-            // - With a fixed lease, it starts when the lease does (`grant.since`). The key's TTL is one lease plus one
-            //   budget from then. After a later start, the last local holder would get less than a full lease.
+            // - With a fixed lease, it starts when the lease does (`grant.since`). The key expires one lease plus one
+            //   budget after that. If the budget started later, the last local hand-off would leave its caller less
+            //   than a full lease.
             self.budget_since = if hold.is_renewed() { now } else { hold.grant.since };
             self.not_picked_up.clear();
         }
@@ -428,8 +431,9 @@ impl QueueState {
             if self.target.spec.local_callers == LocalCallers::Concurrent && self.dispatcher.is_running {
                 self.dispatcher.freed = self.dispatcher.freed.saturating_add(1);
                 // This process has freed permits itself, so its waiters need not wait for the release's signal, which
-                // may come much later. `freed` counts such releases since the dispatcher's last attempt. From the
-                // second one on, end the dispatcher's pause, if it is one that a signal would end (`seen` is set).
+                // may come much later. End the dispatcher's pause early if both of these hold:
+                // - This is at least the second such release since the dispatcher's last attempt (`freed`).
+                // - The pause is a wait for a signal (`seen` is set).
                 if self.dispatcher.freed > 1 {
                     self.dispatcher.pause.take_if(|pause| pause.seen.is_some());
                 }

@@ -39,14 +39,16 @@ pub(super) struct DispatcherState {
     pub(super) is_running: bool,
     /// The pause before the next attempt.
     pub(super) pause: Option<DispatcherPause>,
-    /// When the attempt in flight began.
+    /// When the attempt in flight began. A waiter that times out uses this to tell an unreachable server from a busy
+    /// object.
     pub(super) asks_since: Option<Moment>,
     pub(super) last_busy_reply: Option<LastBusyReply>,
     /// The attempt whose owner id waits in the server's queue. The dispatcher runs this same attempt again, so that the
     /// process keeps its position there.
     pub(super) entry: Option<Arc<Attempt>>,
     subscription: Option<(Topic, Arc<Channel>)>,
-    /// The number of grants since the last attempt that found the object busy or failed.
+    /// The number of grants since the last attempt that found the object busy or failed. This and `freed` decide how
+    /// many attempts a semaphore makes at once (see `followers`).
     pub(super) grants_in_a_row: usize,
     /// For a semaphore: the number of holds that this process has released since the last attempt.
     pub(super) freed: usize,
@@ -136,8 +138,9 @@ impl QueueState {
     /// `answered` is when the server last replied to any request of the keeper.
     pub(crate) fn next(&mut self, settings: &Settings, answered: Moment, now: Moment) -> DispatcherStep {
         self.forget_lost(now);
-        // An unanswered attempt on a counting semaphore may have taken permits, which can be returned only for a while.
-        // Fail the waiters for which that time is up, or a further attempt could take the permits twice.
+        // On a counting semaphore, an unanswered attempt may have taken permits. The client can undo that only while
+        // the server remembers the attempt. Once that time is up, fail the waiter, because a further attempt could
+        // take the permits a second time.
         self.fail_in_doubt(now);
         self.not_picked_up.retain(|(waiter, _)| !waiter.has_left());
         // Rule 1. `pickup` is when the oldest such guard is taken back, or `Moment::MAX` if there is none.
@@ -204,8 +207,9 @@ impl QueueState {
             // The release has had no reply for a long time. That has one of two causes:
             //
             // - The server replies to other requests, so the future of the unlock is probably not being polled.
-            //   `note_answer` then moves the deadline ahead, and the waiters proceed.
-            // - The server is silent. In this outage, the waiters without a wait timeout fail, and the others wait on.
+            //   `note_answer` then postpones `retry_deadline`, the `if` below is skipped, and the waiters proceed.
+            // - The server replies to nothing. In this outage, the waiters without a wait timeout fail, and the others
+            //   wait on.
             retry_deadline.note_answer(answered);
             if now >= retry_deadline.end() {
                 let cause = Cause::no_reply("reply", &settings.servers, now.since(retry_deadline.since));
@@ -216,7 +220,7 @@ impl QueueState {
         }
         let until = self.yields_until(now)?;
         // The yield ends early once the other processes have had their turns, which their signals show. So every signal
-        // must wake the dispatcher. With `true` instead of `false`, `seen` would leave some signals out.
+        // must wake the dispatcher. The `false` is `in_queue`: a waiter in the server's queue would skip some signals.
         let seen = self.dispatcher.live_channel().map(|channel| channel.seen(false));
         Some(DispatcherPause { until, seen })
     }
@@ -267,8 +271,9 @@ impl QueueState {
         self.is_contended &= self.releasing > 0 || !self.holds.is_empty();
         let entry = std::mem::take(&mut self.dispatcher).entry;
         if entry.is_some() {
-            // The server may just have handed the lock off to this entry, and its revocation then releases the lock. So
-            // count it as a release in flight. The next attempt then waits for it, instead of finding the lock busy.
+            // The server may just have handed the lock off to this entry. Revoking the entry then releases the lock, so
+            // count the revocation as a release in flight. The next attempt waits for that release, instead of finding
+            // the lock busy.
             self.begin_release(now);
         }
         DispatcherStep::Stop(entry)
@@ -310,7 +315,8 @@ pub(super) struct Yielding {
     run: Option<(Moment, u32)>,
     /// The end of the pause, and the signal count at which it ends early.
     pause: Option<(Moment, u64)>,
-    /// The signal count when the latest release began.
+    /// How many signals the dispatcher had received when the latest release began. The early end of a pause counts from
+    /// there.
     signals_at_release: u64,
 }
 

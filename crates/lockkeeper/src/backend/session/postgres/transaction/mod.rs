@@ -37,12 +37,15 @@ pub(super) struct TransactRequest {
     session: Option<i64>,
     /// The session's *generation* when the request was made.
     ///
-    /// To stop its unanswered commits from taking effect later, a session raises its generation on the server
-    /// (`Session::settle`). The server refuses a request with an older generation, or from a session that has ended.
+    /// The generation lets a session cancel its unanswered writes. The session raises that number on the server
+    /// (`Session::settle`). The server refuses every request that has an older generation, or whose session has ended.
+    ///
     /// `None` skips both checks, and is used for reads and for removals without a condition.
     pub(super) generation: Option<u64>,
-    /// Whether the changes must stay invisible to other clients until they are flushed. Otherwise a flush, if one is
-    /// needed, follows the commit, so that the names are unlocked sooner.
+    /// Whether the changes must stay invisible to other clients until they are flushed, so that no client acts on a
+    /// change that a crash can undo.
+    ///
+    /// Otherwise the server commits first, which frees its row locks sooner, and then flushes if that is needed.
     is_durable: bool,
     /// Whether the reply must wait for a flush even if nothing is written, so that no crash or failover can undo what
     /// the request has read.
@@ -50,8 +53,8 @@ pub(super) struct TransactRequest {
     /// The names that are written or have a condition. The server takes row locks for them, which keep other writers of
     /// these names out until its transaction ends.
     locks: Vec<String>,
-    /// Into how many shares the server divides a name's block of fencing tokens: the highest `AdditionRow::turn` plus
-    /// one.
+    /// Into how many shares the server divides a name's block of fencing tokens, so that each call that adds entries
+    /// gets its own. It is the highest `AdditionRow::turn` plus one.
     turns: usize,
     conditions: Vec<CallRow<ConditionRow>>,
     removals: Vec<CallRow<RemovalRow>>,
@@ -88,8 +91,8 @@ struct RemovalRow {
 
 #[derive(Clone, Debug, Serialize)]
 struct AdditionRow {
-    /// How many earlier calls of the request write this name. It selects the entry's share of the name's block of
-    /// fencing tokens. The first token of that share is also the entry's position, unless `position` is set.
+    /// Which share of the name's block of fencing tokens this entry gets, counted from 0. It is the number of earlier
+    /// calls in the request that write this name.
     turn: usize,
     id: i64,
     owner: String,
@@ -97,6 +100,7 @@ struct AdditionRow {
     role: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     text: Option<String>,
+    /// The entry's position in the queue. With `None`, the server uses the first token of the entry's share.
     #[serde(skip_serializing_if = "Option::is_none")]
     position: Option<i64>,
 }
@@ -239,9 +243,11 @@ impl TransactRequest {
         self.locks.is_empty()
     }
 
-    /// Whether the request may have to wait for a flush.
+    /// Whether the request may have to wait for a flush. Such requests have a queue of their own, so that the others do
+    /// not wait behind them.
     ///
-    /// Added entries are always flushed. A request that adds some has a generation, so any request with one counts.
+    /// Added entries are always flushed. A generation stands for that case here, because every request that adds
+    /// entries has one.
     pub(super) const fn may_flush(&self) -> bool {
         self.is_durable || self.must_flush || self.generation.is_some()
     }
@@ -334,8 +340,8 @@ impl TransactBatch {
         let mut call = ProcedureCall::step(request.session, "transact", text);
         if request.session.is_none() && request.is_read() {
             // This is a read without a session, such as an inspection. Some logins may not call the schema's
-            // procedures, or should not trust them. With `Look`, the call fails for such a login before it is sent, and
-            // the caller then reads the tables with `COPY`.
+            // procedures, or must not run them because another role could have changed their code. `Look` makes the
+            // call fail for such a login before it is sent. The caller then reads the tables with `COPY`.
             call.purpose = SchemaUse::Look;
         }
         call

@@ -43,8 +43,8 @@ const ROWS_PER_POLL: usize = 1_200;
 
 /// How many recent notifications are kept.
 ///
-/// A notification can arrive before the reply to the commit that queued its waiter, and so before the watch starts.
-/// Each new watch therefore checks the recent ones.
+/// A waiter starts its watch only after the reply to the request that added its entry. A notification for it can arrive
+/// before that reply, so each new watch checks the recent ones.
 const KEPT_MESSAGES: usize = 256;
 
 /// The shortest timeout of a watch. If a session ahead has run out of time but could not be expired, the timeout would
@@ -155,9 +155,9 @@ impl PolledWatches {
             let number = table.last_number;
             let key = (name, if is_waiting { 0 } else { number });
             let ahead = entries.first().map(RowKey::numbers_of);
-            // A waiter's watch times out whenever the session ahead may have expired, and the waiter starts a new one.
-            // A new watch normally counts as a move of the queue, so each such restart would speed up the polls. But if
-            // the same entry is still ahead, nothing has moved. Keep the old time of the last move in that case.
+            // A new watch normally counts as a move of the queue, which speeds up the polls. But a waiter also restarts
+            // its watch after each timeout (see `watch_timeout`). If the same entry is still ahead of it then, nothing
+            // has moved, so keep the old time of the last move.
             let earlier = table
                 .interrupted
                 .remove(&key.0)
@@ -276,10 +276,12 @@ impl PolledWatches {
         let mut entries = Vec::new();
         let table = &mut *lock(&self.table);
         let now = Instant::now();
-        // Each of three passes takes groups from one schedule until the poll has `rows` names and entries. Schedule 1
-        // has the holders, and schedule 0 the waiters and observers. The holders get a quarter of the poll first, so
-        // that even very many waiters cannot keep them from learning of a loss. Further holders fill what is left at
-        // the end.
+        // Each of three passes takes groups from one schedule, until the poll has `rows` names and entries:
+        //
+        // 1. Holders (schedule 1) fill up to a quarter of the poll. So even very many waiters cannot keep a holder from
+        //    learning of a loss.
+        // 2. Waiters and observers (schedule 0) fill the rest.
+        // 3. Further holders take any room that is left.
         //
         // The first group must be due. The others may be taken up to half of their interval early.
         for (schedule, rows) in [(1, ROWS_PER_POLL / 4), (0, ROWS_PER_POLL), (1, ROWS_PER_POLL)] {
@@ -336,7 +338,8 @@ impl PolledWatches {
     }
 }
 
-/// The timeout of a watch: the time until the first of the watched entries' sessions may have expired.
+/// The timeout of a watch: the time until the first of the watched entries' sessions may have expired. It is
+/// `Duration::MAX`, for no timeout, if no entry has a known expiry.
 ///
 /// PostgreSQL does not expire sessions by itself. So the waiter must wake up then, and its next read expires the
 /// session if it is overdue.
