@@ -106,8 +106,8 @@ pub enum Layout {
 /// The format of an object's owner ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OwnerIds {
-    /// An ordinary owner id. This has nothing to do with the plain layout.
-    Plain,
+    /// The keeper's UUID and a random number.
+    Ordinary,
     /// An ordinary owner id with `:write` appended, as Redisson marks a writer.
     Writer,
     /// One id per permit, concatenated.
@@ -118,7 +118,7 @@ impl OwnerIds {
     /// Creates an owner id of this form that was never used before. Only `Permits` uses the number of `permits`.
     pub(crate) fn next(self, source: &OwnerSource, permits: u32) -> Owner {
         match self {
-            Self::Plain => source.next(),
+            Self::Ordinary => source.next(),
             Self::Writer => source.next().writing(),
             Self::Permits => source.next_permits(permits),
         }
@@ -169,7 +169,7 @@ impl ObjectSpec {
         Self {
             kind,
             layout: Layout::Redisson,
-            owner_ids: OwnerIds::Plain,
+            owner_ids: OwnerIds::Ordinary,
             local_callers: LocalCallers::Queued,
             server_queue: ServerQueue::None,
         }
@@ -194,8 +194,9 @@ impl ObjectSpec {
         self.local_callers != LocalCallers::Apart
     }
 
-    /// Whether other libraries release the object without a signal, so that waiters must also poll.
-    pub(crate) fn is_silent(&self) -> bool {
+    /// Whether other libraries may release the object without a signal, so that waiters must also poll. That is so for
+    /// a mutex in the plain layout.
+    pub(crate) fn may_be_released_without_signal(&self) -> bool {
         self.layout == Layout::Plain
     }
 }

@@ -95,7 +95,7 @@ impl InFlightRequests {
         let request = self.sending_until(now, last);
         if self.is_retired.load(Ordering::SeqCst) {
             // The request will not be sent, so record it as ended without effect.
-            request.refused(Effect::None);
+            request.ended_with_error(Effect::None);
             return Err(StepError::none(Cause::Revoked));
         }
         Ok(request)
@@ -187,7 +187,7 @@ impl InFlightRequest<'_> {
 
     /// Records that the request ended with an error, and cannot run later. `effect` says if it may have changed
     /// something.
-    pub(crate) fn refused(mut self, effect: Effect) {
+    pub(crate) fn ended_with_error(mut self, effect: Effect) {
         match effect {
             Effect::None => self.answered = true,
             Effect::Possible => self.answered(),
@@ -261,15 +261,17 @@ mod tests {
         assert!(requests.had_no_effect());
         let first = requests.sending_until(Moment::from_nanos(5), 100);
         assert!(!requests.had_no_effect());
-        first.refused(Effect::None);
+        first.ended_with_error(Effect::None);
         assert!(requests.had_no_effect() && !requests.is_open());
         requests.sending_until(Moment::from_nanos(6), 100).answered();
-        requests.sending_until(Moment::from_nanos(7), 100).refused(Effect::None);
+        requests
+            .sending_until(Moment::from_nanos(7), 100)
+            .ended_with_error(Effect::None);
         assert!(!requests.had_no_effect());
         let half_done = InFlightRequests::new();
         half_done
             .sending_until(Moment::from_nanos(5), 100)
-            .refused(Effect::Possible);
+            .ended_with_error(Effect::Possible);
         assert!(!half_done.had_no_effect());
         let lost = InFlightRequests::new();
         drop(lost.sending_until(Moment::from_nanos(5), 100));

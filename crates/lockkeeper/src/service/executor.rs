@@ -24,9 +24,9 @@ pub(crate) struct Executor {
     handle: Handle,
     /// Notifying this ends the executor's own thread. `None` if the executor uses an existing runtime.
     stop: Option<Arc<Notify>>,
-    /// Whether [`spawn_short`](Self::spawn_short) first polls a task on the calling thread. True only for the embedded
-    /// engine, whose steps need no I/O, and so can finish in that first poll.
-    is_eager: bool,
+    /// Whether the executor serves the embedded engine. [`spawn_short`](Self::spawn_short) then first polls a task on
+    /// the calling thread, because that engine's steps need no I/O, and so can finish in that first poll.
+    is_embedded: bool,
 }
 
 impl Executor {
@@ -42,7 +42,7 @@ impl Executor {
         Ok(Self {
             handle,
             stop: Some(stop),
-            is_eager: false,
+            is_embedded: false,
         })
     }
 
@@ -59,14 +59,14 @@ impl Executor {
         Self {
             handle,
             stop: None,
-            is_eager: false,
+            is_embedded: false,
         }
     }
 
     /// The executor of an embedded keeper: the current runtime, or a thread if there is none.
     pub(crate) fn embedded() -> Self {
         let mut executor = Handle::try_current().map_or_else(|_| Self::thread_or_panic(), Self::shared);
-        executor.is_eager = true;
+        executor.is_embedded = true;
         executor
     }
 
@@ -76,9 +76,9 @@ impl Executor {
     /// sent (`service/flush.rs`). It may do so only if this is true. On a shared runtime, the blocked thread might be
     /// the very one that has to send the releases.
     pub(super) const fn sends_from_own_thread(&self) -> bool {
-        // `stop` exists only if the executor has its own thread. `is_eager` stands for the embedded engine, which may
-        // have a thread too, but has no server.
-        self.stop.is_some() && !self.is_eager
+        // `stop` exists only if the executor has its own thread. The embedded engine may have a thread too, but has no
+        // server.
+        self.stop.is_some() && !self.is_embedded
     }
 
     /// Creates a tokio timer. If the calling thread has no runtime, the executor's runtime drives the timer.
@@ -92,7 +92,7 @@ impl Executor {
     /// With the embedded engine, the task is first polled on the calling thread, and spawned only if it is not finished
     /// then. So a release usually takes effect before this call returns.
     pub(super) fn spawn_short(&self, mut task: BoxFuture<'static, ()>) {
-        if !self.is_eager || (&mut task).now_or_never().is_none() {
+        if !self.is_embedded || (&mut task).now_or_never().is_none() {
             self.handle.spawn(task);
         }
     }
@@ -116,7 +116,7 @@ impl Executor {
         let successor = Self {
             handle: self.handle.clone(),
             stop: self.stop.take(),
-            is_eager: self.is_eager,
+            is_embedded: self.is_embedded,
         };
         self.spawn(work.map(|()| drop(successor)));
     }

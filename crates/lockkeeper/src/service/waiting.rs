@@ -94,9 +94,9 @@ fn jittered(pause: Duration) -> Duration {
 /// The waiter retries when the holder's lease expires, or after a regular interval if that is sooner. The interval is
 /// long only if the waiter can rely on signals. `live` says whether the server has confirmed its subscription to them.
 pub(super) fn recheck_after(settings: &Settings, target: &Target, busy: Busy, live: bool) -> Duration {
-    // `is_silent` stands for a mutex in the plain layout. Other libraries release such a lock without a signal, so even
-    // a subscribed waiter must retry often.
-    let mut cap = if target.spec.is_silent() {
+    // Other libraries release a mutex in the plain layout without a signal, so even a subscribed waiter must retry
+    // often.
+    let mut cap = if target.spec.may_be_released_without_signal() {
         settings.recheck_plain
     } else if live {
         settings.recheck

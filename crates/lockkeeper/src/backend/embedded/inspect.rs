@@ -21,7 +21,7 @@ pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
     let target = Target::new(&MUTEX, name.clone());
     let stored = StoredKeys {
         time_left: store.ttl(target.key()),
-        grant: store.text(target.token_key()).and_then(|text| GrantRecord::parse(text)),
+        grant: store.text(target.grant_key()).and_then(|text| GrantRecord::parse(text)),
         // The fencing token that Redisson keeps in a key of its own.
         peer_token: store.text(target.peer_token_key()).and_then(|text| parse_token(text)),
         server_time: store.now.server_time,

@@ -55,11 +55,11 @@ impl LeaseClient {
                     return Ok(Acquired::granted(lease.version, token_count));
                 }
                 // A conflict. The next round reads the Lease again.
-                Ok(None) => request.refused(Effect::None),
+                Ok(None) => request.ended_with_error(Effect::None),
                 Err(error) => {
                     // If the write may have run, `request` is only dropped, which records it as unanswered.
                     if error.effect == Effect::None {
-                        request.refused(Effect::None);
+                        request.ended_with_error(Effect::None);
                     }
                     return Err(error);
                 }

@@ -1,8 +1,12 @@
-//! Watches a Lease for as long as a candidate or an observer of this process waits for it.
+//! Watches the Lease of an election while callers in this process wait for its leader to change.
 //!
-//! The watch wakes the waiters when the holder changes. It also records each renewal, without waking anybody. A
-//! candidate counts the leader's lease from the moment when this process saw the last renewal. The watch shows that
-//! renewal at once, so a crashed leader is replaced one lease after it, although the candidates seldom send a request.
+//! Such a waiter is either a *candidate*, which wants to become the leader, or an *observer*, which only wants to know
+//! who leads. The watch wakes the waiters when the holder changes.
+//!
+//! The watch also records each of the leader's renewals, without waking anybody. A candidate may take over once a whole
+//! lease has passed since this process *saw* the last renewal. With a watch, the process sees each renewal at once. So
+//! if the leader crashes, it is replaced one lease after its last renewal, although the candidates seldom send a
+//! request.
 //!
 //! A watch is only an optimisation, and needs a permission that a Role may lack. While no watch is running, the Lease's
 //! signal channel is marked as not *live*, which makes the waiters poll.
@@ -46,8 +50,13 @@ impl LeaseClient {
     }
 
     /// Applies the events of one watch. Returns when the watch ends, or when an event is not a change of the Lease.
+    ///
+    /// `channel` is the Lease's signal channel, and has the Lease's name. `response_timeout` applies to the request
+    /// that starts the watch.
     async fn watch(&self, channel: &Channel, response_timeout: Duration) -> Result<(), StepError> {
         let name = &**channel.name();
+        // On a slow server, `in_background` lets the timeout grow, up to an eighth of the lease that it is given. A
+        // watch serves all waiters, and so has no lease of its own. The default lease supplies that cap instead.
         let options = self.api.in_background(response_timeout, DEFAULT_LEASE);
         let mut chunks = self.api.watch(name, options).await?;
         channel.set_live(true);
@@ -62,7 +71,10 @@ impl LeaseClient {
                 buffer.drain(..=end);
                 let object = event.get_mut("object").map(Value::take).unwrap_or_default();
                 match (event["type"].as_str(), LeaseObject::parse(object, name)) {
-                    // An event belongs to no request, so there is no version from before its sending.
+                    // The last argument of `observe` is for replies: it is the Lease's version that was known when the
+                    // request was sent, and shows whether newer data has overtaken the reply. An event has no request
+                    // of its own, so it passes `None`. The event then counts only if its version is higher than the
+                    // known one.
                     (Some("ADDED" | "MODIFIED"), Ok(lease)) => drop(self.observe(name, lease, None)),
                     (Some("DELETED"), _) => channel.signal(),
                     _ => return Ok(()),

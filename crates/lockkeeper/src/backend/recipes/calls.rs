@@ -53,7 +53,8 @@ pub(crate) trait Calls: Sync {
 
     /// Builds one call that renews a batch of holds.
     ///
-    /// The call has one argument for each of these values, so all holds of the batch must agree in them:
+    /// The script receives each of the following values only once, and applies it to the whole batch. So holds can
+    /// share a batch only if all three values are equal:
     ///
     /// - The expected field `mode` of the lock's hash.
     /// - The lease, to which the script raises a shorter TTL.
@@ -88,8 +89,10 @@ pub(crate) trait Calls: Sync {
                 count,
                 // -1 means that the latch has no TTL.
                 time_left: u64::try_from(left).ok(),
-                // A waiter's next request says which state of the latch it has already seen. Without a version, it uses
-                // the server time of this reply for that.
+                // A latch may open and be set again between two requests of a waiter, which the count alone would not
+                // show. So each request says when the waiter last saw the latch closed, and the script reports any
+                // opening after that. A store with sessions expresses that moment as the version of the latch's record.
+                // Redis has no versions, and `None` makes the waiter use the server time of this reply.
                 version: None,
             },
             _ => return None,
@@ -121,7 +124,7 @@ pub(super) fn grant_call(
 /// Builds the call of a script that acquires an uncontended mutex through `uncontended.lua`.
 ///
 /// The keys are the three of [`grant_call`], and then the key that records yields and priorities. A plain mutex adds
-/// the key of its grant record.
+/// the key of its grant record. In Redisson's layout, that record is a field of the lock's hash, and needs no key.
 pub(super) fn uncontended_call(script: &'static Script, step: &Acquire, window: Window) -> ScriptCall {
     let target = &*step.target;
     let keys = [
@@ -131,7 +134,7 @@ pub(super) fn uncontended_call(script: &'static Script, step: &Acquire, window: 
         target.yield_key(),
     ];
     let arguments: [&dyn ScriptArg; 3] = [&step.owner, &step.lease, &window];
-    script.call_joined(&keys, target.grant_key().as_slice(), &arguments)
+    script.call_joined(&keys, target.grant_key_if_used().as_slice(), &arguments)
 }
 
 /// Builds the call of a script that reads the counter of a semaphore or latch through `number.lua`.
@@ -173,6 +176,6 @@ pub(super) fn renew_locks_call(script: &'static Script, batch: &[&Renew], window
     // argument.
     let mode = (spec.layout == Layout::Redisson).then(|| spec.mode());
     let mut keys: Vec<_> = batch.iter().map(|entry| entry.target.key()).collect();
-    keys.extend(batch.iter().filter_map(|entry| entry.target.grant_key()));
+    keys.extend(batch.iter().filter_map(|entry| entry.target.grant_key_if_used()));
     renewal_call(script, batch, window, &keys, &mode)
 }

@@ -106,16 +106,16 @@ impl Target {
     }
 
     /// The key of the grant record of a plain mutex or a writer.
-    pub(in crate::backend) fn token_key(&self) -> &str {
+    pub(in crate::backend) fn grant_key(&self) -> &str {
         self.keys().grant.get_or_init(|| self.name.prefixed("lockkeeper_token"))
     }
 
-    /// The separate key of the holder's grant record, or `None` if the record is a field of the lock's hash.
+    /// The `grant_key` if this kind of object uses it, or `None` if its grant record is a field of the lock's hash.
     ///
     /// A plain mutex is a string, so it has no fields. The hash of a read-write lock cannot have an extra field,
     /// because Redisson counts its fields.
-    pub(in crate::backend) fn grant_key(&self) -> Option<&str> {
-        (self.spec.layout == Layout::Plain || self.spec.kind == ObjectKind::RwLock).then(|| self.token_key())
+    pub(in crate::backend) fn grant_key_if_used(&self) -> Option<&str> {
+        (self.spec.layout == Layout::Plain || self.spec.kind == ObjectKind::RwLock).then(|| self.grant_key())
     }
 
     /// The counter from which Redisson's fenced lock takes its fencing tokens.
@@ -226,7 +226,7 @@ impl Target {
     /// The *reader priority* of a read-write lock, which keeps writers from starving the readers.
     ///
     /// While this key exists, readers that have waited long go before the waiting writers.
-    pub(in crate::backend) fn readers_key(&self) -> String {
+    pub(in crate::backend) fn reader_priority_key(&self) -> String {
         self.name.prefixed("lockkeeper_reader")
     }
 
@@ -237,7 +237,7 @@ impl Target {
     pub(crate) fn possible_keys(&self) -> Vec<String> {
         let kept = [
             self.key(),
-            self.token_key(),
+            self.grant_key(),
             self.peer_token_key(),
             self.queue_key(),
             self.yield_key(),
@@ -253,7 +253,7 @@ impl Target {
             self.timeout_key(),
             self.hold_key_prefix(),
             self.writers_key(),
-            self.readers_key(),
+            self.reader_priority_key(),
         ];
         kept.map(str::to_owned).into_iter().chain(built).collect()
     }

@@ -111,9 +111,12 @@ struct HedgedStep<'a> {
 impl<'a> HedgedStep<'a> {
     /// Sends the step once.
     ///
-    /// If the request gets no reply, the connection may be dead, and later steps must not keep using it. Dropping
-    /// `connection` takes care of that. A shared connection is pinged, and replaced if it stays silent. A pooled one is
-    /// closed, and does not return to the pool.
+    /// If the request gets no reply, the connection may be dead, and later steps must not keep using it. That is
+    /// handled when `connection` is dropped, which also happens if this future is cancelled:
+    ///
+    /// - The shared connection is pinged if no reply at all has arrived on it meanwhile (see `Drop` for `Checkout`). It
+    ///   is replaced if it stays silent.
+    /// - A pooled connection is closed. It returns to the pool only through `check_in`, after a reply.
     async fn request(&self, connection: StepConnection<'a>) -> HedgeResult {
         let result = send(&connection, self.step, self.until).await;
         if let StepConnection::Pooled(checkout) = connection
@@ -179,6 +182,9 @@ impl<'a> HedgedStep<'a> {
             return Err(StepError::not_sent("this connection has the request already"));
         }
         match self.request(connection).await {
+            // This request was sent and may have run, but it has no reply, so the race must continue. The error only
+            // serves that purpose, and never reaches the caller. If no request gets a reply, `race` returns an error of
+            // its own, which says that the step may have run.
             result if is_unanswered(&result) => Err(StepError::not_sent("the new connection broke")),
             result => Ok(result),
         }

@@ -42,7 +42,7 @@ pub(super) fn inspect_call(name: Name) -> ScriptCall {
     let target = Target::new(&MUTEX, name);
     let keys = [
         target.key(),
-        target.token_key(),
+        target.grant_key(),
         target.peer_token_key(),
         target.fair_queue_key(),
         &target.timeout_key(),

@@ -109,7 +109,7 @@ fn calls() -> Vec<SampleCall> {
         if spec.kind.has_holders() {
             let (script, command) = calls_of(spec).renew(&Vec::from_iter(&holds(3, spec)), samples::WINDOW);
             // Read holds, and the grant records of some locks, add a second key for each of the three holds.
-            let beside = 3 * usize::from(target.grant_key().is_some());
+            let beside = 3 * usize::from(target.grant_key_if_used().is_some());
             calls.push((script, command, Some((3 + beside, 3))));
         }
     }

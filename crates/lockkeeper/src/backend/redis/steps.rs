@@ -76,7 +76,7 @@ pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Inst
     // any more. After any other error, such as a timeout, it may still run, so it stays on record as unanswered.
     match &result {
         Ok(_) => request.answered(),
-        Err(error) if error.is_final() => request.refused(error.effect),
+        Err(error) if error.is_final() => request.ended_with_error(error.effect),
         Err(_) => {}
     }
     let (answer, after) = result?;

@@ -31,6 +31,9 @@ pub(super) async fn acquire(
     sent: Moment,
 ) -> Result<Option<Answer>, StepError> {
     let (contention, name) = (&connection.server.contention, &step.target.name);
+    // `step.is_uncontended()` is false if the step itself shows contention: for example, it registers a waiter, or
+    // reserves tokens for local hand-offs. Only the general script can do that.
+    //
     // The small script is also skipped in two cases in which the lock may well be uncontended:
     // - Replicas must confirm grants. Each request is then followed by `WAIT`, so even a declined one would have to
     //   wait for the replicas.
@@ -68,8 +71,10 @@ pub(super) async fn acquire(
 
 /// Releases a hold that seems to have no waiters. Returns `None` if the general script must follow.
 ///
-/// These requests do not read the server's clock, so the result has 0 in place of its time. A revocation needs that
-/// time, to compare it with the use-by of an unanswered request. So `may_skip_general_script` is false for it.
+/// The cheap requests do not read the server's clock, so the returned `Answer` has 0 as its server time. That is not
+/// enough if an earlier request of the owner id is unanswered. The client must then know whether the release ran after
+/// that request's use-by (see "Revocation" in `ARCHITECTURE.md`). For such a release, `step.may_skip_general_script()`
+/// is false, and the general script runs.
 pub(super) async fn release(connection: &Connection, step: &Release) -> Result<Option<Answer>, StepError> {
     let (server, sent) = (&connection.server, connection.server.now());
     // `config.asking` is set while a cluster moves the lock's slot to this server. The server then accepts a command

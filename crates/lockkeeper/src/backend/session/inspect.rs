@@ -1,11 +1,12 @@
 //! The steps for operators: inspecting a name, finding the process of a holder, and releasing a lock by force.
 //!
-//! These steps work directly on a snapshot of the name, and need no `Contender` task. They use `access`, a connection
-//! for calls that store nothing, which on most stores needs no session.
+//! These steps work directly on a snapshot of the name, and need no `Contender` task. They add no entry, so they need
+//! no session of their own either. They get their connection from `SessionEngine::access`, which uses a session only on
+//! ZooKeeper, where every connection has one.
 //!
 //! This file also writes and reads the *process record*, from which an inspection learns a holder's host, pid and
-//! program. Despite its name, it is stored as an entry. Elsewhere in this file, "record" means the stored state of a
-//! semaphore, a latch or a barrier.
+//! program. It is stored as an entry, so that it ends with its session. Elsewhere in this file, "record" means the
+//! stored state of a semaphore, a latch or a barrier.
 
 use std::sync::Arc;
 
@@ -56,6 +57,9 @@ impl SessionEngine {
         if record::has_expired(&snapshot, access.unix_time()) {
             return Ok(false);
         }
+        // Fail if the name is in use for another kind of object. Otherwise a forced release of a mutex could remove the
+        // permits of a semaphore, for example. The check is skipped when a lock is released by its owner id, which
+        // touches only the entries of that id.
         if owner.is_none() || role == Role::Permit {
             snapshot.check_kind(role.kind())?;
         }

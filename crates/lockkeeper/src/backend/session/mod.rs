@@ -214,8 +214,11 @@ impl SessionEngine {
 
     /// Sends an acquire to the contender of its owner id, and starts that task if necessary.
     ///
-    /// Returns the result and its *stamp*, a number that is higher for entries further back in the name's queue. The
-    /// services use it to find the process's first waiter for a fair mutex, which polls for the others too.
+    /// Returns the result and its *stamp*, a number that is higher for entries further back in the name's queue.
+    ///
+    /// The stamp matters for a fair mutex. In case a signal is lost, a waiter also retries its acquire on a timer.
+    /// Among the waiters of one process, only the one with the lowest stamp can be next, so only that waiter needs the
+    /// timer (`service/wait_queue/poll_order.rs`).
     async fn acquire(&self, step: Acquire) -> Result<(Acquired, u64), StepError> {
         // Note the request as in flight, so that the owner id is revoked if the caller gives up. The use-by `u64::MAX`
         // means that there is none: these stores stop a late request with `Session::settle` instead.
@@ -241,7 +244,7 @@ impl SessionEngine {
         // had no effect. After any other error, `request` is only dropped, which records it as unanswered.
         match &result {
             Ok(_) => request.answered(),
-            Err(error) if error.is_final() => request.refused(error.effect),
+            Err(error) if error.is_final() => request.ended_with_error(error.effect),
             Err(_) => {}
         }
         result
@@ -425,9 +428,12 @@ impl Engine for SessionEngine {
     }
 
     fn processes(&self, request: ProcessRequest, timeout: Duration) -> ProcessFuture<'_> {
-        // Only the request to read one process record is served here. The keeper's own record needs no request, because
-        // each session stores it as an entry. Listing the connected processes is not supported. Both of these requests
-        // return an empty list.
+        // There are three kinds of `ProcessRequest`, and only `Read` goes to the store. The other two get an empty list
+        // at once:
+        //
+        // - `Record` asks to store this keeper's process record. There is nothing to do, because each session stores
+        //   that record by itself.
+        // - `ListConnected` asks for all connected processes, which this engine cannot list.
         let ProcessRequest::Read(id) = request else {
             return Box::pin(async { Ok(ProcessList::default()) });
         };
@@ -465,14 +471,17 @@ impl Engine for SessionEngine {
             unsupported,
             server_queue: ServerQueue::Session,
             hands_off_remotely: false,
-            // Any holds may be renewed in one step, so all are in the same group.
+            // The services renew several holds in one step only if their `renewal_group` is the same. A Redis cluster
+            // uses that to keep its shards apart. This engine can renew any holds together, so all get the same number.
             renewal_group: 0,
         }
     }
 
     fn last_reply(&self) -> Option<Moment> {
-        // Progress within a call of several round trips counts as a reply too, so that a slow server does not look
-        // unreachable.
+        // On ZooKeeper, one call of the engine to the store, such as a commit, can take several round trips, and
+        // `self.last_reply` changes only after the last. A slow server would look unreachable meanwhile. So the
+        // connection probes the server during a slow call, and `last_progress` is the time of the latest reply to such
+        // a probe. On the other stores it is zero.
         Some(Moment::from_nanos(self.last_reply.load(Ordering::Relaxed)).max(self.ensemble.last_progress()))
     }
 

@@ -3,12 +3,14 @@
 //! The result is one *diagnosis* for each server. It names the *guarantee*, which is a row of the table in
 //! `guide/failover.md`, and lists *findings*: problems, each with its consequence and its remedy.
 //!
-//! [`facts`] queries a server. The checks in [`server`], [`replication`], [`sentinels`], [`clocks`] and [`versions`]
-//! turn these facts into findings, without any I/O.
-//! [`quorum`] and [`cluster`] check several masters together. [`guarantee`] classifies the deployment.
-//!
-//! [`permissions`] lists the ACL permissions that Lockkeeper needs, and [`access`] finds out which of them the URL's
-//! user lacks.
+//! - [`facts`] queries a server, and `sentinel_views` asks each sentinel what it knows about the master.
+//! - `tokens` finds out whether the fencing tokens are ahead of the server's clock.
+//! - The checks in [`server`], [`replication`], [`sentinels`], [`clocks`] and [`versions`] turn these facts into
+//!   findings, without any I/O.
+//! - [`quorum`] and [`cluster`] check several masters together.
+//! - [`guarantee`] classifies the deployment.
+//! - [`permissions`] lists the ACL permissions that Lockkeeper needs, and [`access`] finds out which of them the URL's
+//!   user lacks.
 
 mod access;
 mod clocks;

@@ -336,8 +336,7 @@ impl Dispatcher {
         let settings = &self.queue.core.settings;
         match request.polling {
             Some(polling) => Some(polling.longest_pause()),
-            // `is_silent` means the plain layout, in which other libraries release without a signal.
-            None if self.queue.target.spec.is_silent() => Some(settings.recheck_plain),
+            None if self.queue.target.spec.may_be_released_without_signal() => Some(settings.recheck_plain),
             None => (!gets_signals).then_some(settings.recheck_unsubscribed),
         }
     }

@@ -184,7 +184,7 @@ impl ModelEngine {
         for request in in_flight {
             match &result {
                 Ok(_) => request.answered(),
-                Err(error) if error.is_final() => request.refused(error.effect),
+                Err(error) if error.is_final() => request.ended_with_error(error.effect),
                 Err(_) => {}
             }
         }

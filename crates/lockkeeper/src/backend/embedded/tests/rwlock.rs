@@ -281,9 +281,9 @@ fn readers_who_waited_for_long_come_in_together_before_the_next_writer() {
     stage.ask(asking(&write, &first, 10_000, None));
     stage.ask_after(&write, &next, 0);
     assert_eq!(stage.ask_after(&read, &one, 1_000), busy(10_000, None));
-    assert_eq!(stage.left(&read.readers_key()), None, "not yet");
+    assert_eq!(stage.left(&read.reader_priority_key()), None, "not yet");
     assert_eq!(stage.ask_after(&read, &one, 1_001), busy(10_000, None));
-    assert_eq!(stage.left(&read.readers_key()), Some(11_000));
+    assert_eq!(stage.left(&read.reader_priority_key()), Some(11_000));
     stage.release(&write, &first).unwrap();
 
     // The next writer holds back for one turn.
@@ -296,7 +296,7 @@ fn readers_who_waited_for_long_come_in_together_before_the_next_writer() {
         "it has not waited for long"
     );
     assert_eq!(stage.ask_after(&read, &two, 1_300), READING);
-    assert_eq!(stage.left(&read.readers_key()), Some(40));
+    assert_eq!(stage.left(&read.reader_priority_key()), Some(40));
     stage.pass(40);
     assert_eq!(
         stage.ask_after(&read, &late, 5_000),
@@ -334,7 +334,7 @@ fn a_reader_with_priority_ignores_intents_once_the_lock_is_free() {
     let patient = stage.owner();
     assert_eq!(stage.ask_after(&read, &patient, 1_001), busy(60_000, Some(2_001)));
     assert_eq!(
-        stage.left(&read.readers_key()),
+        stage.left(&read.reader_priority_key()),
         None,
         "readers do not come after readers"
     );

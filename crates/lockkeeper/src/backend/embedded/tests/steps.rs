@@ -221,7 +221,7 @@ fn a_grant_record_lasts_as_long_as_its_hold() {
     let stage = Stage::new();
     let (target, owner) = (target(Layout::Plain, "a"), stage.owner());
     stage.granted(&target, &owner, 5000, 1);
-    let life = |stage: &Stage| stage.engine.ttls()[target.token_key()];
+    let life = |stage: &Stage| stage.engine.ttls()[target.grant_key()];
     assert_eq!(life(&stage), Some(5_000));
     stage.pass(1000);
     stage.renew(vec![renewal(&target, &owner, 5000, 5000)]);
@@ -237,7 +237,7 @@ fn a_lost_record_costs_a_retry_its_tokens_and_never_their_order() {
     let stage = Stage::new();
     let (target, owner) = (target(Layout::Plain, "a"), stage.owner());
     let (first, _) = stage.granted(&target, &owner, 5000, 1);
-    stage.engine.remove_key(target.token_key());
+    stage.engine.remove_key(target.grant_key());
     let (again, _) = stage.granted(&target, &owner, 5000, 1);
     stage.release(&target, &owner).unwrap();
     assert!(first < again && again < stage.granted(&target, &stage.owner(), 5000, 1).0);

@@ -96,19 +96,21 @@ impl Calls for BarrierSteps {
             (Action::Barrier(BarrierAction::Query), &[parties, waiting, broken]) => {
                 Outcome::Barrier(BarrierState::new(parties, waiting, broken == 1))
             }
-            // The other actions reply with the participant's state. The variable `left` is the time until the first
-            // lease of any participant expires, in milliseconds. It is unrelated to the code `LEFT`.
+            // The other actions reply with the participant's state. `time_left` is the time until the first lease of
+            // any participant expires, in milliseconds.
             (_, state) => Outcome::ParticipantState(match *state {
-                [WAITING, round, index, left] => ParticipantState::Waiting {
+                [WAITING, round, index, time_left] => ParticipantState::Waiting {
                     seat: BarrierSeat { round, index },
-                    time_left: Some(left),
+                    time_left: Some(time_left),
                 },
                 [ACTING, round, index] => ParticipantState::Acting(BarrierSeat { round, index }),
                 [OPENED, round, index] => ParticipantState::Opened(BarrierSeat { round, index }),
                 [BROKEN] => ParticipantState::Broken,
                 [LEFT] => ParticipantState::Left,
                 [OTHER_PARTIES, parties] => ParticipantState::OtherParties(parties),
-                [FULL, left] => ParticipantState::Full { time_left: Some(left) },
+                [FULL, time_left] => ParticipantState::Full {
+                    time_left: Some(time_left),
+                },
                 _ => return None,
             }),
         })

@@ -1,4 +1,4 @@
-//! The counting semaphore, stored like Redisson's plain semaphore: only a counter of available permits.
+//! The counting semaphore, which is only a counter of available permits. It is stored like Redisson's `RSemaphore`.
 //!
 //! Its permits have no owner and no lease. This folder has the acquire, and the release that undoes a cancelled
 //! acquire. All other operations are shared with the `semaphore` folder.

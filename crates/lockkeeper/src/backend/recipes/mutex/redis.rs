@@ -138,5 +138,9 @@ pub(crate) fn raise_call(script: &'static Script, step: &Operation) -> Result<Sc
     };
     let keys = [target.key(), target.clock_key()];
     // Only the plain layout has a separate key for the grant record. `call_joined` appends it to `keys` if it exists.
-    Ok(script.call_joined(&keys, target.grant_key().as_slice(), &[&token, owner, &granted_at]))
+    Ok(script.call_joined(
+        &keys,
+        target.grant_key_if_used().as_slice(),
+        &[&token, owner, &granted_at],
+    ))
 }

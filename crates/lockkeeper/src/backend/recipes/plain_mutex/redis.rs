@@ -29,7 +29,7 @@ impl Calls for PlainMutexSteps {
         let kind_record = step.target.kind_record_key();
         // The token key has the grant record. The yield key records yields and priorities, and the two `terms` say how
         // this caller takes part in them.
-        let keys = [&*kind_record, step.target.yield_key(), step.target.token_key()];
+        let keys = [&*kind_record, step.target.yield_key(), step.target.grant_key()];
         Ok(grant_call(
             &ACQUIRE,
             step,
@@ -57,7 +57,7 @@ impl Calls for PlainMutexSteps {
                 target.key(),
                 target.channel(),
                 &target.kind_record_key(),
-                target.token_key(),
+                target.grant_key(),
             ],
             &[],
         ))
@@ -71,7 +71,7 @@ impl Calls for PlainMutexSteps {
 
 fn release_call(script: &'static Script, step: &Release) -> ScriptCall {
     let target = &*step.target;
-    let keys = [target.key(), target.channel(), target.yield_key(), target.token_key()];
+    let keys = [target.key(), target.channel(), target.yield_key(), target.grant_key()];
     script.call(&keys, &[&step.owner])
 }
 

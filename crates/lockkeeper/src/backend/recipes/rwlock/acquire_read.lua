@@ -30,11 +30,11 @@ local mode, kind = mode_of(KEYS[1])
 if kind then
   return {3, now, kind}
 end
-local has_priority = waited > ${READER_PRIORITY_AFTER}
+local is_overdue = waited > ${READER_PRIORITY_AFTER}
 if mode == 'write' then
   local left = call('PTTL', KEYS[1])
-  local ttl = math.max(0, left) + ${PRIORITY_EXTRA_TTL}
-  if has_priority and call('PTTL', KEYS[4]) < ttl then
+  local ttl = math.max(0, left) + ${READER_PRIORITY_EXTRA_TTL}
+  if is_overdue and call('PTTL', KEYS[4]) < ttl then
     pcall('SET', KEYS[4], '1', 'PX', ttl)
   end
   return {1, now, left}
@@ -43,7 +43,7 @@ local is_holder = mode and call('HEXISTS', KEYS[1], ARGV[1]) == 1
 local intent = is_holder and 0 or intent_left(KEYS[3])
 -- A write intent blocks a new reader. One that has waited long ignores it if the lock is free or it is the readers'
 -- turn.
-if intent > 0 and not (has_priority and (not mode or call('PTTL', KEYS[4]) > 0)) then
+if intent > 0 and not (is_overdue and (not mode or call('PTTL', KEYS[4]) > 0)) then
   local left = mode and call('PTTL', KEYS[1]) or intent
   if waited < 0 then
     return {1, now, left}
@@ -63,5 +63,5 @@ extend(KEYS[1], lease)
 if call('PTTL', KEYS[2]) < lease then
   call('SET', KEYS[2], '1', 'PX', ARGV[2])
 end
-limit_priority(KEYS[4])
+limit_reader_priority(KEYS[4])
 return {0, now}

@@ -40,10 +40,10 @@ local function check(owner)
   if mode == 'write' or mode and longest_read_ttl(KEYS[1], KEYS[4], nil, true) ~= 0 then
     no_grant = {1, now, call('PTTL', KEYS[1])}
     if mode == 'read' then
-      limit_priority(KEYS[6])
+      limit_reader_priority(KEYS[6])
     end
   else
-    local left = limit_priority(KEYS[6])
+    local left = limit_reader_priority(KEYS[6])
     no_grant = left ~= 0 and {1, now, left}
   end
   no_grant = check_priority(KEYS[8], ARGV[7], no_grant)

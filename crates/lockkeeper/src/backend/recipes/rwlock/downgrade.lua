@@ -37,7 +37,7 @@ if mode == 'write' and call('HEXISTS', KEYS[1], ARGV[3]) == 1 then
   extend(KEYS[1], lease)
   call('SET', KEYS[2], '1', 'PX', ttl)
   call('UNLINK', KEYS[5])
-  limit_priority(KEYS[4])
+  limit_reader_priority(KEYS[4])
   publish(KEYS[3], '${WAKE_ALL}')
   return {0, now}
 end

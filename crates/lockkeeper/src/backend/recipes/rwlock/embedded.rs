@@ -11,15 +11,17 @@
 //!   key has expired no longer holds the lock, even if its field is still in the hash.
 //! - `writers_key` has a *write intent* for each waiting writer. Intents block new readers, which could otherwise
 //!   starve the writers.
-//! - `readers_key` is the *reader priority*, which keeps writers from starving the readers. A reader that has waited
-//!   long sets it while a writer holds the lock. After that writer's release, it keeps other writers out for a short
-//!   time, the *readers' turn*. `fairness.rs` has the details.
+//! - `reader_priority_key` is the *reader priority*, which keeps writers from starving the readers. An *overdue*
+//!   reader, one that has waited long, sets it while a writer holds the lock. After that writer's release, it keeps
+//!   other writers out for a short time, the *readers' turn*. `fairness.rs` has the details.
+//! - `yield_key` stores which process has the *priority among the writers*. A process that keeps losing to the writers
+//!   of other processes claims it, and then goes before them (`turns/priority.rs`).
 //!
 //! There are two signals. `WAKE_ALL` wakes all waiters, and is sent when readers may enter. `WAKE_ONE` wakes one waiter
 //! in each process, and is sent when the last reader has left.
 
-use super::fairness::{self, PRIORITY_EXTRA_TTL, READER_PRIORITY_AFTER, WRITER_POLL_INTERVAL};
-use super::hash::{RwLockHash, read_lock};
+use super::fairness::{self, READER_PRIORITY_AFTER, READER_PRIORITY_EXTRA_TTL, WRITER_POLL_INTERVAL};
+use super::hash::{RwLockHash, load_hash};
 use super::{RwLockSteps, WAKE_ALL, WAKE_ONE};
 use crate::backend::recipes::steps::{HeldBy, Steps, held_by, renew_lock};
 use crate::backend::recipes::store::{Store, Value, token};
@@ -31,7 +33,7 @@ use crate::engine::{
 
 impl Steps for RwLockSteps {
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
-        let lock = read_lock(store, &step.target)?;
+        let lock = load_hash(store, &step.target)?;
         let lock = lock.as_ref();
         // The first value is true for a reader, and false for a writer.
         match (step.target.spec == &READER, &step.from) {
@@ -78,10 +80,10 @@ impl Steps for RwLockSteps {
     /// Releases all read holds or the write hold, as the target says. A lock in the other mode is not changed.
     fn force_release(&self, store: &mut Store<'_>, target: &Target) -> Result<bool, StepError> {
         let writes = target.spec == &WRITER;
-        let held = read_lock(store, target)?.is_some_and(|lock| lock.writes == writes);
+        let held = load_hash(store, target)?.is_some_and(|lock| lock.writes == writes);
         if held {
             store.remove(target.key());
-            store.remove(target.token_key());
+            store.remove(target.grant_key());
             store.publish(target.channel(), if writes { WAKE_ALL } else { WAKE_ONE });
         }
         Ok(held)
@@ -92,23 +94,25 @@ impl Steps for RwLockSteps {
 fn read(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Acquired {
     let target = &*step.target;
     let waited = step.waiting.map(|waiting| waiting.waited);
-    let has_priority = waited.is_some_and(|waited| waited > READER_PRIORITY_AFTER);
+    let is_overdue = waited.is_some_and(|waited| waited > READER_PRIORITY_AFTER);
     if let Some(lock) = lock.filter(|lock| lock.writes) {
-        // A reader that has waited long sets the reader priority. That key must outlast the writer's lease, so that the
-        // readers get their turn even if the writer crashes.
+        // An overdue reader sets the reader priority. That key must outlast the writer's lease, so that the readers get
+        // their turn even if the writer crashes.
         //
-        // The key is not set on a manual clock (`has_timed_turns` is false), where the readers' turn would never end.
-        if has_priority && store.has_timed_turns {
-            let ttl = lock.time_left.unwrap_or(0) + PRIORITY_EXTRA_TTL;
-            set_flag(store, &target.readers_key(), ttl);
+        // A test may give the engine a clock that moves only when the test advances it. The readers' turn would never
+        // end by itself there, and would keep the writers out. So `has_timed_turns` is false with such a clock, and the
+        // key is not set.
+        if is_overdue && store.has_timed_turns {
+            let ttl = lock.time_left.unwrap_or(0) + READER_PRIORITY_EXTRA_TTL;
+            set_flag(store, &target.reader_priority_key(), ttl);
         }
         return Acquired::Busy(Busy::until(lock.time_left));
     }
     // A write intent blocks a reader, with these exceptions:
     // - The reader already holds the lock, so this request is a retry.
-    // - The reader has waited long, and either the lock is free or it is the readers' turn.
+    // - The reader is overdue, and either the lock is free or it is the readers' turn.
     let ignores_intents = lock.is_some_and(|lock| lock.holds(&step.owner))
-        || has_priority && (lock.is_none() || store.ttl(&target.readers_key()).is_some());
+        || is_overdue && (lock.is_none() || store.ttl(&target.reader_priority_key()).is_some());
     if !ignores_intents && let Some(intent) = fairness::intent_left(store, target) {
         let mut busy = Busy::until(lock.map_or(Some(intent), |lock| lock.time_left));
         // A waiting reader retries when the intents expire. If the lock is free, it also retries as soon as it has
@@ -126,8 +130,9 @@ fn read(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Acq
     }
     store.extend(target.key(), step.lease);
     set_flag(store, &target.hold_key(&step.owner), step.lease);
-    // The readers' turn has begun, so the reader priority must expire soon.
-    fairness::limit_priority(store, target);
+    // If the reader priority is set, it may still have the long TTL that was meant to outlast a writer's lease. That
+    // writer is gone, so cut the TTL to one readers' turn. Otherwise the key would keep other writers out for too long.
+    fairness::limit_reader_priority(store, target);
     Acquired::WITHOUT_TOKEN
 }
 
@@ -151,19 +156,19 @@ fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Re
     // Three things block this writer:
     // - Another writer.
     // - A read hold that has not expired. `longest_read_ttl` returns `Some(0)` if it is certain that there is none.
-    // - The readers' turn.
+    // - The readers' turn, which lasts until the reader priority expires.
     //
     // `busy_for` is `None` if nothing blocks it, `Some(Some(ms))` if it is blocked for that time, and `Some(None)` if
     // the lock has no expiry.
     let busy_for = if let Some(lock) = lock.filter(|lock| lock.writes) {
         Some(lock.time_left)
     } else {
-        let priority = fairness::limit_priority(store, target);
+        let reader_priority = fairness::limit_reader_priority(store, target);
         let read = lock.filter(|lock| lock.longest_read_ttl(store, target, None) != Some(0));
-        read.map(|lock| lock.time_left).or(priority.map(Some))
+        read.map(|lock| lock.time_left).or(reader_priority.map(Some))
     };
-    // `check_priority` applies the priority of `ARCHITECTURE.md`, and not the reader priority. If one process keeps
-    // losing to other writers, it goes first, and the others get a busy reply even for a free lock.
+    // Next comes the priority among the writers. If one process keeps losing to other writers, it goes first, and the
+    // others get a busy reply even for a free lock.
     if let Some(mut busy) = check_priority(store, step, busy_for.map(Busy::until)) {
         if step.waiting.is_some() {
             fairness::record_intent(store, target, &step.owner);
@@ -208,8 +213,8 @@ fn downgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockH
         set_field(store, target, "mode", READER.mode());
         set_field(store, target, step.owner.as_str(), "1");
         store.put_text(&key, "1", lock.time_left.unwrap_or(0).max(step.lease));
-        store.remove(target.token_key());
-        fairness::limit_priority(store, target);
+        store.remove(target.grant_key());
+        fairness::limit_reader_priority(store, target);
         store.publish(target.channel(), WAKE_ALL);
     } else if !lock.writes && lock.holds(&step.owner) && store.ttl(&key).is_some() {
         // This is a retry of a downgrade that has succeeded.
@@ -233,7 +238,7 @@ fn not_held() -> StepError {
 
 /// Releases a read hold. The hash then expires with the longest remaining hold, or is deleted if all have expired.
 fn release_read(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result<Released, StepError> {
-    let Some(mut lock) = read_lock(store, target)?.filter(|lock| lock.holds(owner)) else {
+    let Some(mut lock) = load_hash(store, target)?.filter(|lock| lock.holds(owner)) else {
         return Ok(Released::NotThere);
     };
     let key = target.hold_key(owner);
@@ -257,7 +262,7 @@ fn release_read(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result
 
 /// Releases the write hold or withdraws a write intent, and wakes the waiters that can proceed.
 fn release_write(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result<Released, StepError> {
-    let written = read_lock(store, target)?.filter(|lock| lock.writes);
+    let written = load_hash(store, target)?.filter(|lock| lock.writes);
     let had_intent = store.remove_score(&target.writers_key(), owner.as_str()).is_some();
     let Some(lock) = written.as_ref().filter(|lock| lock.holds(owner)) else {
         // The last intent is withdrawn and no writer holds the lock, so the blocked readers can enter.
@@ -266,7 +271,7 @@ fn release_write(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Resul
         }
         return Ok(Released::NotThere);
     };
-    store.remove(target.token_key());
+    store.remove(target.grant_key());
     // Redisson lets a writer acquire read holds too. If any are left, the hash stays for them, in read mode. Otherwise
     // `expire_with` deletes it, and the two changes of fields do nothing.
     let longest = lock.longest_read_ttl(store, target, Some(owner));

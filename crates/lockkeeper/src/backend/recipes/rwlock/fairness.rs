@@ -39,8 +39,8 @@ const READER_TURN: u64 = 50;
 
 /// How long the reader priority outlives the current writer's lease.
 ///
-/// If that writer crashes and its lock expires, the priority is thus still set, and the readers get their turn.
-pub(super) const PRIORITY_EXTRA_TTL: u64 = 1_000;
+/// If that writer crashes and its lock expires, the reader priority is thus still set, and the readers get their turn.
+pub(super) const READER_PRIORITY_EXTRA_TTL: u64 = 1_000;
 
 /// The Lua functions that the lock's scripts share. Each listed constant replaces its placeholder `${NAME}` in Lua.
 ///
@@ -55,7 +55,7 @@ pub(crate) const RWLOCK_LUA: LuaLibrary = library!(
     WRITER_POLL_INTERVAL,
     READER_PRIORITY_AFTER,
     READER_TURN,
-    PRIORITY_EXTRA_TTL
+    READER_PRIORITY_EXTRA_TTL
 );
 
 /// The waiting writers, in the order in which their intents expire.
@@ -88,12 +88,12 @@ pub(super) fn record_intent(store: &mut Store<'_>, target: &Target, owner: &Owne
 
 /// Makes the reader priority expire within one turn. Returns its remaining TTL, or `None` if it is not set.
 ///
-/// The priority is set with a TTL that outlasts the writer's whole lease. Steps call this function once no writer holds
-/// the lock. Otherwise an early release would leave the other writers blocked for the rest of that TTL.
-pub(super) fn limit_priority(store: &mut Store<'_>, target: &Target) -> Option<u64> {
-    let key = target.readers_key();
-    // The key exists only while the priority is set. `clamp_ttl` with a minimum of 0 can only lower its TTL, so a later
-    // call does not restart the turn.
+/// The key is set with a TTL that outlasts the writer's whole lease. Steps call this function once no writer holds the
+/// lock. Otherwise an early release would leave the other writers blocked for the rest of that TTL.
+pub(super) fn limit_reader_priority(store: &mut Store<'_>, target: &Target) -> Option<u64> {
+    let key = target.reader_priority_key();
+    // The key exists only while the reader priority is set. `clamp_ttl` with a minimum of 0 can only lower its TTL, so
+    // a later call does not restart the turn.
     store.ttl(&key)?;
     store.clamp_ttl(&key, 0, READER_TURN)
 }

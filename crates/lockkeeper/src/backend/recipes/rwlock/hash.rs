@@ -78,7 +78,7 @@ fn reader_ttl(store: &mut Store<'_>, target: &Target, owner: &str, holds: u64) -
 /// The result is empty if there are too many holds to examine.
 pub(crate) fn read_hold_ttls(store: &mut Store<'_>, target: &Target) -> HashMap<String, Option<u64>> {
     let mut ttls = HashMap::default();
-    if let Ok(Some(lock)) = read_lock(store, target)
+    if let Ok(Some(lock)) = load_hash(store, target)
         && !are_too_many(lock.holders.values().copied())
     {
         for (owner, holds) in &lock.holders {
@@ -89,7 +89,7 @@ pub(crate) fn read_hold_ttls(store: &mut Store<'_>, target: &Target) -> HashMap<
 }
 
 /// Reads the lock's hash. Returns `None` if the lock is free, and fails if the key is not a read-write lock.
-pub(super) fn read_lock(store: &mut Store<'_>, target: &Target) -> Result<Option<RwLockHash>, StepError> {
+pub(super) fn load_hash(store: &mut Store<'_>, target: &Target) -> Result<Option<RwLockHash>, StepError> {
     let fields = match store.get(target.key()).map(|entry| &entry.value) {
         None => return Ok(None),
         Some(Value::Hash(fields)) => fields,

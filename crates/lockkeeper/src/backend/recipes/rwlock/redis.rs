@@ -7,12 +7,16 @@
 //! Besides the lock's hash, the scripts use these helper keys:
 //!
 //! - `hold_key`: one key for each read hold, whose TTL is that hold's lease.
+//! - `hold_key_prefix`: the common start of all hold keys, which is passed like a key. A script that must examine all
+//!   read holds builds their keys from this prefix and the owner ids in the hash.
 //! - `writers_key`: the *intents*, a list of the waiting writers. They block new readers, which would otherwise starve
 //!   the writers.
-//! - `readers_key`: the *reader priority*. While this key exists, readers that have waited long go before the writers.
-//! - `yield_key`: the priority that ARCHITECTURE.md describes. Here it decides among the processes that wait to write,
-//!   and has nothing to do with the reader priority.
-//! - `token_key`: the writer's grant record.
+//! - `reader_priority_key`: the *reader priority*. While this key exists, readers that have waited long go before the
+//!   writers.
+//! - `yield_key`: stores which process has the *priority among the writers*. A process that keeps losing to the writers
+//!   of other processes claims it, and then goes before them (`turns/priority.rs`). A mutex also stores its yields in
+//!   this key, hence the name.
+//! - `grant_key`: the writer's grant record.
 
 use super::{RWLOCK_LUA, RwLockSteps, WAKE_ALL, WAKE_ONE};
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call, renew_locks_call, renewal_call};
@@ -39,13 +43,12 @@ impl Calls for RwLockSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        // `record` is the key of the writer's grant record, and `priority` that of the reader priority.
-        let (target, owner, record) = (&*step.target, &step.owner, step.target.token_key());
-        let (intents, priority) = (target.writers_key(), target.readers_key());
+        let (target, owner, grant_record) = (&*step.target, &step.owner, step.target.grant_key());
+        let (intents, reader_priority) = (target.writers_key(), target.reader_priority_key());
         // The first value is true for a reader, and false for a writer.
         Ok(match (target.spec == &READER, &step.from) {
             (true, None) => {
-                let keys = [target.key(), &target.hold_key(owner), &intents, &priority];
+                let keys = [target.key(), &target.hold_key(owner), &intents, &reader_priority];
                 // For how many milliseconds the reader has waited, which decides whether it gets the reader priority.
                 // -1 tells the script that the caller does not wait.
                 let waited = step.waiting.map_or(-1, |waiting| signed(waiting.waited));
@@ -56,8 +59,8 @@ impl Calls for RwLockSteps {
                     target.key(),
                     &target.hold_key(owner),
                     target.channel(),
-                    &priority,
-                    record,
+                    &reader_priority,
+                    grant_record,
                 ];
                 DOWNGRADE.call(&keys, &[owner, &step.lease, from, &window])
             }
@@ -65,17 +68,18 @@ impl Calls for RwLockSteps {
                 let keys = [
                     &*target.hold_key_prefix(),
                     &intents,
-                    &priority,
-                    record,
+                    &reader_priority,
+                    grant_record,
                     target.yield_key(),
                 ];
-                // The script's last two arguments: whether the writer will wait, and so records an intent, and how it
-                // takes part in the priority among the writers (`turns/priority.rs`).
+                // The script's last two arguments:
+                // - Whether the writer will wait, and so records an intent.
+                // - Whether it ignores, respects or claims the priority among the writers.
                 let terms = (step.waiting.is_some(), priority_terms(step));
                 grant_call(&ACQUIRE_WRITE, step, window, &keys, &terms)
             }
             (false, Some(from)) => {
-                let keys = [&*target.hold_key_prefix(), &target.hold_key(from), record];
+                let keys = [&*target.hold_key_prefix(), &target.hold_key(from), grant_record];
                 grant_call(&UPGRADE, step, window, &keys, from)
             }
         })
@@ -105,7 +109,7 @@ impl Calls for RwLockSteps {
             RELEASE_READ.call(&[key, &target.hold_key(owner), &prefix, channel], &[owner])
         } else {
             RELEASE_WRITE.call(
-                &[key, &prefix, channel, &target.writers_key(), target.token_key()],
+                &[key, &prefix, channel, &target.writers_key(), target.grant_key()],
                 &[owner],
             )
         })
@@ -116,7 +120,7 @@ impl Calls for RwLockSteps {
         // After a writer, many readers can enter together, so the message wakes all waiters.
         let message = if target.spec == &READER { WAKE_ONE } else { WAKE_ALL };
         Ok(FORCE_RELEASE.call(
-            &[target.key(), target.channel(), target.token_key()],
+            &[target.key(), target.channel(), target.grant_key()],
             &[&target.spec.mode(), &message],
         ))
     }

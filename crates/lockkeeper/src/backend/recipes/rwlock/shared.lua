@@ -67,8 +67,8 @@ local function intent_left(key)
 end
 
 -- Cuts the TTL of the reader priority to one turn. Scripts call this when no writer holds the lock, because the
--- readers' turn has then begun. Returns that TTL, or 0 if the priority is not set.
-local function limit_priority(key)
+-- readers' turn has then begun. Returns that TTL, or 0 if the reader priority is not set.
+local function limit_reader_priority(key)
   local left = call('PTTL', key)
   if left > ${READER_TURN} then
     call('PEXPIRE', key, ${READER_TURN})

@@ -84,7 +84,7 @@ pub(crate) fn grant(store: &mut Store<'_>, step: &Acquire, is_holder: bool) -> R
     let record = take_block(store, target, block);
     if is_holder {
         extend_record(store, target, step.lease);
-    } else if let Some(key) = target.grant_key() {
+    } else if let Some(key) = target.grant_key_if_used() {
         store.put_text(key, &record.to_string(), step.lease);
     } else if target.spec == &FENCED_MUTEX {
         // This mutex shares its tokens with Redisson's fenced lock, so it creates the key of Redisson's token.
@@ -147,7 +147,7 @@ pub(crate) fn known_grant(store: &mut Store<'_>, target: &Target, owner: &Owner)
 }
 
 fn stored_record<'a>(store: &'a mut Store<'_>, target: &Target, owner: &Owner) -> Option<&'a mut String> {
-    match target.grant_key() {
+    match target.grant_key_if_used() {
         Some(key) => store.text(key),
         None => store.hash(target.key())?.get_mut(&grant_field(owner.as_str())),
     }
@@ -155,14 +155,14 @@ fn stored_record<'a>(store: &'a mut Store<'_>, target: &Target, owner: &Owner) -
 
 /// Raises the TTL of a grant record that has a key of its own.
 pub(crate) fn extend_record(store: &mut Store<'_>, target: &Target, ttl: u64) {
-    if let Some(key) = target.grant_key() {
+    if let Some(key) = target.grant_key_if_used() {
         store.extend(key, ttl);
     }
 }
 
 /// Removes the grant record of a hold that ends.
 pub(crate) fn remove_record(store: &mut Store<'_>, target: &Target, owner: &str) {
-    match target.grant_key() {
+    match target.grant_key_if_used() {
         Some(key) => store.remove(key),
         None => _ = store.remove_field(target.key(), &grant_field(owner)),
     }

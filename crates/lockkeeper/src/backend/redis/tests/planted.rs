@@ -129,7 +129,7 @@ fn name(target: &Target) -> Vec<String> {
 fn texts(target: &Target) -> Vec<String> {
     vec![
         target.name.as_str().to_owned(),
-        target.token_key().to_owned(),
+        target.grant_key().to_owned(),
         target.clock_key().to_owned(),
         target.peer_token_key().to_owned(),
         target.yield_key().to_owned(),

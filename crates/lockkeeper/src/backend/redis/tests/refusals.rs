@@ -37,7 +37,7 @@ async fn a_full_server_grants_nothing_but_renews_and_releases() {
         assert_eq!(error.effect, Effect::None);
         assert_eq!(refused.requests.open_until(), 0);
         assert!(
-            !stage.server.keys().await.iter().any(|key| key == free.token_key()),
+            !stage.server.keys().await.iter().any(|key| key == free.grant_key()),
             "nothing is half written"
         );
         assert!(!stage.ask::<bool>(&["EXISTS", free.name.as_str()]).await);

@@ -37,7 +37,7 @@ async fn the_same_owner_gets_the_same_tokens_and_never_a_shorter_ttl() {
         assert!(stage.busy(&target).await.unwrap() > 25_000);
         assert_eq!(stage.granted(&ask(60_000, 1)).await, first);
         assert!(stage.busy(&target).await.unwrap() > 55_000);
-        assert!(layout != Layout::Plain || ttl(&stage, target.token_key()).await > 55_000);
+        assert!(layout != Layout::Plain || ttl(&stage, target.grant_key()).await > 55_000);
         assert_eq!(stage.inspect(&target).await.holders[0].holds, 1);
     }
 }
@@ -81,7 +81,7 @@ async fn a_lost_record_costs_a_retry_its_tokens_and_never_their_order() {
     let stage = Stage::new().await;
     let (target, owner) = (target(Layout::Plain, "a"), owner());
     let (first, _) = stage.granted(&asking(&target, &owner)).await;
-    stage.ask::<u64>(&["DEL", target.token_key()]).await;
+    stage.ask::<u64>(&["DEL", target.grant_key()]).await;
     assert!(stage.granted(&asking(&target, &owner)).await.0 > first);
     assert!(stage.busy(&target).await.is_some(), "still held");
 }

@@ -82,7 +82,10 @@ async fn a_retry_of_a_small_grant_gets_the_same_token() {
     for layout in BOTH {
         let step = asking(&target(layout, &format!("{layout:?}")), &owner());
         let granted = stage.granted(&step).await;
-        for key in [Some(step.target.key()), step.target.grant_key()].into_iter().flatten() {
+        for key in [Some(step.target.key()), step.target.grant_key_if_used()]
+            .into_iter()
+            .flatten()
+        {
             assert!((1..=30_000).contains(&stage.ask::<i64>(&["PTTL", key]).await));
         }
         assert_eq!(stage.granted(&step).await, granted);

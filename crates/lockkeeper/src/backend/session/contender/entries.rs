@@ -25,8 +25,11 @@ impl Contender {
         self.set_standing(Standing::Idle);
         if self.is_unresolved {
             self.session.settle().await?;
-            // On PostgreSQL, a read can show an entry as gone whose removal a crash would still undo. The contender
-            // would then have forgotten an entry that comes back.
+            // PostgreSQL commits a removal without waiting for the disk, so an ordinary read is not enough here:
+            //
+            // 1. An earlier request has removed an entry, and the read shows it as gone.
+            // 2. The contender drops the entry from its list.
+            // 3. The server crashes, which undoes the removal. The entry is back, but the contender has forgotten it.
             let must_be_durable = true;
             let snapshot = self.read(must_be_durable).await?;
             self.entries = self.own_entries(&snapshot);
@@ -90,6 +93,7 @@ impl Contender {
     ///
     /// With `must_be_durable`, no crash or failover can undo what the read returns.
     pub(super) async fn read(&mut self, must_be_durable: bool) -> Result<Snapshot, StepError> {
+        // A read is the commit of a change that writes nothing, because every commit returns a snapshot of the name.
         let read = NameChange {
             must_be_durable,
             ..NameChange::for_owner(&self.step.target.name, &self.step.owner)

@@ -130,7 +130,7 @@ impl EtcdClient {
     /// between them.
     async fn delete(&self, entry: &Entry) -> Result<i64, StepError> {
         let stored = StoredKey::of(entry);
-        let found = self.read(RangeRequest::key(stored.key)).await?.kvs.pop();
+        let found = self.send_retryable(RangeRequest::key(stored.key)).await?.kvs.pop();
         // The same three cases as in `still_exists`.
         let is_same = |found: KeyValue| match stored.value {
             Some(value) => found.value == value.as_bytes(),

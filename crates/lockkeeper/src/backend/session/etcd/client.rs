@@ -125,8 +125,9 @@ impl EtcdClient {
             .silence_timeout(self.config.options.response_timeout, lock(&self.timeouts).1)
     }
 
-    /// Sends a request that changes no key. It is safe to retry, so its errors never report a possible effect.
-    pub(super) fn read<R: Rpc>(&self, request: R) -> SessionFuture<'_, R::Response> {
+    /// Sends a request that changes no key, such as a read or the grant of a lease. It is safe to retry, so its errors
+    /// never report a possible effect.
+    pub(super) fn send_retryable<R: Rpc>(&self, request: R) -> SessionFuture<'_, R::Response> {
         let is_write = false;
         self.call(request, is_write).boxed()
     }
@@ -334,7 +335,7 @@ mod tests {
             key: b"absent".to_vec(),
             ..RangeRequest::default()
         };
-        client.read(request).await.unwrap();
+        client.send_retryable(request).await.unwrap();
         assert_eq!(client.reply_timeout(), raised);
     }
 }

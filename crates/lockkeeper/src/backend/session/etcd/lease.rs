@@ -66,8 +66,7 @@ impl SessionLease {
     pub(super) async fn open(client: &EtcdClient, timeout: Duration, clock: Arc<dyn Clock>) -> Result<Self, StepError> {
         let term = client.connection().await?.term();
         let sent = Moment::of(&*clock);
-        // Despite its name, `read` sends any request that changes no key and is safe to retry. Granting a lease is one.
-        let lease = client.read(grant(timeout)).await?;
+        let lease = client.send_retryable(grant(timeout)).await?;
         let (timeout, replaced) = (Duration::from_secs(lease.ttl.max(0).cast_unsigned()), Vec::new());
         Ok(Self {
             proof: Arc::new(SessionProof::new(timeout, sent)),
@@ -91,7 +90,7 @@ impl SessionLease {
         // etcd reports a TTL of 0 for a lease that does not exist.
         self.require_alive(lease.ttl > 0)?;
         if term != origin.term {
-            let new = client.read(grant(self.proof.timeout)).await?;
+            let new = client.send_retryable(grant(self.proof.timeout)).await?;
             origin.replaced.push(self.fence.replace_lease(new.id));
             origin.term = term;
         }
@@ -124,7 +123,7 @@ impl SessionLease {
     async fn move_keys(&self, client: &EtcdClient, old: i64, term: u64) -> Result<(), StepError> {
         // A transaction that is still on its way could add a key to the old lease.
         self.fence.invalidate(client).await?;
-        let found = client.read(TimeToLiveRequest { id: old, keys: true }).await?;
+        let found = client.send_retryable(TimeToLiveRequest { id: old, keys: true }).await?;
         // Check that the list came from the current leader. A former leader might not know all keys.
         let connection = client.connection().await?;
         if client.supervise(&connection, connection.probe().boxed()).await? != term {

@@ -18,8 +18,7 @@ impl EtcdClient {
     /// Stores the mark `start` for at least `ttl`, unless the name already has a higher mark. `start` is the start of
     /// the period whose run has succeeded.
     pub(super) async fn add_mark(&self, name: &Name, start: i64, ttl: Duration) -> Result<(), StepError> {
-        // Get a new lease. `read` is for any request that changes no key and is safe to retry.
-        let lease = self.read(grant(ttl)).await?.id;
+        let lease = self.send_retryable(grant(ttl)).await?.id;
         let (key, value) = (mark_key(&self.root.prefix(name)), mark_value(start));
         // In etcd, any comparison of a value fails if the key is missing. So the transaction asks whether the stored
         // mark is higher, and writes in its failure branch, which also covers a missing key.

@@ -134,11 +134,12 @@ pub(super) struct DeleteResponse {
 /// A condition of a transaction, such as "the key's `mod_revision` equals 7".
 ///
 /// `target` selects which property of the key is compared, and the optional field of that name has the value to compare
-/// it with. Despite its name, `result` is the operator, such as equal or less. `txn.rs` has constants for both.
+/// it with. `operator` is the comparison, such as equal or less (`result` in `rpc.proto`). `txn.rs` has constants for
+/// both.
 #[derive(Clone, Message)]
 pub(super) struct Compare {
     #[prost(int32, tag = "1")]
-    pub(super) result: i32,
+    pub(super) operator: i32,
     #[prost(int32, tag = "2")]
     pub(super) target: i32,
     #[prost(bytes, tag = "3")]

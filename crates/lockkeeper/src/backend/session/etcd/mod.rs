@@ -3,10 +3,17 @@
 //! A session is an etcd lease, and an entry is a key that is attached to that lease. In this folder, "lease" means such
 //! an etcd lease. A *member* is one server of the cluster, and a *revision* is etcd's counter of writes.
 //!
-//! - `session.rs` and `access.rs` implement the engine's traits, and `keys.rs` describes what they store.
+//! - `session.rs` and `access.rs` implement the engine's traits.
+//! - `keys.rs` describes what they store, and `slots.rs` chooses the keys for new entries.
+//! - `read.rs` reads and lists names, and `queue.rs` builds snapshots without transferring long queues.
+//! - `group.rs` sends the writes of concurrent callers as one transaction, and `mark.rs` writes the mark of a job.
 //! - `lease.rs` renews a session, and `fence.rs` stops its unanswered transactions.
-//! - `client.rs` chooses the member, and `connection.rs` speaks gRPC with it.
-//! - `feed.rs` and `mirror.rs` watch names, and keep a local copy of their keys.
+//! - `feed.rs` watches names, `feed_table.rs` keeps track of those watches, and `mirror.rs` keeps a local copy of each
+//!   watched name's keys.
+//! - `client.rs` chooses the member, `connection.rs` speaks gRPC with it, and `transport.rs` opens the HTTP/2 channel.
+//! - `messages.rs` has etcd's protobuf messages, `txn.rs` has helpers that build them, and `status.rs` converts etcd's
+//!   errors.
+//! - `member.rs` asks a member for its status, for the doctor.
 
 mod access;
 mod client;

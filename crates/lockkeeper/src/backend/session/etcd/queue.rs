@@ -52,13 +52,15 @@ impl EtcdClient {
         let first_keys = |change: &NameChange| self.first_keys(&self.root.prefix(&change.name));
         // One name without conditions needs no transaction.
         if let ([change], []) = (changes, &conditions[..]) {
-            let found = self.read(first_keys(change)).await?;
+            let found = self.send_retryable(first_keys(change)).await?;
             let (is_applied, revision) = (true, found.header.revision);
             return self.committed(changes, is_applied, revision, vec![found]).await;
         }
         let reads = Vec::from_iter(changes.iter().map(first_keys).map(RequestOp::read));
         // The same reads run whether or not the conditions hold.
-        let response = self.read(TxnRequest::new(conditions, reads.clone(), reads)).await?;
+        let response = self
+            .send_retryable(TxnRequest::new(conditions, reads.clone(), reads))
+            .await?;
         self.transacted(changes, response).await
     }
 
@@ -154,7 +156,7 @@ impl EtcdClient {
         // - The mirror has already reached the revision of the census.
         if !change.may_lag && census.changed == 0 && mirrored < census.revision {
             let newest = RangeRequest::newest_after(&mirror.prefix, mirrored);
-            let found = self.read(newest).await?;
+            let found = self.send_retryable(newest).await?;
             census = KeyCensus {
                 revision: found.header.revision,
                 keys: found.count,

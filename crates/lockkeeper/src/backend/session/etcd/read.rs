@@ -43,7 +43,7 @@ impl EtcdClient {
         let mut keys = Vec::new();
         request.limit = KEYS_PER_PAGE;
         loop {
-            let page = self.read(request.clone()).await?;
+            let page = self.send_retryable(request.clone()).await?;
             // The first request has the revision 0, which asks for the newest state. Read all later pages at the
             // revision of its reply, so that writes in between do not show in only some of the pages.
             if request.revision == 0 {
@@ -111,7 +111,9 @@ impl EtcdClient {
     }
 
     async fn set_time_left(&self, entry: &mut Entry, lease: i64) -> Result<(), StepError> {
-        let lease = self.read(TimeToLiveRequest { id: lease, keys: false }).await?;
+        let lease = self
+            .send_retryable(TimeToLiveRequest { id: lease, keys: false })
+            .await?;
         // The server rounds the TTL down to whole seconds, so add one. The result is capped at the lease's full length
         // (`granted_ttl`), because a leader that was just replaced reports more than that.
         let seconds = lease.ttl.saturating_add(1).min(lease.granted_ttl);
@@ -126,7 +128,7 @@ impl EtcdClient {
         // key, so the lowest start is one zero byte.
         request.key = request.key.max(cursor.position()).max(vec![0]);
         (request.limit, request.keys_only) = (KEYS_PER_PAGE, true);
-        let page = self.read(request).await?;
+        let page = self.send_retryable(request).await?;
         let names = page.kvs.iter().filter_map(|stored| self.root.name_of(&stored.key));
         let mut names: Vec<_> = names.collect();
         names.dedup();

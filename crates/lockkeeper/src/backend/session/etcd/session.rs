@@ -287,7 +287,7 @@ impl Session for EtcdSession {
             keys_only: true,
             ..RangeRequest::prefix(&self.client.root.prefix(name))
         };
-        self.client.read(request).map_ok(|page| page.more).boxed()
+        self.client.send_retryable(request).map_ok(|page| page.more).boxed()
     }
 
     fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {

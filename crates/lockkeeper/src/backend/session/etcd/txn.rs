@@ -16,7 +16,7 @@ use super::messages::{
 /// each list of a nested one may have 28.
 pub(super) const MAX_OPERATIONS: usize = 128;
 
-// Values of `Compare::result`.
+// Values of `Compare::operator`.
 const EQUAL: i32 = 0;
 const GREATER: i32 = 1;
 const LESS: i32 = 2;
@@ -74,7 +74,7 @@ impl RangeRequest {
 impl Compare {
     pub(super) fn created_at(key: &str, revision: i64) -> Self {
         Self {
-            result: EQUAL,
+            operator: EQUAL,
             target: CREATE_REVISION,
             key: key.into(),
             create_revision: Some(revision),
@@ -84,7 +84,7 @@ impl Compare {
 
     pub(super) fn exists(key: &str) -> Self {
         Self {
-            result: GREATER,
+            operator: GREATER,
             ..Self::created_at(key, 0)
         }
     }
@@ -100,7 +100,7 @@ impl Compare {
 
     pub(super) fn written_at(key: &str, revision: i64) -> Self {
         Self {
-            result: EQUAL,
+            operator: EQUAL,
             target: MOD_REVISION,
             key: key.into(),
             mod_revision: Some(revision),
@@ -111,7 +111,7 @@ impl Compare {
     /// The condition that the key's value is greater than `value`, compared as bytes. It fails for a missing key.
     pub(super) fn value_above(key: &str, value: &str) -> Self {
         Self {
-            result: GREATER,
+            operator: GREATER,
             target: VALUE,
             key: key.into(),
             value: Some(value.into()),
@@ -122,14 +122,14 @@ impl Compare {
     /// The condition that the key has this value. It fails for a missing key.
     pub(super) fn has_value(key: &str, value: &str) -> Self {
         Self {
-            result: EQUAL,
+            operator: EQUAL,
             ..Self::value_above(key, value)
         }
     }
 
     pub(super) fn has_lease(key: &str, lease: i64) -> Self {
         Self {
-            result: EQUAL,
+            operator: EQUAL,
             target: LEASE,
             key: key.into(),
             lease: Some(lease),
@@ -139,7 +139,7 @@ impl Compare {
 
     pub(super) fn not_written_after(key: &str, revision: i64) -> Self {
         Self {
-            result: LESS,
+            operator: LESS,
             ..Self::written_at(key, revision + 1)
         }
     }

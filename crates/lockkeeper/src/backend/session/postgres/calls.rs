@@ -1,11 +1,24 @@
 //! A queue of calls to PostgreSQL, with the task that sends them one request at a time.
 //!
-//! A keeper has several such queues, so that quick calls do not wait behind slow ones (see `CallKind`). For each
-//! request, the queue's task takes a connection from the pool. It reads the reply to its end even if the caller has
-//! gone, so that the connection can be used again.
+//! This file uses these terms:
 //!
-//! The transactions that arrive during a request form a [group](crate::backend::session::grouping). They are sent as
-//! one request, and so share one flush, which is the wait for the disk and the synchronous standby.
+//! - A *call* is what one caller asks for (`QueuedCall`). It is a transaction, a step or a copy of the tables.
+//! - A *transaction* reads or changes entries and records.
+//! - A *step* is a task for the general stored procedure `perform_v1`, such as a heartbeat or a listing. The term is
+//!   that of `steps.sql`.
+//! - A [*group*](crate::backend::session::grouping) is the calls that are sent together. A *batch* is the transactions
+//!   of a group, which are encoded as the arguments of one procedure.
+//! - A *request* sends one group to the server. Except for a copy, it is one SQL *statement* that runs a procedure.
+//! - A *flush* is a commit's wait for the disk and the synchronous standby.
+//!
+//! The transactions that arrive while a request is in flight form the next group, and so share one flush.
+//!
+//! A queue has only one request in flight, so a slow request delays all calls behind it. A keeper therefore has
+//! separate queues: one for calls that may flush, one for quick calls such as releases, and one for long reads
+//! (`database.rs`). Each session has a further queue for its heartbeats.
+//!
+//! For each request, the queue's task takes a connection from the keeper's pool. It reads the reply to its end even if
+//! the caller has gone, so that the connection can be used again.
 
 use std::mem::take;
 use std::sync::atomic::Ordering;
@@ -35,10 +48,7 @@ use crate::error::Refusal;
 
 #[derive(Debug)]
 enum QueuedCall {
-    /// A call of `perform_v1`, the general stored procedure. It needs a request of its own.
-    ///
-    /// An argument names what the procedure is to do, such as a heartbeat. The SQL calls these cases *steps*, and so
-    /// does this file. They are not the steps of the engine.
+    /// One step of the procedure `perform_v1`, such as a heartbeat. It needs a request of its own.
     Step(ProcedureCall, ReplySender<String>),
     /// A transaction on entries and records. Several can share a request.
     Transact(TransactRequest, ReplySender<TransactReply>),
@@ -257,6 +267,7 @@ impl CallQueue {
         let search = &self.pool.search;
         let connection = &mut pooled.connection;
         let timeout = self.call_timeout();
+        // Count the request for the keeper's statistics. This adds 0 for background work such as a heartbeat or a poll.
         search.round_trips.fetch_add(call.is_counted.into(), Ordering::Relaxed);
         // `admit` checks that the schema has a suitable version, and that this login may run its code. If the call
         // opens a session, `admit` first installs or upgrades the schema. If any of that fails, the call itself is
@@ -269,6 +280,8 @@ impl CallQueue {
             // that the keeper's other calls use.
             let confirmed = time::timeout(timeout, search.confirm(connection)).await;
             confirmed.map_err(|_| StepError::no_answer(&connection.server, timeout))?;
+            // This connection is known to reach the real primary. The pool therefore keeps it for later heartbeats,
+            // even if a new connection makes the keeper's other calls switch to an old primary (`primary.rs`).
             pooled.has_confirmed = true;
         }
         Ok(reply)
@@ -276,9 +289,10 @@ impl CallQueue {
 
     /// Adapts the timeout to the duration of a request, and handles a failure that ends its connection.
     fn note_result(&self, connection: &PostgresConnection, sent: Instant, error: Option<&StepError>) {
-        // Let the next timeout be twice this request's duration. `ReplyPace` multiplies by four, so note half of it.
-        // Four times would grow too fast when requests keep timing out: an unanswered statement would soon block this
-        // queue long after its caller had given up.
+        // The timeout adapts to a slow server: `pace` allows the next request four times the duration that is noted
+        // here. A request that has timed out is noted too, so each timeout in a row would be four times as long as the
+        // one before. One unanswered request would then soon block this queue long after its caller had given up.
+        // Noting half of the duration makes the timeout only double.
         self.pace.note(sent.elapsed() / 2);
         if let Some(error) = error.filter(|error| ends_connection(error)) {
             self.pool.note_failure();

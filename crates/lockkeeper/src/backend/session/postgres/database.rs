@@ -4,7 +4,7 @@
 //!
 //! Finally, it expires the sessions of other keepers, because the server runs no timer for them. That takes two calls.
 //! The first *marks* the session as expired, in a flushed commit. The second *purges* the session, which deletes its
-//! rows. (This mark has nothing to do with the mark of a job.)
+//! rows.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -75,7 +75,7 @@ pub(super) struct PostgresDatabase {
     listed: Mutex<Option<(Arc<TableCopy>, Instant)>>,
 }
 
-/// The result of `PostgresDatabase::mark`, for which several callers can wait.
+/// The result of `PostgresDatabase::mark_expired`, for which several callers can wait.
 type SessionMark = SetOnce<Result<bool, StepError>>;
 
 impl PostgresDatabase {
@@ -151,7 +151,7 @@ impl PostgresDatabase {
     ///
     /// The entries are deleted by a second call, `purge`. The procedure cannot do that itself, because only the client
     /// learns whether the standby has confirmed the flush.
-    pub(super) async fn mark(&self, session: i64, is_closing: bool) -> Result<bool, StepError> {
+    pub(super) async fn mark_expired(&self, session: i64, is_closing: bool) -> Result<bool, StepError> {
         self.flushed
             .step(Some(session), "expire", json!({ "is_closing": is_closing }))
             .await
@@ -174,7 +174,7 @@ impl PostgresDatabase {
             let result = Arc::clone(&mark);
             task::spawn(&Handle::current(), async move {
                 let is_closing = false;
-                let marked = this.mark(session, is_closing).await;
+                let marked = this.mark_expired(session, is_closing).await;
                 drop(result.set(marked.clone()));
                 let purged = if marked == Ok(true) {
                     this.purge(session).await

@@ -1,13 +1,20 @@
-//! Finds the primary among the hosts of a URL, and opens the pool's connections to it.
+//! Finds the primary among the hosts of a URL, and opens connections to it for the keeper's connection pool (`pool.rs`
+//! in this folder).
 //!
 //! After a failover, the old primary may keep running, so two servers claim to be the primary. The old one still
 //! accepts connections and serves reads. But it has lost its synchronous standby, so it cannot finish a *flush*: a
 //! commit that waits for the disk and that standby. A failed flush is the only sign by which a client can recognise it.
 //!
 //! The old primary's data is out of date, so a keeper should not mix the replies of the two. It therefore treats one
-//! server as *current*, and the pool drops idle connections to the other, except those on which a heartbeat has
-//! succeeded. The current server is the one that has most recently accepted a new connection or flushed a heartbeat. If
-//! a flush fails there, the next search tries that server last.
+//! server as *current*: the one that has most recently accepted a new connection or flushed a heartbeat. Ordinary calls
+//! use only that server, and the pool drops its idle connections to the other.
+//!
+//! The old primary can become current again, simply by accepting a new connection. Two rules limit the harm:
+//!
+//! - If a flush fails on the current server, the next search for the primary tries that server last.
+//! - The pool keeps a connection on which a heartbeat has succeeded, even if its server is not current. Heartbeats are
+//!   flushed, so they would fail on the old primary, and the session would expire. On the kept connection they still
+//!   reach the real primary, and their next success makes that server current again.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -59,8 +66,11 @@ impl PrimarySearch {
         let last_used = lock(&self.last_used).clone();
         let session = &self.config.session;
         let failed = last_used.as_ref().filter(|(_, has_failed)| *has_failed);
-        // Begin with the host of the current server (`first`). But if a flush has failed there, it may be a replaced
-        // primary, and is tried last (`previous`).
+        // The order of the hosts depends on whether a flush has failed on the current server:
+        //
+        // - If not, the search begins with that server's host, whose index is `first`.
+        // - If so, that server may be an old primary. Its address is passed as `previous`, which makes the search
+        //   ignore `first`, begin with the next host, and try this address last.
         let search = || HostSearch {
             previous: failed.map(|(address, _)| address),
             first: last_used.as_ref().map_or(0, |(address, _)| address.index),

@@ -423,10 +423,10 @@ impl Session for PostgresSession {
 
     fn close(&self) -> SessionFuture<'_, ()> {
         Box::pin(async {
-            // `mark` records that a session has expired, and is unrelated to a job's mark. With `is_closing`, it does
-            // so although the session has time left. `purge` then deletes the session's rows.
+            // With `is_closing`, the session is marked as expired although it has time left. `purge` then deletes its
+            // rows.
             let is_closing = true;
-            match self.database.mark(self.id, is_closing).await {
+            match self.database.mark_expired(self.id, is_closing).await {
                 Ok(_) => self.database.purge(self.id).await,
                 Err(error) if error == session_gone() => Ok(()),
                 Err(error) => Err(error),

@@ -156,7 +156,7 @@ impl<'a> Walk<'a> {
         self.compare(CLOCK_KEY, &reported, &self.sides.embedded.scores(CLOCK_KEY))?;
         for target in moves.targets().to_vec() {
             self.step(&Step::Inspect(Inspect(target.name.clone())), moves).await?;
-            for key in [target.token_key(), target.peer_token_key(), target.yield_key()] {
+            for key in [target.grant_key(), target.peer_token_key(), target.yield_key()] {
                 let reported = self.sides.text_on_redis(key).await;
                 self.compare(key, &reported, &self.sides.embedded.text(key))?;
             }

@@ -190,7 +190,7 @@ impl Moves {
             985..995 => {
                 let target = self.target().1;
                 Move::Remove(if self.random.bool() {
-                    target.token_key().to_owned()
+                    target.grant_key().to_owned()
                 } else {
                     target.peer_token_key().to_owned()
                 })
