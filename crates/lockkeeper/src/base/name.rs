@@ -62,9 +62,10 @@ impl Prefix {
 
     /// Validates a name, and puts it under this prefix.
     ///
-    /// The braces of the prefix and of the name are checked separately. That is enough, because a cluster uses only the
-    /// first *hash tag* of a key, the text in its first pair of braces. Neither part has an unclosed first brace, so
-    /// that tag lies within one of the two.
+    /// This checks the braces of the name alone, and `Prefix::new` has checked those of the prefix. The joined text
+    /// needs no further check of its braces, because a cluster uses only a key's first *hash tag*, the text in its
+    /// first pair of braces. With the prefix `{shop}:`, that tag is `shop` whatever the name is. With `shop:`, it is
+    /// the name's own tag, if the name has one.
     pub(crate) fn name(&self, text: &str) -> Result<Name, Error> {
         check_name(text)?;
         let name = Name::from_parts(&self.0, text);
@@ -80,9 +81,13 @@ impl Prefix {
 
 /// A validated object name, with the prefix of its keeper.
 ///
-/// Helper keys contain the name in braces (Redisson's rule), so a cluster puts them in the name's slot. A name with its
-/// own hash tag gets no further braces. A name whose own braces would break this is rejected on every deployment,
-/// because the service may later move to a cluster.
+/// A cluster must put the name and its helper keys in one slot. It hashes only the text in a key's first pair of
+/// braces, the *hash tag*, or the whole key if there is none. So there are three cases:
+///
+/// - A name without braces, such as `order:1`, appears in its helper keys as `{order:1}`. This is Redisson's rule.
+/// - A name with a hash tag, such as `{order}:1`, appears in them unchanged.
+/// - A name such as `order{}` or `order}`, whose first braces are empty or unmatched, is rejected. That applies to
+///   every deployment, because the application may later move to a cluster.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Name {
     stored: Arc<str>,

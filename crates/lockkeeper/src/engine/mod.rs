@@ -82,8 +82,7 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// Performs one step once, within `timeout`. An error says whether the step may have run.
     ///
-    /// Some engines need several requests for one step. For `ConnectionKind::Background`, they may give each of those
-    /// requests the whole `timeout`, so the step can take longer.
+    /// With [`ConnectionKind::Background`], a step that needs several requests may take longer than `timeout`.
     ///
     /// The caller may drop the future at any time. The connection stays usable, but the step may still run on the
     /// server. So the engine notes each request in the step's [`InFlightRequests`] before it sends it, and the clean-up
@@ -97,9 +96,7 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// Finds out which of these mutexes are free. It changes nothing, and reserves none of them.
     ///
-    /// `timeout` applies to each read. With `ConnectionKind::Background`, the engine may read from a server that lags
-    /// behind, and so miss a recent release. A caller that has subscribed gets that release's signal later, and can
-    /// then read again.
+    /// `timeout` applies to each read. With [`ConnectionKind::Background`], the result may miss a recent release.
     fn peek<'a>(&'a self, connection_kind: ConnectionKind, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
         // By default, inspect each name with a step of its own, so each batch has one name.
         peek_in_batches(names, 1, move |batch| async move {
@@ -124,7 +121,10 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
         Box::pin(async { Ok(ProcessList::default()) })
     }
 
-    /// Subscribes to a topic of an object. Dropping the last subscription of a topic unsubscribes.
+    /// Subscribes to one [`Topic`] of an object: one stream of its signals, such as the releases of a lock.
+    ///
+    /// Several local waiters may subscribe to the same topic. The engine unsubscribes on the server when the last of
+    /// their subscriptions is dropped.
     fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription;
 
     /// Says whether and how the engine supports an object. The services call this once for each target.
@@ -199,7 +199,17 @@ impl dyn Engine {
     }
 }
 
-/// Which of the engine's connections carries a step.
+/// Says whether a step is a caller's own request, or part of the keeper's background work.
+///
+/// On Redis this selects the connection that carries the step. Other engines use it to relax three rules for
+/// `Background`:
+///
+/// - Timeouts. If a step needs several requests, they normally share its timeout. On Kubernetes, each request of a
+///   background step gets the whole timeout, or a renewal might never finish on a slow server.
+/// - Consistency. On a store with sessions, a background [`Engine::peek`] may read from a server that lags behind, and
+///   so miss a recent release. A caller that has subscribed gets that release's signal later, and reads again.
+/// - Renewals. On a store with sessions, a background renewal sends no request, because the session's heartbeats keep
+///   the hold alive. A foreground renewal also checks on the servers that the hold still exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConnectionKind {
     /// The connection on the caller's runtime. It carries acquire and unlock without a thread switch.
@@ -226,8 +236,12 @@ pub(crate) struct Answer<R = Reply> {
     pub(crate) open_for: Option<Duration>,
     /// For a release on a quorum: whether a majority of the masters certainly has no key with this owner id.
     ///
-    /// A slow master may still have such a key, or create it later. The next acquire need not wait for the removal of
-    /// these *leftovers*, because it can succeed on that majority.
+    /// A release on a quorum returns without waiting for all masters. A slow one may still have the owner id's key, or
+    /// create it when a delayed acquire arrives. Such keys are the *leftovers*, and the client retries the release
+    /// until they are gone.
+    ///
+    /// If this field is true, the leftovers are on a minority of the masters, where they cannot block the lock. So the
+    /// next acquire need not wait for those retries.
     pub(crate) outvotes_leftovers: bool,
 }
 
@@ -286,15 +300,19 @@ impl Step {
         let Self::Operate(Operation { action, .. }) = self else {
             return false;
         };
-        // `is_change` is true for the actions whose result the server stores for a retry. An arrival at a barrier is
-        // not among them, because the server recognises its retry by finding the participant already there.
+        // The server recognises a retry in one of two ways:
+        //
+        // - For most such actions, it has stored the result under the idempotency key. `is_change` is true for these.
+        // - For an arrival at a barrier, it finds the participant's seat. No result is stored, so `is_change` is false.
+        //   But a seat expires too, so the retries of an arrival must also stop in time.
         action.is_change() || matches!(action, Action::Barrier(BarrierAction::Arrive { .. }))
     }
 
-    /// The lease that the step requests or renews, which caps the timeouts of its requests.
+    /// The lease that the step requests or renews, or [`Duration::MAX`] if the step has none.
     ///
-    /// On a slow server, the services lengthen the timeout of a request, but only up to a fraction of this lease, so
-    /// that several retries still fit into the lease. A step without a lease returns [`Duration::MAX`], for no cap.
+    /// The services use it to cap the timeout of a request. On a slow server they lengthen that timeout, but only up to
+    /// a fraction of the lease, so that several retries still fit into the lease. For a batch of renewals, this is the
+    /// longest lease that was ever requested for its first hold.
     pub(crate) fn lease(&self) -> Duration {
         let lease = match self {
             Self::Acquire(step) => Some(Duration::from_millis(step.lease)),

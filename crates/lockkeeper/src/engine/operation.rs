@@ -60,14 +60,15 @@ pub(crate) enum Action {
     AwaitLatch { since: u64 },
     /// Deletes a latch whatever its count. Returns 1 if it existed, else 0.
     RemoveLatch,
-    /// Makes one master of a quorum adopt the fencing token that was chosen for a hold. Returns that token.
+    /// Tells one master of a quorum which fencing token a new hold has got. Returns that token.
     ///
-    /// Each master grants with a token of its own, but the hold needs a single one. So the quorum engine chooses one
-    /// master's token, and sends it to the others, whose later tokens will then be higher. `granted_at` is when the
-    /// chosen master granted the lock, in microseconds on its clock.
+    /// Only the quorum engine sends this action, as part of an acquire. Each master grants the lock with a token of its
+    /// own, but the hold needs a single one. So the engine chooses one master's token, and sends it to the others,
+    /// whose later tokens will then be higher. `granted_at` is when the chosen master granted the lock, in microseconds
+    /// on its clock.
     ///
-    /// The action succeeds only on a master where the hold exists. The hold's owner id is passed as the operation's
-    /// idempotency key.
+    /// Unlike the other actions, this one is about a particular hold, and succeeds only on a master where that hold
+    /// exists. An [`Operation`] has no field for an owner id, so its `idempotency_key` carries the hold's.
     RaiseToken { token: u64, granted_at: u64 },
     /// An operation on a barrier.
     Barrier(BarrierAction),

@@ -17,7 +17,8 @@ use crate::base::random::HashMap;
 pub(crate) enum ProcessRequest {
     /// Stores the record of this process, with this TTL.
     Record(Duration),
-    /// Reads the record of one process, which may have ended.
+    /// Reads the record of the process with this id. A record can outlive its process, so finding one does not prove
+    /// that the process still runs.
     Read(ProcessId),
     /// Lists the connected processes. The cost grows with the number of all clients.
     ListConnected,

@@ -131,11 +131,11 @@ impl EmbeddedEngine {
         self.timeline.expect(due);
     }
 
-    /// Runs all scheduled work that is due, and returns the current time.
+    /// Runs the scheduled work that is due, such as renewals, and returns the time at which the next step should run.
     ///
-    /// If some due work is left over, for example because there was too much for one call, it returns the earlier time
-    /// up to which the work has run. Steps run at the returned time. At the current time, a lock could look expired
-    /// only because its renewals have not run yet.
+    /// That is normally the current time. But some due work may be left, for example because there was too much for one
+    /// call. The result is then the earlier time up to which the work has run. If the step ran at the current time
+    /// instead, it could find a held lock expired, only because that lock's renewals have not run yet.
     pub(crate) fn settle(&self) -> Moment {
         let now = Moment::of(&*self.clock);
         if self.timeline.advance_to(now, self) {

@@ -34,9 +34,10 @@ const CHECKS_PER_TIMEOUT: u32 = 3;
 
 /// The longest time between two checks, however long the session's timeout is.
 ///
-/// The cap is for PostgreSQL. A release there does not wait for the disk, so even a crash of the server can bring its
-/// entry back. To repair that, the session remembers each release until the next check (in `Session::restores`). Rare
-/// checks would leave such an entry for long, and would cost memory.
+/// The cap is for PostgreSQL. A release there does not wait for the disk, so a crash of the server can undo it and
+/// bring its entry back. The session therefore keeps a list of its recent releases. Each check calls
+/// `Session::restores`, which goes through that list and removes any entry that is back. With rare checks, such an
+/// entry would block its lock for long, and the list would grow large.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl SessionEngine {

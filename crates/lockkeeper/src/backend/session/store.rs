@@ -74,15 +74,22 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
 ///
 /// They also work on a server that is out of space. The reads also work for a user without the right to write.
 pub(crate) trait NameAccess: fmt::Debug + Send + Sync + 'static {
-    /// Reads a name. The snapshot includes every write that the servers had confirmed to any client before the call.
+    /// Reads one name, for code that acts on the result, for example by changing the record or removing entries.
+    ///
+    /// The snapshot includes every write that the servers had confirmed to any client before the call. Its entries may
+    /// lack their tokens, texts and sessions. On PostgreSQL it may include entries whose sessions have run out of time,
+    /// because their rows stay until a keeper deletes them.
     fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot>;
 
-    /// Reads a name like [`read`](Self::read), and also fills in the details of its entries that an ordinary read may
-    /// leave out, such as their texts and sessions.
+    /// Reads one name in full detail, to describe its holders and waiters to a user.
+    ///
+    /// Unlike [`read`](Self::read), it reports the token, text and session of each entry that has them, which can cost
+    /// more requests. It leaves out the entries of expired sessions.
     fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot>;
 
-    /// Reads several names, for a caller that only observes them. The entries of expired sessions are left out.
+    /// Reads several names at once, for code that only observes them, for example to find out which mutexes are free.
     ///
+    /// The entries may lack the same details as with [`read`](Self::read), but those of expired sessions are left out.
     /// With [`may_lag`](NameChange::may_lag), the result may miss the latest writes of other clients.
     fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>>;
 
@@ -295,8 +302,11 @@ impl NameChange {
 
     /// A change that moves entries from another session of this keeper to the session that commits it.
     ///
-    /// The entries keep their positions in the queue, and the first fencing token of their grant. Whether they keep
-    /// their keys depends on the store.
+    /// The entries keep their positions in the queue. Whether they keep their keys depends on the store.
+    ///
+    /// A move does not change the first fencing token of an entry, although `NewEntry` has no field for it. etcd keeps
+    /// the stored key, and only attaches it to the new session. PostgreSQL adds a new row, and sets its token to the
+    /// position that is passed here, which is the old row's token too.
     pub(super) fn moving(name: &Name, owner: &Owner, entries: &[Entry], text: Option<&Arc<str>>) -> Self {
         let replacement = |entry: &Entry| NewEntry {
             text: text.cloned(),
@@ -374,11 +384,16 @@ pub(crate) struct Committed {
 /// Why a watch ended.
 #[derive(Debug)]
 pub(crate) enum WatchEvent {
-    /// The first of the watched entries was removed, while the others still existed.
+    /// The first entry in the list that was passed to [`Session::watch`] was removed, while the others still existed.
     ///
-    /// `revision` is the name's revision at the removal. If the removal grants the lock to a waiter, that waiter's
-    /// fencing tokens are computed from it. An entry that got its tokens when it was added (`Entry::token`) needs no
-    /// revision, so the store may then report 0.
+    /// For a waiter, this is the entry ahead of its own, so the waiter may have been granted the lock. For a holder, it
+    /// is the holder's own entry, so the hold is lost.
+    ///
+    /// `revision` is the name's revision at the removal. A waiter that gets the lock computes its fencing tokens from
+    /// it, unless its entry already got tokens when it was added (`Entry::token`). That depends on the store:
+    ///
+    /// - On etcd, only a candidate of an election gets tokens when it is added. A mutex needs `revision`.
+    /// - On ZooKeeper and PostgreSQL, the entry of a mutex gets them then too. These stores therefore report 0.
     FirstRemoved {
         revision: u64,
         /// Whether the store knows that no entry is left ahead of the last watched one, which is the waiter's own.

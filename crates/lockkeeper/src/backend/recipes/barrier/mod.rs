@@ -1,8 +1,10 @@
 //! The cyclic barrier. Redisson has no such object, so the layout is Lockkeeper's own.
 //!
-//! Participants arrive at the barrier in *rounds*. A round *opens* when the configured number of them, the *parties*,
-//! has arrived, and the next round then begins. A round *breaks* if a participant leaves early or its lease expires.
-//! The barrier then stays broken until it is reset or expires.
+//! A barrier blocks its participants until a fixed number of them has arrived. That number is called `parties`. The
+//! current *round* then *opens*: all its participants stop waiting, and later arrivals join the next round.
+//!
+//! Each waiting participant renews a lease, which reveals a crash. A round *breaks* if a participant leaves early or
+//! its lease expires. The barrier then stays broken until it is reset, or until its keys expire.
 //!
 //! `embedded` explains what is stored, and has the steps in Rust. `record` is the barrier's hash, and `redis` builds
 //! the calls of the Lua scripts.
@@ -18,16 +20,22 @@ use crate::backend::recipes::stored::StoredKeys;
 use crate::base::kind::ObjectKind;
 use crate::engine::Inspection;
 
-/// How long the keys of a broken or abandoned barrier stay after the last lease, in milliseconds.
+/// How long a barrier's keys outlast the leases of its participants, in milliseconds.
+///
+/// If all participants crash or leave, the barrier is broken, and later callers must be able to see that. So its keys
+/// expire only after this further time, and the name is then unused again.
 pub(crate) const BARRIER_IDLE_TTL: u64 = 60 * 60 * 1000;
 
 /// How many broken rounds a barrier remembers. All rounds before the remembered ones count as broken.
 const MAX_BROKEN_ROUNDS: usize = 32;
 
-/// The seat that is stored for a participant that leaves before its arrive request has run.
+/// A placeholder seat that keeps a delayed arrival from joining a round. Its format is `<round> <arrival index>`.
 ///
-/// A seat is stored as `<round> <arrival index>`. The delayed request finds this one, and takes itself for a retry in
-/// round 0, which counts as broken. So it does not add the participant to the current round.
+/// Suppose that a participant gives up while its request to arrive is still on its way, and that its request to leave
+/// reaches the server first. The late arrival would then add a participant that has gone.
+///
+/// So a leave that finds no seat stores this one. The arrive script treats a participant that already has a seat as a
+/// retry, and only reports the state of that seat's round. Here that is round 0, which always counts as broken.
 const REVOKED_SEAT: &str = "0 0";
 
 /// Implements the barrier's embedded steps and its script calls.

@@ -7,7 +7,8 @@
 //! Every script except the renewal starts with the same three keys, which `counter_call` puts before the keys that are
 //! listed here: the counter of available permits, the sorted set of leased permits, and the kind record.
 //!
-//! A `Window` becomes two arguments: the request's use-by and its timeout.
+//! A `Window` says until when a request may take effect, so that a delayed one changes nothing. It is one value in the
+//! lists of arguments below, but the script receives two: the request's use-by and its timeout.
 
 use super::SemaphoreSteps;
 use super::permits::OUT_OF_RANGE;
@@ -50,8 +51,8 @@ impl Calls for SemaphoreSteps {
         // total.
         let (target, total) = (&*step.target, step.total_permits.map_or(-1, i64::from));
         // The last argument concerns the priority, which keeps free permits for a process that has long been losing to
-        // others. It says whether this caller claims the priority, respects another's, or ignores it. The priority is
-        // stored under `yield_key`, a helper key that it shares with the yield.
+        // others. It says whether this caller claims the priority, respects another's, or ignores it. The script stores
+        // the priority under `yield_key`. That key is named after the yield of a mutex, but serves both purposes.
         let arguments: &[&dyn ScriptArg] = &[&step.owner, &step.lease, &window, &total, &priority_terms(step)];
         Ok(counter_call(
             &ACQUIRE,

@@ -6,19 +6,25 @@
 //! The *probe* detects it. The client writes a key with a random name, and then looks for that key with many scripts
 //! that each have a different random first key. If one of them does not find it, that script has run on another server.
 //!
-//! Ordinary locks work without the probe, because each acquire is a script for one name. It has only two users:
+//! Ordinary locks work behind such a proxy, because each acquire is one script for one name. So most keepers never run
+//! the probe. It runs in only two cases:
 //!
-//! - The *doctor*, which checks a deployment.
-//! - A keeper with `replicas=` in its URL. It has its grants confirmed with `WAIT`, a command without a key, which a
+//! - The doctor checks a deployment.
+//! - A keeper has `replicas=` in its URL. It has its grants confirmed with `WAIT`, a command without a key, which a
 //!   proxy might send to another server than the grant.
 //!
-//! What a connection learns here also selects the *clock key*, which scripts use to keep their fencing tokens rising.
-//! Normally many names share one clock key, so it is in another slot than most locks. If the server refuses any script
-//! for that reason, the probe included, the connection switches to a separate clock key for each slot.
+//! This file also has `checks_slots`, which decides which clock key a script gets. The clock key keeps fencing tokens
+//! rising (`recipes/store/token.rs`). There are two cases:
 //!
-//! All keepers must use the same clock key for a name, or its tokens could fall. So outside a cluster, only such a
-//! refusal causes the switch, because every keeper gets it. A probe that merely finds several servers does not, because
-//! most keepers never run one.
+//! - Normally all names with one prefix share one clock key. A script then uses keys in two slots: the lock's, and the
+//!   clock key's.
+//! - A cluster, or a proxy of the first kind, refuses such a script. Each slot then has a clock key of its own. A
+//!   connection to a cluster uses these from the start. Any other connection switches to them when the server first
+//!   refuses a script, such as the probe, because of its slots.
+//!
+//! Finding a proxy of the second kind does not cause that switch. Only the few keepers that run the probe would switch,
+//! so two keepers could use different clock keys for one name, and its tokens could fall. A refusal is a safe trigger,
+//! because every keeper gets it.
 
 use std::sync::atomic::Ordering;
 
@@ -74,8 +80,9 @@ impl Connection {
         if self.server.config.has_sentinels() {
             return Ok(Sharding::None);
         }
-        // An earlier probe may have revealed a proxy that spreads the keys. So may a renewal: its script, sent with the
-        // keys of many holds, reported a hold as lost that was still there when renewed alone.
+        // The client may already know of a proxy that spreads the keys, from an earlier probe or from a renewal. One
+        // script renews many holds, and such a proxy sends it to the server of the first hold only. The holds on other
+        // servers then look lost. If renewing one of them alone succeeds, that reveals the proxy (`redis/renewal.rs`).
         if self.server.is_spread() {
             return Ok(Sharding::ByProxy);
         }

@@ -155,7 +155,9 @@ impl RecordWriter {
                     Err(error) => self.fail(&error),
                 }
             } else if self.results.is_empty() && self.waiters.seats.is_empty() && !self.waiters.is_watched {
-                // No local caller is left. If a check of the record is planned, sleep until then, and otherwise end.
+                // No local caller needs this task: none may retry for a kept result (`results`), none takes part in a
+                // barrier's round (`seats`), and none waits for a latch (`is_watched`). If the task has yet to delete a
+                // record when it expires (`next_check`), sleep until then. Otherwise end the task.
                 //
                 // `operate` sends to this task while it holds the same lock. So no operation can arrive between
                 // `is_empty` and the removal, and get lost.
@@ -265,9 +267,13 @@ impl RecordWriter {
         let Some((outcomes, snapshot)) = self.write(&session, snapshot, operations).await? else {
             return Ok(false);
         };
-        // The write may have ended some waits, as when a latch opens. Remove the entries of those waiters, and write
-        // once more without operations, in case that has made the record unneeded. This must come before the replies,
-        // because a process may exit as soon as its wait has ended.
+        // The write may have ended some waits, as when a latch opens. Two things are then left to do:
+        //
+        // 1. `clean_up` removes the entries of those local waiters.
+        // 2. If no waiter of any process has an entry left, the record is unneeded. A `write` without operations
+        //    notices that. It deletes the record of a latch, and makes that of a barrier ephemeral.
+        //
+        // Both must come before the replies, because a process may exit as soon as its wait has ended.
         let cleaned = async {
             let snapshot = self.clean_up(&*session, snapshot).await?;
             self.write(&session, snapshot, Vec::new()).await
@@ -291,10 +297,14 @@ impl RecordWriter {
         }
     }
 
-    /// Sends the outcomes of a batch to its callers. `next_batch` has put the batch at the front of the queue.
+    /// Sends the outcomes of a batch to its callers, and removes those operations from the queue.
     ///
-    /// The outcome `Ok(None)` means that the operation must run again on the next draft, so it stays in the queue. So
-    /// do the operations that were not in the batch.
+    /// `next_batch` has put the batch at the front of the queue, so the nth outcome belongs to the nth operation. Two
+    /// kinds of operations stay in the queue for the next draft:
+    ///
+    /// - Those with the outcome `Ok(None)`, which means "no result yet". For example, the first arrival at a barrier
+    ///   only creates the record, and must run again once that is stored.
+    /// - Those behind the batch. They have no outcome, so the list is padded with `Ok(None)` for them.
     fn reply(&mut self, outcomes: Vec<DraftOutcome>) {
         let outcomes = outcomes.into_iter().chain(repeat(Ok(None)));
         for ((operation, reply), outcome) in take(&mut self.queue).into_iter().zip(outcomes) {
@@ -349,7 +359,9 @@ impl RecordWriter {
                 .extend(draft.joining.into_iter().map(|owner| (owner, session.clone())));
             let is_ephemeral = change.is_record_ephemeral;
             // The same transaction adds a receipt: a small entry whose existence proves that the write took effect, in
-            // case the reply is lost. It has `Role::Process`, the role of entries that neither hold nor await anything.
+            // case the reply is lost. Receipts have no role of their own. They share `Role::Process` with process
+            // records, because neither holds or awaits a lock.
+            //
             // A write without operations has no caller to inform, and so no receipt.
             let receipt = operations.first().map(new_receipt);
             let add = |receipt| NameChange::adding(&receipt_name(receipt), NewEntry::new(receipt, Role::Process));
@@ -369,8 +381,9 @@ impl RecordWriter {
                     return Err(error);
                 }
             };
-            // All keepers that use the record may exit before it expires, and no record writer would then delete it.
-            // Schedule a sweep, which deletes the expired records that are left behind in this way.
+            // The servers never expire a record. This task normally deletes it when its TTL ends, but the process may
+            // exit before that. So every keeper that writes records also sweeps now and then, to delete those that
+            // other keepers have left behind. This call makes such a sweep due (`sweep.rs`).
             self.engine.note_lasting_write(&self.name);
             // The reply has arrived, so the receipt is unneeded. There is one snapshot for each of `changes`: first
             // that of the object's name, and then that of the name under which receipts are stored.
@@ -422,6 +435,11 @@ impl RecordWriter {
         // A server's crash or a restored backup can *revive* an entry that this task has removed and forgotten. The
         // entry's session may still be alive, so the entry would never expire. `restore.rs` removes most revived
         // entries, but leaves those of latch and barrier waiters to the name's record writer, if one is running.
+        //
+        // Such an entry counts as revived if one of this keeper's sessions has added it, and no waiter of this task
+        // needs it. The name must also be in use for this task's kind of object. Suppose that a caller uses a barrier's
+        // name for a latch by mistake. The latch gets its own record writer, which does not know the barrier's
+        // participants, and would otherwise remove their entries.
         let sessions = self.engine.open_sessions();
         let is_revived = |entry: &Entry| {
             let is_own = entry.role == Role::Participant && sessions.iter().any(|own| own.has_added(entry));

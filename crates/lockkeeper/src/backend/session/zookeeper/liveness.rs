@@ -21,8 +21,9 @@ pub(super) const WANTED_TICKS: u32 = 6;
 
 /// The shortest session that the client accepts, in ticks.
 ///
-/// A heartbeat is proven one tick after it was sent, and the next proof takes another tick. So the latest proof can be
-/// two ticks old. A shorter session would then leave no time to switch to another server.
+/// A heartbeat is proven only by the next one, a tick later, and another tick passes before the next proof. So even on
+/// a healthy connection, the latest proven heartbeat can be two ticks old. If the server fails at that moment, a
+/// session of four ticks leaves the client two more to switch to another server. A shorter one would leave too little.
 pub(super) const REQUIRED_TICKS: u32 = 4;
 
 /// When a heartbeat was sent and answered. Each connection keeps this for its latest heartbeat, which is not proven

@@ -1,9 +1,14 @@
 //! Adds TLS to the ZooKeeper driver (the crate `zookeeper-client`), through a tunnel on a loopback port of this
 //! process.
 //!
-//! The driver's own TLS does not suit Lockkeeper: it cannot verify a host name at a chosen address, and it installs a
-//! cryptography provider for the whole process. The driver also accepts no ready-made stream, only a host and a port.
-//! So it connects in plain text to the tunnel, which forwards its bytes over a TLS stream that Lockkeeper has opened.
+//! The driver has TLS of its own, which does not suit Lockkeeper for two reasons:
+//!
+//! - Lockkeeper chooses the IP address to connect to, but the certificate must match the host name. The driver cannot
+//!   take the address and the name separately.
+//! - The driver would install a default cryptography provider for the whole process, which affects the application.
+//!
+//! The driver also accepts no ready-made stream, only a host and a port. So it connects in plain text to the tunnel,
+//! which forwards its bytes over a TLS stream that Lockkeeper has opened.
 //!
 //! Any local process could connect to that port too, and would then act with the client's certificate. So the driver
 //! must identify itself with a secret. It sends that secret as the session timeout in its first message, and the tunnel
