@@ -46,7 +46,8 @@ async fn a_frozen_holder_finds_its_hold_lost_and_its_write_refused(layout: Layou
         );
         assert!(worker.answer().await.contains("Stale"), "a late write is refused");
         assert_eq!(worker.answer().await, reason);
-        assert_eq!(worker.answer().await, format!("Err({state})"));
+        let unlocked = format!(r#"Err(Lost {{ name: "frozen", reason: {reason} }})"#);
+        assert_eq!(worker.answer().await, unlocked);
         assert_eq!(next.state(), HoldState::Held, "its late unlock changes nothing");
         assert_eq!(bed.holder("frozen").await.as_deref(), Some(next.owner()));
         assert_eq!(register.register().read().value, round);
