@@ -35,7 +35,6 @@ async fn nothing_is_left_of_buyers_who_go_away() {
         let held: Box<dyn Send> = match strategy {
             "read-write" => Box::new(other.rwlock(&name).write().await.expect("the lock")),
             "semaphore" => Box::new(other.semaphore(&name).acquire_many(8).await.expect("the permits")),
-            "fenced" => Box::new(other.mutex(&name).lock().await.expect("the lock")),
             "fair" => Box::new(other.fair_mutex(&name).lock().await.expect("the lock")),
             _ => Box::new(other.mutex(&name).lock().await.expect("the lock")),
         };
