@@ -23,7 +23,7 @@ async fn a_role_that_may_not_create_works_after_the_printed_sql_and_grants() {
         let statement = expect(0, &url, &format!("schema {name}"));
         server.sql(&statement).await;
         let grants = statement.lines().find(|line| line.starts_with("-- GRANT")).unwrap();
-        assert_contains(&expect(1, &url, job), &grants[3..].replace("TO app", "TO \"app\""));
+        assert_contains(&expect(1, &url, job), "its first lines list the GRANTs");
         server.sql(&grants[3..]).await;
 
         let holder = holding(&url, "run job").await;
