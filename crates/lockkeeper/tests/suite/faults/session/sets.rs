@@ -1,17 +1,29 @@
 //! The round trips of a set of locks, which depend on how each driver groups its writes.
 
+use std::time::Duration;
+
 use lockkeeper::Keeper;
 use lockkeeper_testkit::wait_until;
+use tokio::time::sleep;
 
 use super::{ETCD, LONG_TIMEOUT};
 use crate::fixture::{LASTING, SessionStore, Site};
 
-/// Runs `call`, and counts the requests that it sends after the first reply.
+/// Runs `call`, and counts the requests that it sends only after it has got a reply.
+///
+/// The server may reply to the first request while the keeper is still sending the others, which need no reply. So the
+/// replies are held back until the keeper has stopped sending.
 async fn later_requests<T>(site: &Site, keeper: &Keeper, call: impl Future<Output = T>) -> (T, u64) {
     site.relay.hold_replies();
     let (output, at_first_reply) = tokio::join!(call, async {
         wait_until("the first reply", LONG_TIMEOUT, async || site.relay.held_bytes() > 0).await;
-        let sent = keeper.round_trips();
+        let sent = wait_until("the keeper to stop sending", LONG_TIMEOUT, async || {
+            let before = keeper.round_trips();
+            // untimed: a keeper that stalls for longer only makes this attempt count too many
+            sleep(Duration::from_millis(50)).await;
+            (keeper.round_trips() == before).then_some(before).ok_or(before)
+        })
+        .await;
         site.relay.release();
         sent
     });
