@@ -11,6 +11,7 @@ use crate::shop::{Shop, mutex_name};
 use crate::stock::{EmbeddedStock, RedisStock};
 use crate::tally::Tally;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -107,10 +108,12 @@ impl SaleRunner<'_> {
         let start = Instant::now();
         let mut show = tokio::time::interval(PROGRESS_INTERVAL);
         let mut kept = Instant::now();
+        // One listener for the whole sale. A new one in each round would miss a signal that arrives with a tick.
+        let mut interrupted = pin!(tokio::signal::ctrl_c());
         loop {
             tokio::select! {
                 tally = &mut work => return Ok((tally?, start.elapsed())),
-                _ = tokio::signal::ctrl_c() => return Err(SaleError::Interrupted),
+                _ = &mut interrupted => return Err(SaleError::Interrupted),
                 _ = show.tick() => self.progress.show(done.load(Ordering::Relaxed)),
             }
             if let Some(stock) = stock
