@@ -72,12 +72,14 @@ pub(super) fn with_article(kind: ObjectKind) -> String {
 /// only `Other("hash")`, the key's Redis type, so the text names both possibilities. If a mutex or a job was wanted,
 /// the hash is known not to be a mutex.
 pub(super) fn found_kind(found: ObjectKind, wanted: ObjectKind) -> String {
-    match (found, wanted) {
-        (_, ObjectKind::Mutex | ObjectKind::FairMutex | ObjectKind::RedissonFencedMutex | ObjectKind::Job) => {
-            with_article(found)
-        }
-        (ObjectKind::Other("hash"), _) => "a mutex (or another Redis hash)".to_owned(),
-        _ => with_article(found),
+    let wants_mutex = matches!(
+        wanted,
+        ObjectKind::Mutex | ObjectKind::FairMutex | ObjectKind::RedissonFencedMutex | ObjectKind::Job
+    );
+    if found == ObjectKind::Other("hash") && !wants_mutex {
+        "a mutex (or another Redis hash)".to_owned()
+    } else {
+        with_article(found)
     }
 }
 

@@ -77,7 +77,7 @@ impl Server {
     /// Describes the server for a message. Behind sentinels, this includes the master's last known address.
     pub(super) fn description(&self) -> String {
         match self.sentinels().and_then(|sentinels| sentinels.last_endpoint()) {
-            Some(master) => self.config.announcing(&master.config).server(),
+            Some(master) => self.config.clone().announcing(&master.config).server(),
             None => self.config.server(),
         }
     }

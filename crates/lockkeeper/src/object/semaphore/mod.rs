@@ -212,8 +212,7 @@ impl Semaphore {
     /// # Cancelling
     /// The number may or may not have been set.
     pub async fn try_set_permits(&self, permits: u32) -> Result<bool, Error> {
-        let ttl = None;
-        operations::try_set(&self.queue, permits, ttl).await
+        operations::try_set(&self.queue, permits, None).await
     }
 
     /// Like [`try_set_permits`](Self::try_set_permits), but the semaphore expires after `ttl`.

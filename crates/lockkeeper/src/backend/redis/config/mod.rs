@@ -130,18 +130,17 @@ impl RedisConfig {
         }
     }
 
-    /// Returns a copy for error messages, whose `server()` also names the address of the master.
+    /// Makes `server()` also name the address of the master, for error messages.
     ///
     /// `master` is the configuration with the address that the sentinels have announced.
     ///
     /// A sentinel may announce an address that this client cannot reach, such as one inside a container network. A
     /// message with only the sentinel's address would send the user to the wrong server.
-    pub(super) fn announcing(&self, master: &Self) -> Self {
-        let mut config = self.clone();
-        if let Some(sentinels) = &mut config.sentinels {
+    pub(super) fn announcing(mut self, master: &Self) -> Self {
+        if let Some(sentinels) = &mut self.sentinels {
             sentinels.announced = Some(master.server());
         }
-        config
+        self
     }
 
     /// Returns this configuration with another user and password.

@@ -252,6 +252,22 @@ fn an_outage_counts_from_the_arrival_of_each_waiter() {
 }
 
 #[test]
+fn a_waiter_behind_an_unanswered_release_learns_the_name_and_the_server() {
+    let mut bench = Bench::new(&MUTEX);
+    bench.settings.servers = "host:6379".into();
+    bench.grant(&waiting());
+    bench.queued(&waiting());
+    bench.state.take_holds(bench.now());
+    bench.now += 60_000;
+    assert!(bench.is_pausing());
+    let (_, error) = &bench.state.commands.fail[0];
+    assert_eq!(
+        error.to_string(),
+        "the server could not be reached while waiting for \"seat\": timed out after 60s with no reply from host:6379"
+    );
+}
+
+#[test]
 fn an_outage_counts_from_an_answer_to_others_in_the_middle_of_an_attempt() {
     let mut bench = Bench::new(&MUTEX);
     let waiter = bench.state.enqueue_first(&waiting(), bench.now()).unwrap();

@@ -20,7 +20,9 @@ async fn a_short_password_leaves_no_trace_in_a_refusal() {
     };
     assert_eq!(refusal("s").await, refusal("long-and-random").await);
     let wrong = refusal("long-and-wrong").await;
-    assert!(wrong.contains("WRONGPASS"), "{wrong}");
+    assert!(wrong.contains("the login failed: WRONGPASS"), "{wrong}");
+    assert!(wrong.contains("check the user and the password"), "{wrong}");
+    assert_eq!(wrong.matches("refused").count(), 1, "{wrong}");
     assert_eq!(refusal("e").await, wrong);
 }
 
