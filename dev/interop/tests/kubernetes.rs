@@ -198,11 +198,11 @@ async fn measure(library: &str) -> [f64; 4] {
     let cluster = KubernetesCluster::shared().await;
     let namespace = cluster.fresh_namespace();
     let start = async || Measured::start(library, cluster.proxy_address(), &namespace).await;
-    let settle = || sleep(COMPARED_LEASE.mul_f64(0.3 + fastrand::f64()));
+    let random_pause = || sleep(COMPARED_LEASE.mul_f64(0.3 + fastrand::f64()));
     let mut first = start().await;
     first.leads().await;
     let mut second = start().await;
-    settle().await;
+    random_pause().await;
 
     let take_counts = || [&first, &second].map(|one| one.requests.swap(0, Ordering::Relaxed) as f64);
     take_counts();
@@ -211,7 +211,7 @@ async fn measure(library: &str) -> [f64; 4] {
 
     let ((), after_resignation) = tokio::join!(first.resign(), second.leads());
     let mut third = start().await;
-    settle().await;
+    random_pause().await;
     second.relay.hold();
     let after_crash = third.leads().await;
     [

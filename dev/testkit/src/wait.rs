@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
-use crate::lanes::TIMEOUT_MARK;
+use crate::lanes::TIMEOUT_PREFIX;
 use crate::real_time;
 
 /// The pause between the first checks.
@@ -80,7 +80,7 @@ pub async fn wait_until<O: Observation>(
         // Give each check a minimum time, or a short timeout might allow no check at all.
         let Ok(seen) = real_time::timeout(left.max(POLL_INTERVAL), check()).await else {
             panic!(
-                "{TIMEOUT_MARK}waited {timeout:?} for {description}: the last check did not end; the previous one returned: {last:?}"
+                "{TIMEOUT_PREFIX}waited {timeout:?} for {description}: the last check did not end; the previous one returned: {last:?}"
             );
         };
         let seen = match seen.reached() {
@@ -89,7 +89,7 @@ pub async fn wait_until<O: Observation>(
         };
         assert!(
             start.elapsed() < timeout,
-            "{TIMEOUT_MARK}waited {timeout:?} for {description}: last seen {seen:?}"
+            "{TIMEOUT_PREFIX}waited {timeout:?} for {description}: last seen {seen:?}"
         );
         last = Some(seen);
         real_time::sleep(pause_after(start.elapsed())).await;
@@ -109,7 +109,7 @@ pub fn block_until<O: Observation>(description: &str, timeout: Duration, mut che
             Ok(reached) => return reached,
             Err(seen) => assert!(
                 start.elapsed() < timeout,
-                "{TIMEOUT_MARK}waited {timeout:?} for {description}: last seen {seen:?}"
+                "{TIMEOUT_PREFIX}waited {timeout:?} for {description}: last seen {seen:?}"
             ),
         }
         std::thread::sleep(pause_after(start.elapsed()));

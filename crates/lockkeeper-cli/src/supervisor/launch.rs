@@ -74,12 +74,12 @@ impl Launch {
     ///
     /// Each name and each value ends with a NUL byte, and an empty name ends the list.
     pub(super) fn open_gate(&mut self, environment: &[(OsString, OsString)]) -> io::Result<()> {
-        let (name, value) = remains::marker(self.identity);
-        let marker = (name.into(), value.into());
+        let (name, value) = remains::tracking_variable(self.identity);
+        let tracking_variable = (name.into(), value.into());
         let mut message = Vec::new();
         for word in environment
             .iter()
-            .chain([&marker])
+            .chain([&tracking_variable])
             .flat_map(|(name, value)| [name, value])
         {
             if word.as_bytes().contains(&0) {

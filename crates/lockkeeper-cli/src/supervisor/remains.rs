@@ -1,24 +1,24 @@
 //! How the guardian finds and kills a command's processes without the supervisor's help.
 //!
 //! When the supervisor dies, its children get another parent, so they cannot be found as its descendants. Instead, a
-//! process counts as the command's if it is in the command's process group, or has inherited the command's *marker*, an
-//! environment variable. The descendants of such a process count too.
+//! process counts as the command's if it is in the command's process group, or has inherited the command's *tracking
+//! variable* in its environment. The descendants of such a process count too.
 
 use super::process::{Identity, Process, trees};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use std::collections::HashSet;
 
-/// The name and value of the variable that marks the descendants of the main process `main`.
+/// The name and value of the variable that identifies the descendants of the main process `main`.
 ///
-/// The name differs between runs. So if the command itself calls `lockkeeper run`, its processes carry both markers.
-pub(super) fn marker(main: Identity) -> (String, String) {
+/// The name differs between runs. So if the command itself calls `lockkeeper run`, its processes carry both variables.
+pub(super) fn tracking_variable(main: Identity) -> (String, String) {
     (format!("LOCKKEEPER_RUN_{}", main.id), main.started.to_string())
 }
 
 /// Kills the processes of the command whose main process is or was `main`, in `session`.
 pub(super) fn kill_all(main: Identity, session: Pid) {
-    let (name, value) = marker(main);
+    let (name, value) = tracking_variable(main);
     let variable = format!("{name}={value}");
     let mut killed = HashSet::new();
     loop {

@@ -90,10 +90,10 @@ pub(crate) fn has_owner_shape(text: &str) -> bool {
 pub(crate) fn process_of(text: &str) -> Option<ProcessId> {
     let mut parts = text.split(':');
     let id = match (parts.next()?, parts.next()) {
-        // Permit ids have no colon. The second half of the first one is `PERMIT_MARK` and the id of the keeper.
+        // Permit ids have no colon. The second half of the first one is `PERMIT_SIGNATURE` and the id of the keeper.
         (permits, None) if permits.len().is_multiple_of(PERMIT_DIGITS) => permits
             .get(PERMIT_DIGITS / 2..PERMIT_DIGITS)?
-            .strip_prefix(PERMIT_MARK)?,
+            .strip_prefix(PERMIT_SIGNATURE)?,
         // Lockkeeper's numbers have 19 digits (see `OwnerSource::next`). The id of the keeper ends the UUID.
         (uuid, Some(number)) if number.len() == 19 && has_owner_shape(text) => uuid.rsplit('-').next()?,
         _ => return None,
@@ -143,11 +143,11 @@ impl fmt::Debug for Owner {
 /// The length of a permit id: 16 bytes in hexadecimal.
 pub(crate) const PERMIT_DIGITS: usize = 32;
 
-/// Marks a permit as Lockkeeper's. A permit id has 16 random digits, then this text, then the 12 digits of the
+/// Identifies a permit as Lockkeeper's. A permit id has 16 random digits, then this text, then the 12 digits of the
 /// `ProcessId`.
 ///
 /// Redisson's permit ids are entirely random.
-const PERMIT_MARK: &str = "6c6b";
+const PERMIT_SIGNATURE: &str = "6c6b";
 
 /// Generates a keeper's owner ids. A forked child gets a new UUID, so it never shares an id with its parent.
 pub(crate) struct OwnerSource {
@@ -203,7 +203,7 @@ impl OwnerSource {
         let process = self.current().id;
         for _ in 0..permits {
             let random = u64::from_le_bytes(random::bytes());
-            ids.push_str(&format!("{random:016x}{PERMIT_MARK}{process}"));
+            ids.push_str(&format!("{random:016x}{PERMIT_SIGNATURE}{process}"));
         }
         Owner(ids.into())
     }

@@ -5,7 +5,8 @@
 //! delivers signals. Retrying, waiting, clean-up and guards belong to the services, so they are the same for every
 //! store.
 //!
-//! A *stamp* is a number that says when the store ran a step. On Redis it is the server's time ([`Answer::stamp`]).
+//! A *stamp* is a number that orders the replies of a store ([`Answer::stamp`]). On Redis it is the server's time. On a
+//! store with sessions it is a waiter's position in the queue.
 
 mod failure;
 mod inspection;
@@ -224,10 +225,15 @@ pub(crate) struct Answer<R = Reply> {
     pub(crate) reply: R,
     /// When the client sent the request that got this reply, by the engine's [`Clock`].
     pub(crate) sent: Moment,
-    /// When the step ran, as a position in the store's order of events. 0 if the engine has no such order.
+    /// A number that orders the replies of the store. 0 if this reply has none.
     ///
-    /// On Redis it is the server's time. The unit differs between stores, so the services may compare stamps and pass
-    /// them back to the engine, but must never compute with them.
+    /// - On Redis and the embedded engine, it is the server's time when the step ran.
+    /// - On a store with sessions, it is higher for waiters further back in the name's queue. Only the reply to an
+    ///   acquire that leaves its owner id queued can have one.
+    /// - The replies of a quorum and of Kubernetes have none.
+    ///
+    /// The unit differs between stores, so the services may compare stamps and pass them back to the engine, but must
+    /// never compute with them.
     pub(crate) stamp: u64,
     /// For a release: how much longer an [unanswered](Release::unanswered) request of the owner id may still run.
     ///

@@ -108,7 +108,7 @@ pub enum Layout {
 pub(crate) enum OwnerIds {
     /// The keeper's UUID and a random number.
     Ordinary,
-    /// An ordinary owner id with `:write` appended, as Redisson marks a writer.
+    /// An ordinary owner id with `:write` appended, which is how Redisson identifies a writer.
     Writer,
     /// One id per permit, concatenated.
     Permits,

@@ -171,7 +171,7 @@ pub(crate) enum Outcome {
         /// The value for `since` in the waiter's next [`Action::AwaitLatch`].
         ///
         /// A store with sessions gives the version of the latch's record. With `None`, the waiter uses `Answer::stamp`
-        /// instead, which says when the store ran this step.
+        /// instead, which on Redis is the server's time of this step.
         version: Option<u64>,
     },
     /// For a participant of a barrier.

@@ -4,8 +4,8 @@
 //! clean up. The acquire may only be delayed, run after that release, and create a lock that no caller uses. So the
 //! client must know whether any request can still run, and until when.
 //!
-//! For that purpose a request can have a *use-by*, after which the server no longer runs it. A use-by is a *stamp*: a
-//! time by the store's own measure, which on Redis is the server's clock.
+//! For that purpose a request can have a *use-by*, after which the server no longer runs it. On Redis, a use-by is a
+//! time on the server's clock. On Kubernetes, it is a version of the Lease.
 //!
 //! The engines record each request in [`InFlightRequests`] before they send it. `service/wait_queue/revocation.rs`
 //! reads that record. [`RenewalRecord`], at the end of this file, serves only error messages.
@@ -28,7 +28,7 @@ pub(crate) struct InFlightRequests {
     /// When the oldest request was sent, in nanoseconds. `u64::MAX` if there is none.
     first_sent: AtomicU64,
     /// The latest use-by of any request. `u64::MAX` if some request has no use-by, and so could run at any time.
-    last_stamp: AtomicU64,
+    latest_use_by: AtomicU64,
     /// The number of requests whose replies the client is waiting for.
     in_flight: AtomicU32,
     /// Whether the client has stopped waiting for the reply to some request. This is never reset.
@@ -57,7 +57,7 @@ impl InFlightRequests {
     pub(crate) const fn new() -> Self {
         Self {
             first_sent: AtomicU64::new(u64::MAX),
-            last_stamp: AtomicU64::new(0),
+            latest_use_by: AtomicU64::new(0),
             in_flight: AtomicU32::new(0),
             abandoned: AtomicBool::new(false),
             to_undo: AtomicBool::new(false),
@@ -75,10 +75,10 @@ impl InFlightRequests {
         self.sending_until(now, u64::MAX)
     }
 
-    /// Like [`sending`](Self::sending), for a request with a use-by: it has no effect after the stamp `last`.
+    /// Like [`sending`](Self::sending), for a request that has no effect after its use-by, `last`.
     pub(crate) fn sending_until(&self, now: Moment, last: u64) -> InFlightRequest<'_> {
         self.first_sent.fetch_min(now.as_nanos(), Ordering::AcqRel);
-        self.last_stamp.fetch_max(last, Ordering::AcqRel);
+        self.latest_use_by.fetch_max(last, Ordering::AcqRel);
         self.in_flight.fetch_add(1, Ordering::SeqCst);
         InFlightRequest {
             requests: self,
@@ -160,10 +160,10 @@ impl InFlightRequests {
         self.in_flight.load(Ordering::Acquire) == 0 && !self.touched.load(Ordering::Acquire)
     }
 
-    /// The last stamp at which a request may still run. 0 if every request was answered.
+    /// The latest use-by, after which no request can run. 0 if every request was answered.
     pub(crate) fn open_until(&self) -> u64 {
         if self.in_flight.load(Ordering::Acquire) > 0 || self.has_unanswered() {
-            self.last_stamp.load(Ordering::Acquire)
+            self.latest_use_by.load(Ordering::Acquire)
         } else {
             0
         }

@@ -52,8 +52,7 @@ impl Keeper {
     /// # });
     /// ```
     pub async fn wait_for_carried(&self) {
-        // `settled` waits until no task of that kind is running.
-        self.core.carried.settled().await;
+        self.core.carried.wait_until_idle().await;
     }
 
     /// Releases all holds, waits for confirmation, and rejects further calls.
@@ -114,8 +113,8 @@ impl Keeper {
             // releases. If the caller is cancelled during the wait, the releases start at once.
             let if_cancelled = OnDrop::new(|| drop(ClosingQueue::close_all(core)));
             let half_time = core.clock_now().plus(timeout / 2);
-            // `recordings` counts the tasks that write a mark, and `settled` waits until none is running.
-            core.timeout_at(half_time, core.recordings.settled()).await;
+            // `recordings` counts the tasks that write a job's mark.
+            core.timeout_at(half_time, core.recordings.wait_until_idle()).await;
             if_cancelled.disarm();
             // Fail all waiters, and start to release all holds.
             let mut closing = ClosingQueue::close_all(core);
@@ -126,12 +125,12 @@ impl Keeper {
                 // Leave the server in a task, which goes on if this call times out or is cancelled. The task waits for
                 // the releases first, because they need the sessions that it ends.
                 task::run_on(core.executor.handle(), async move {
-                    settled(&shared, &mut closing).await;
+                    wait_for_clean_up(&shared, &mut closing).await;
                     leave.await;
                 })
             });
             let closed = async {
-                settled(core, &mut closing).await;
+                wait_for_clean_up(core, &mut closing).await;
                 OptionFuture::from(leaving).await
             };
             let timed_out = core.timeout_at(deadline, closed).await.is_none();
@@ -160,10 +159,10 @@ impl Keeper {
 }
 
 /// Waits until no attempt or release is in flight, all barriers have been left, and all revocations have ended.
-async fn settled(core: &Core, closing: &mut [ClosingQueue]) {
+async fn wait_for_clean_up(core: &Core, closing: &mut [ClosingQueue]) {
     for queue in closing {
-        queue.settle().await;
+        queue.release_until_idle().await;
     }
-    core.barrier_waits.settled().await;
-    core.revocations.settled().await;
+    core.barrier_waits.wait_until_idle().await;
+    core.revocations.wait_until_idle().await;
 }

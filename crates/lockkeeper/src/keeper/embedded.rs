@@ -110,8 +110,8 @@ struct VirtualTime {
 
 impl Timebase for VirtualTime {
     fn now(&self) -> Moment {
-        // `settle` first runs the renewals that are due, and then returns the time.
-        self.engine.settle()
+        // The engine first runs the renewals that are due, and then returns the time.
+        self.engine.run_due_work()
     }
 
     fn unix_time(&self) -> Duration {

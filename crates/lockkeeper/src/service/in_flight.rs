@@ -73,7 +73,7 @@ impl InFlightReleases {
 
 impl Core {
     /// Waits for the releases of the target's name that are pending now. It ignores those that begin later.
-    pub(super) async fn releases_settled(&self, target: &Target) {
+    pub(super) async fn wait_for_releases(&self, target: &Target) {
         let mut before = self.releases.next_serial.load(Ordering::Acquire);
         // Go from the newest release to the oldest. The newest usually ends last, so the others are gone by then, and
         // the caller is woken only once.
@@ -126,7 +126,7 @@ impl TaskCount {
     }
 
     /// Waits until no task is running.
-    pub(crate) async fn settled(&self) {
+    pub(crate) async fn wait_until_idle(&self) {
         loop {
             let idle = self.idle.notified();
             if *lock(&self.count) == 0 {

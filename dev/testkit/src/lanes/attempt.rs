@@ -12,7 +12,7 @@ use super::Row;
 use super::gate::assert_servers_are_allowed;
 
 /// A panic whose message starts with this is marked as a timeout.
-pub const TIMEOUT_MARK: &str = "timed out: ";
+pub const TIMEOUT_PREFIX: &str = "timed out: ";
 
 /// Like `assert!`, for an upper bound of a time. Its failure is marked as a timeout, so a stall makes it inconclusive.
 #[macro_export]
@@ -21,14 +21,14 @@ macro_rules! assert_in_time {
         $crate::assert_in_time!($bound, "{}", stringify!($bound))
     };
     ($bound:expr, $($message:tt)+) => {
-        assert!($bound, "{}{}", $crate::lanes::TIMEOUT_MARK, format!($($message)+))
+        assert!($bound, "{}{}", $crate::lanes::TIMEOUT_PREFIX, format!($($message)+))
     };
 }
 
-/// Whether a panic has the mark, or comes from unwrapping the error of a timeout.
+/// Whether a panic's message starts with `TIMEOUT_PREFIX`, or comes from unwrapping the error of a timeout.
 fn is_timeout(message: &str) -> bool {
     let Some(error) = message.strip_prefix("called `Result::unwrap()` on an `Err` value: ") else {
-        return message.starts_with(TIMEOUT_MARK);
+        return message.starts_with(TIMEOUT_PREFIX);
     };
     error.starts_with("Elapsed")
         || error.starts_with("TimedOut")

@@ -39,7 +39,7 @@ pub use inventory::submit;
 use tokio::runtime::Builder;
 
 pub(crate) use self::attempt::before_a_server_starts;
-pub use self::attempt::{TIMEOUT_MARK, panic_of, skip};
+pub use self::attempt::{TIMEOUT_PREFIX, panic_of, skip};
 pub use self::lane::Lane;
 pub use self::runner::main;
 

@@ -236,8 +236,8 @@ impl ReplicatedGroup {
     /// # Panics
     ///
     /// If that does not happen.
-    pub async fn settled(&self) {
-        let master = wait_until("a settled group", LONG_TIMEOUT, async || {
+    pub async fn wait_until_replicating(&self) {
+        let master = wait_until("replication to every live node", LONG_TIMEOUT, async || {
             let named = self.named_master().await.ok_or("no agreement".to_owned())?;
             for (index, node) in self.nodes.iter().enumerate() {
                 if !node.is_running() {

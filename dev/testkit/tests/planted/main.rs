@@ -63,7 +63,7 @@ async fn obeys(_lane: &str) {
         "task" => drop(tokio::spawn(async move { panic!("{message}") }).await),
         _ => panic!("{message}"),
     }
-    panic!("{}no result from the {place}", lanes::TIMEOUT_MARK);
+    panic!("{}no result from the {place}", lanes::TIMEOUT_PREFIX);
 }
 
 /// Outlasts the first attempt of [`obeys`].

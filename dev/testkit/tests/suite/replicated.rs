@@ -30,7 +30,7 @@ async fn a_killed_master_is_replaced_and_comes_back_as_a_replica() {
     let promoted = group.master_other_than(0).await;
     wait_until("the data", SOON, async || has(&group, promoted, "a").await).await;
     group.nodes()[0].restart_empty();
-    group.settled().await;
+    group.wait_until_replicating().await;
     wait_until("one master", SOON, async || {
         let masters = group.masters_by_role().await;
         if masters == [promoted] {
@@ -52,7 +52,7 @@ async fn a_failover_can_be_forced() {
         .start()
         .await;
     assert_eq!(group.fail_over().await, 1);
-    group.settled().await;
+    group.wait_until_replicating().await;
     wait_until("one master", SOON, async || group.masters_by_role().await == [1]).await;
 }
 

@@ -244,6 +244,6 @@ async fn a_failure_in_the_model_lane_is_never_inconclusive() {
 }
 
 #[test(model = ["test: 7 != 8", "test: oversold, and timed out: twice", "thread: 7 != 8", "task: 7 != 8"])]
-async fn a_failure_without_the_mark_of_a_timeout_is_never_inconclusive(order: &str) {
+async fn a_failure_without_the_prefix_of_a_timeout_is_never_inconclusive(order: &str) {
     assert_eq!(fate("wire", true, [order, "pass"]).await, RED_AT_ONCE);
 }

@@ -47,7 +47,8 @@ async fn a_lock_is_tried_and_nothing_is_left(store: Store) {
     if store == Store::Etcd {
         return assert_eq!(etcdctl(ensemble, &format!("get --prefix --keys-only {root}/")), "");
     }
-    // Only containers have no owner, and no data but Lockkeeper's mark. The server removes them once they are empty.
+    // Only containers have no owner, and no data but Lockkeeper's signature. The server removes them once they are
+    // empty.
     let (client, mut paths) = (zookeeper_client(ensemble).await, vec![root]);
     while let Some(path) = paths.pop() {
         if let Ok((data, stat)) = client.get_data(&path).await

@@ -101,12 +101,12 @@ async fn etcdctl_is_shown_with_its_lease() {
 async fn the_nodes_of_curator_are_shown_with_session_and_address() {
     let ensemble = Ensemble::shared(Store::ZooKeeper).await;
     let (root, client) = (ensemble.fresh_root(), zookeeper_client(ensemble).await);
-    for (parent, marker) in [("job", "lock"), ("job", "lock"), ("pool/leases", "lease")] {
+    for (parent, label) in [("job", "lock"), ("job", "lock"), ("pool/leases", "lease")] {
         let (parent, options) = (format!("{root}/{parent}"), |mode: CreateMode| {
             mode.with_acls(Acls::anyone_all())
         });
         client.mkdir(&parent, &options(CreateMode::Persistent)).await.unwrap();
-        let path = format!("{parent}/_c_8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11-{marker}-");
+        let path = format!("{parent}/_c_8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11-{label}-");
         client
             .create(&path, b"192.0.2.7", &options(CreateMode::EphemeralSequential))
             .await

@@ -136,7 +136,7 @@ impl EmbeddedEngine {
     /// That is normally the current time. But some due work may be left, for example because there was too much for one
     /// call. The result is then the earlier time up to which the work has run. If the step ran at the current time
     /// instead, it could find a held lock expired, only because that lock's renewals have not run yet.
-    pub(crate) fn settle(&self) -> Moment {
+    pub(crate) fn run_due_work(&self) -> Moment {
         let now = Moment::of(&*self.clock);
         if self.timeline.advance_to(now, self) {
             now
@@ -147,7 +147,7 @@ impl EmbeddedEngine {
 
     /// The server time. It starts at the wall clock when the engine is created, and then follows the engine's clock.
     pub(crate) fn unix_time(&self) -> Duration {
-        Duration::from_micros(self.server_time(self.settle()))
+        Duration::from_micros(self.server_time(self.run_due_work()))
     }
 
     /// Performs a step as of the time `at`, when it was due. Only [`ScheduledWork::run_due`] calls this.
@@ -155,9 +155,9 @@ impl EmbeddedEngine {
         self.run(step.into(), at)?.of::<S>()
     }
 
-    /// Runs the scheduled work that is due, and then performs a step at the time that [`settle`](Self::settle) returns.
+    /// Calls [`run_due_work`](Self::run_due_work), and then performs a step at the time that it returns.
     pub(crate) fn perform_now<S: TypedStep>(&self, step: S) -> Result<Answer<S::Reply>, StepError> {
-        self.run(step.into(), self.settle())?.of::<S>()
+        self.run(step.into(), self.run_due_work())?.of::<S>()
     }
 
     /// Performs a step at `at`, or at the time of the latest step if that is later. Then delivers its messages.
@@ -267,7 +267,7 @@ impl Engine for EmbeddedEngine {
 
     /// Returns all names in one page. It ignores the pattern, as `Engine::list` allows.
     fn list<'a>(&'a self, _cursor: Cursor, _pattern: &'a Pattern, _timeout: Duration) -> Listing<'a> {
-        let now = self.settle();
+        let now = self.run_due_work();
         self.steps.fetch_add(1, Ordering::Relaxed);
         let keys = self.state().keyspace.keys(now);
         let names: Vec<_> = keys.iter().filter_map(|key| name_of(key)).map(str::to_owned).collect();

@@ -172,10 +172,10 @@ impl NodeState {
     /// `is_clean` needs the time of each release, but the reply to the cheap release of an uncontended mutex has none.
     /// If no other request can still run, the release certainly comes after `held_at`. The caller then notes it as one
     /// microsecond later.
-    pub(super) fn held_at_if_settled(&self) -> Option<u64> {
+    pub(super) fn held_at_if_idle(&self) -> Option<u64> {
         // `open_until` is the latest use-by of the requests, or 0 if all were answered.
-        let is_settled = self.acquiring.load(Ordering::SeqCst) == 0 && self.requests.open_until() == 0;
-        is_settled.then(|| self.held_at())
+        let is_idle = self.acquiring.load(Ordering::SeqCst) == 0 && self.requests.open_until() == 0;
+        is_idle.then(|| self.held_at())
     }
 
     pub(super) fn note_busy(&self) {

@@ -175,7 +175,7 @@ async fn release_on_node(
     // The cheaper release is therefore used only if all earlier requests to this node have been answered, so that it
     // certainly runs after them. `follows` is then the last time at which the node was seen to have the record, and the
     // release is noted as one microsecond later.
-    let follows = state.nodes[node].held_at_if_settled();
+    let follows = state.nodes[node].held_at_if_idle();
     step.is_uncontended &= follows.is_some();
     let answer = call.on_node(node, step.into()).await?;
     let freed = matches!(answer.reply, Reply::Released(Released::Freed { .. }));

@@ -17,7 +17,8 @@ use crate::base::lease::whole_milliseconds;
 use crate::base::process::ProcessId;
 use crate::engine::{ProcessList, ProcessRecord, ProcessRequest, StepError};
 
-/// Marks a record whose keeper could name its connection. A record is `<connection name> named`, or `... unnamed`.
+/// The last word of a record whose keeper could name its connection. A record is `<connection name> named`, or
+/// `... unnamed`.
 ///
 /// The server may refuse `CLIENT SETNAME`. The process then cannot be recognised in `CLIENT LIST`, so its absence from
 /// that list does not mean that it has disconnected.

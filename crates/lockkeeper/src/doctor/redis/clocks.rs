@@ -5,7 +5,7 @@
 //! or a failover to a replica with another time, can end a lease early. All offsets here are in microseconds.
 
 use super::facts::ServerFacts;
-use super::tokens::LeadingMark;
+use super::tokens::TokensAhead;
 use crate::doctor::report::Findings;
 use crate::doctor::report::Severity::Warning;
 
@@ -39,10 +39,10 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
 /// Warns if the fencing tokens are ahead of the server's clock.
 ///
 /// Tokens normally follow the clock. One key remembers the latest time that was used, so that they still rise after the
-/// clock has stepped back. `leading_mark` is set while that time is in the future (`tokens.rs`). A *fence* in the
+/// clock has stepped back. `tokens_ahead` is set while that time is in the future (`tokens.rs`). A *fence* in the
 /// message is the highest token that a protected resource has stored.
 pub(super) fn check_tokens(facts: &ServerFacts, out: &mut Findings) {
-    if let Some(LeadingMark { key, lead }) = &facts.leading_mark {
+    if let Some(TokensAhead { key, lead }) = &facts.tokens_ahead {
         let found = format!(
             "the fencing tokens from {key} are {} s ahead of the server's clock",
             lead.as_secs()

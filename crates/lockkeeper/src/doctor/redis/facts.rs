@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use redis::{Cmd, cmd};
 
 use super::sentinel_views::SentinelSurvey;
-use super::tokens::LeadingMark;
+use super::tokens::TokensAhead;
 use crate::backend::redis::RedisConfig;
 use crate::backend::redis::connection::admin::AdminConnection;
 use crate::backend::redis::connection::sharding::Sharding;
@@ -91,7 +91,7 @@ pub(super) struct ServerFacts {
     pub(super) replica_clocks: Vec<(String, i64)>,
     /// Set if the latest time that was used for a fencing token is ahead of the server's clock, as after that clock has
     /// stepped back (`tokens.rs`).
-    pub(super) leading_mark: Option<LeadingMark>,
+    pub(super) tokens_ahead: Option<TokensAhead>,
     /// The replies of the sentinels, if the server was found through them.
     pub(super) sentinels: Option<SentinelSurvey>,
 }
@@ -116,7 +116,7 @@ impl ServerFacts {
             sharding,
             clock_offset: clock_offset(connection).await?,
             replica_clocks: replica_clocks(connection).await,
-            leading_mark: LeadingMark::find(connection, sharding).await,
+            tokens_ahead: TokensAhead::find(connection, sharding).await,
             config: config.clone(),
             cluster_info: cluster_info.unwrap_or_default(),
             hello,

@@ -1,15 +1,16 @@
 //! Finds out whether the fencing tokens are ahead of the server's clock.
 //!
-//! Tokens normally equal the server's time. The *clock key* stores the latest time that was used, called its *mark*, so
-//! that tokens keep rising if the clock steps back (`backend/recipes/store/token.rs`). While the mark is ahead of the
-//! clock, losing that key would make the tokens of all names go down. The doctor warns of that (`clocks.rs`).
+//! Tokens normally equal the server's time. The *clock key* stores the latest time that was used, called its
+//! *high-water mark*, so that tokens keep rising if the clock steps back (`backend/recipes/store/token.rs`). While that
+//! time is ahead of the clock, losing that key would make the tokens of all names go down. The doctor warns of that
+//! (`clocks.rs`).
 
 use std::time::Duration;
 
 use redis::{Value, cmd};
 
 use crate::backend::recipes::keys::CLOCK_KEY;
-use crate::backend::recipes::store::token::{MARK, MAX_MARK_STEP};
+use crate::backend::recipes::store::token::{HIGH_WATER_MARK_MEMBER, MAX_HIGH_WATER_MARK_STEP};
 use crate::backend::redis::cluster::map::SlotMap;
 use crate::backend::redis::connection::admin::AdminConnection;
 use crate::backend::redis::connection::sharding::Sharding;
@@ -19,41 +20,42 @@ use crate::backend::redis::slot::{SLOTS, clock_key_in};
 /// How many clock keys one round trip reads.
 const BATCH: usize = 512;
 
-/// The clock key whose mark is furthest ahead of the server's clock.
-pub(super) struct LeadingMark {
+/// The clock key whose high-water mark is furthest ahead of the server's clock.
+pub(super) struct TokensAhead {
     pub(super) key: String,
     pub(super) lead: Duration,
 }
 
-impl LeadingMark {
-    /// Finds the leading mark. Returns `None` if no mark is ahead of the clock, or the keys cannot be read.
+impl TokensAhead {
+    /// Finds that clock key. Returns `None` if no high-water mark is ahead of the clock, or the keys cannot be read.
     ///
     /// The URL may set a prefix for all names. Each prefix has its own clock keys, and only those are read.
     pub(super) async fn find(connection: &AdminConnection, sharding: Sharding) -> Option<Self> {
         let keys = clock_keys(connection, sharding).await;
-        let mut marks = Vec::new();
+        let mut high_water_marks = Vec::new();
         for batch in keys.chunks(BATCH) {
             let mut commands = redis::pipe();
             for key in batch {
-                // A clock key is a sorted set, in which the score of the member `MARK` is the mark.
-                commands.cmd("ZMSCORE").arg(key).arg(MARK);
+                // A clock key is a sorted set, which stores the high-water mark as the score of one member.
+                commands.cmd("ZMSCORE").arg(key).arg(HIGH_WATER_MARK_MEMBER);
             }
             let replies = connection.request_all(&commands).await.ok()?;
-            marks.extend(
+            high_water_marks.extend(
                 replies
                     .iter()
                     .zip(batch)
                     .filter_map(|(reply, key)| Some((score(reply)?, key))),
             );
         }
-        let (mark, key) = marks.into_iter().max()?;
+        let (high_water_mark, key) = high_water_marks.into_iter().max()?;
         // The clock is read last, so a grant in the meantime cannot look like a lead.
         let now = time_reply(&connection.request(&cmd("TIME")).await.ok()?)?;
-        // Tolerate a lead of up to `MAX_MARK_STEP`, which is a second. The nodes of a quorum must agree on a hold's
-        // token, so a node adopts tokens from other nodes. That can move its mark to the time of another node's clock.
-        (mark > now + MAX_MARK_STEP).then(|| Self {
+        // Tolerate a lead of up to `MAX_HIGH_WATER_MARK_STEP`, which is a second. The nodes of a quorum must agree on a
+        // hold's token, so a node adopts tokens from other nodes. That can move its high-water mark to the time of
+        // another node's clock.
+        (high_water_mark > now + MAX_HIGH_WATER_MARK_STEP).then(|| Self {
             key: key.clone(),
-            lead: Duration::from_micros(mark - now),
+            lead: Duration::from_micros(high_water_mark - now),
         })
     }
 }
@@ -79,9 +81,9 @@ async fn clock_keys(connection: &AdminConnection, sharding: Sharding) -> Vec<Str
     slots.map(|slot| clock_key_in(slot, prefix)).collect()
 }
 
-/// Parses the reply to `ZMSCORE` as a mark.
+/// Parses the reply to `ZMSCORE` as a high-water mark.
 fn score(reply: &Value) -> Option<u64> {
     let score: f64 = redis::from_redis_value_ref(reply.as_sequence()?.first()?).ok()?;
-    // A mark is a whole number of microseconds. Any other score fails to parse, and is ignored.
+    // A high-water mark is a whole number of microseconds. Any other score fails to parse, and is ignored.
     score.to_string().parse().ok()
 }

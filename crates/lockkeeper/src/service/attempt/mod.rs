@@ -17,7 +17,8 @@
 //!   different speeds, plus the *margin*, in which cancelled work can stop. The time before it is *trusted*.
 //! - The `Terms` of a hold are its validated lease and its reserved time.
 //! - A *fixed* lease is one that is never renewed.
-//! - The *stamp* of a reply says when the store ran the request. On Redis it is the server's time.
+//! - The *stamp* of a reply is the server's time on Redis, and the waiter's position in the queue on a store with
+//!   sessions.
 //! - A *notice* is the signal that tells a waiter of a remote hand-off.
 
 #[cfg(test)]

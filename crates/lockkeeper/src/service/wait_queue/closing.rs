@@ -19,7 +19,7 @@ use crate::service::{Core, lock};
 /// How often the functions here check whether a queue's requests have ended.
 ///
 /// They poll because such waits are rare, while a notification would add a cost to every attempt.
-const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Whether the queue has no waiters, but may still have something to clean up on the server.
 ///
@@ -64,9 +64,9 @@ impl WaitQueue {
     /// Waits until the clean-up is done for waiters that have left, and for guards that were dropped.
     pub(crate) async fn withdrawn(&self) {
         while is_withdrawing(&lock(&self.state)) {
-            self.core.executor.sleep(SETTLE_POLL_INTERVAL).await;
+            self.core.executor.sleep(IDLE_POLL_INTERVAL).await;
         }
-        self.core.releases_settled(&self.target).await;
+        self.core.wait_for_releases(&self.target).await;
     }
 }
 
@@ -102,9 +102,9 @@ impl ClosingQueue {
     }
 
     /// Waits until no request is in flight. If an attempt is granted meanwhile, releases that hold too.
-    pub(crate) async fn settle(&mut self) {
+    pub(crate) async fn release_until_idle(&mut self) {
         while self.release_holds() {
-            self.queue.core.executor.sleep(SETTLE_POLL_INTERVAL).await;
+            self.queue.core.executor.sleep(IDLE_POLL_INTERVAL).await;
         }
     }
 

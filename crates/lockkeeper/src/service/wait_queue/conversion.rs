@@ -161,7 +161,7 @@ impl<'a> Conversion<'a> {
         let until = core.clock_now().plus(core.settings.unreachable_after).min(deadline);
         // Another reader of this process may have dropped its guard, whose release is still on its way. Wait for such
         // releases, or an upgrade could overtake them and find the lock busy.
-        core.timeout_at(until, core.releases_settled(&self.to.target)).await;
+        core.timeout_at(until, core.wait_for_releases(&self.to.target)).await;
         let retry_deadline = RetryDeadline::until(until, core.clock_now());
         self.attempt.run(core, ConnectionKind::Foreground, retry_deadline).await
     }

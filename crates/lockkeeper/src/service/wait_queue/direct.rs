@@ -145,7 +145,7 @@ impl WaitQueue {
         server.has_room().await;
         // An earlier release of this process may be on another connection. An attempt that overtook it would find the
         // lock busy.
-        self.core.releases_settled(&self.target).await;
+        self.core.wait_for_releases(&self.target).await;
         // A process that locks a mutex (`has_one_hold`) again and again must not starve other processes. So after a
         // long series of grants it pauses briefly, until the time that `yields_until` returns.
         while self.target.spec.has_one_hold()

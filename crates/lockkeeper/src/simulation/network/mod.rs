@@ -226,7 +226,7 @@ impl Network {
     }
 
     /// Waits until no request or reply is in flight. Signals do not count.
-    pub async fn settled(&self) {
+    pub async fn wait_until_idle(&self) {
         self.until(&self.0.drained, |state| state.in_flight == 0).await;
     }
 

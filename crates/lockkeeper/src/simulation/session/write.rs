@@ -86,7 +86,7 @@ impl ServerState {
                 self.note_change(name);
                 continue;
             }
-            change.remove.iter().for_each(|entry| self.mark_removed(entry));
+            change.remove.iter().for_each(|entry| self.mark_as_removed(entry));
             let first_id = self.last_id + 1;
             for new in &change.add {
                 let distinct = self.freedoms.has_distinct_positions;
@@ -137,7 +137,7 @@ impl ServerState {
         match self.freedoms.entry_move {
             EntryMove::KeepsKey => self.history_mut(name).entries[index].session = Some(session),
             EntryMove::ChangesKey => {
-                self.mark_removed(entry);
+                self.mark_as_removed(entry);
                 self.last_id += 1;
                 moved.entry.key = format!("{session}/{}/{name}", self.last_id);
                 self.history_mut(name)
@@ -147,7 +147,7 @@ impl ServerState {
         }
     }
 
-    fn mark_removed(&mut self, entry: &Entry) {
+    fn mark_as_removed(&mut self, entry: &Entry) {
         let (revision, history) = (self.revision, self.history_mut(parts_of(entry).1));
         if let Some(index) = history.find(entry) {
             history.entries[index].removed = Some(revision);
@@ -162,7 +162,7 @@ impl ServerState {
         for entry in entries {
             if self.exists(entry) {
                 self.begin_write(is_durable);
-                self.mark_removed(entry);
+                self.mark_as_removed(entry);
                 self.note_change(parts_of(entry).1);
                 removed += 1;
             }
@@ -181,7 +181,7 @@ impl ServerState {
         let earlier = history.and_then(|history| Some(history.entries_at(LATEST).next()?.value.entry.clone()));
         if earlier.as_ref().is_none_or(|earlier| earlier.position <= start) {
             self.begin_write(true);
-            earlier.inspect(|earlier| self.mark_removed(earlier));
+            earlier.inspect(|earlier| self.mark_as_removed(earlier));
             let mark = self.add(name, None, &NewEntry::mark(start), 0, (!has_leases).then_some(ttl));
             self.note_change(name);
             if has_leases {

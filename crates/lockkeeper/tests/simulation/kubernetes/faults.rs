@@ -60,7 +60,7 @@ async fn a_cancelled_acquire_cannot_run_late() {
     assert!(timeout(secs(1), election.campaign()).await.is_err());
     sleep(secs(600)).await;
     held.release();
-    cluster.network.settled().await;
+    cluster.network.wait_until_idle().await;
     assert!(held.times_fired() == 1 && cluster.is_free(), "{}", cluster.spec());
 }
 

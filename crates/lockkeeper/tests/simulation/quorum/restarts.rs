@@ -179,7 +179,7 @@ async fn closing_does_not_wait_for_nodes_that_do_not_count(wait: Duration) {
     let error = client.mutex("a").max_wait(wait).lock().await.unwrap_err();
     assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
     let (report, took) = timed(client.close()).await;
-    // `close` looks every 5 ms whether the queue has settled.
+    // `close` checks every 5 ms whether the queue still has a request in flight.
     assert!(!report.timed_out && took <= ms(5), "{took:?}: {report:?}");
 }
 

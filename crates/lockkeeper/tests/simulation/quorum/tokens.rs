@@ -53,7 +53,7 @@ async fn a_minority_can_neither_stop_names_nor_spread_its_token(nodes: Nodes) {
     let faults: [fn(&ModelServer); 4] = [
         |node| node.set_text("redisson_lock_token:{a}", &NEARLY_LAST.to_string(), None),
         |node| node.reserve_tokens("a", NEARLY_LAST),
-        // The mark.
+        // The high-water mark.
         |node| node.reserve_tokens("", NEARLY_LAST),
         |node| node.step_clock_forward(DAY),
     ];
@@ -160,7 +160,7 @@ async fn a_node_whose_clock_is_far_behind_keeps_nothing_for_each_name() {
 
 /// The node has restarted since the others' clocks were ahead.
 #[test(paused)]
-async fn a_node_whose_mark_is_far_behind_keeps_entries_for_few_names() {
+async fn a_node_whose_high_water_mark_is_far_behind_keeps_entries_for_few_names() {
     let bed = THREE.bed();
     let high = token_in(&bed, DAY);
     (1..3).for_each(|node| bed.node(node).reserve_tokens("", high));
@@ -169,7 +169,7 @@ async fn a_node_whose_mark_is_far_behind_keeps_entries_for_few_names() {
         assert!(lock_once(&client, &name.to_string()).await > high);
     }
     assert_eq!(bed.node(0).members("lockkeeper_clock:{aaaa}:").len(), 128 + 1);
-    // It has learnt the others' mark, so it can stand in for one of them.
+    // It has learnt the others' high-water mark, so it can stand in for one of them.
     bed.network.stop(1);
     assert!(lock_once(&client, "a").await > high);
 }

@@ -48,7 +48,7 @@ async fn a_late_commit_has_no_effect_unless_settling_is_broken(flavour: Flavour)
         }
         process.link.on(commits("a")).nth(1).delay_requests(secs(5));
         process.mutex("a").lock().await.unwrap().unlock().await.unwrap();
-        site.network.settled().await;
+        site.network.wait_until_idle().await;
         assert_eq!(site.roles("a").len(), usize::from(is_broken));
     }
 }

@@ -65,7 +65,7 @@ async fn a_change_that_arrives_after_its_retry_has_no_effect(flavour: Flavour) {
     );
     assert_eq!(semaphore.remove().await, Ok(true));
     late.release();
-    site.network.settled().await;
+    site.network.wait_until_idle().await;
     assert_eq!((site.model.record("s"), semaphore.total_permits().await), (None, Ok(0)));
 }
 

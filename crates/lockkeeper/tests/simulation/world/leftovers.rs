@@ -40,7 +40,7 @@ pub(crate) async fn check(world: &World) -> Result<(), Finding> {
         Servers::Redis(..) => {
             close(world, &clients).await?;
             sleep(faults_end.saturating_sub(world.now())).await;
-            world.network.settled().await;
+            world.network.wait_until_idle().await;
             if let Some(expiry) = expiry {
                 sleep(expiry).await;
                 // In Redisson's layout, only the next caller removes expired waiters.
@@ -70,7 +70,7 @@ pub(crate) async fn check(world: &World) -> Result<(), Finding> {
                 // Some heartbeat is always on its way.
                 sleep(faults_end.saturating_sub(world.now()) + LEASE).await;
             } else {
-                world.network.settled().await;
+                world.network.wait_until_idle().await;
             }
             // A session soon removes an entry that it does not know, which would hide a late transaction.
             if !has_crash {

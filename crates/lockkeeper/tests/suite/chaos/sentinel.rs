@@ -80,7 +80,7 @@ async fn run(parameters: &str, promise: fn(Vec<Range<u64>>) -> Promise) {
             }
         }
         failovers.push(began..boot_time_ns());
-        group.settled().await;
+        group.wait_until_replicating().await;
         run.is_served(1).await;
     })
     .await;

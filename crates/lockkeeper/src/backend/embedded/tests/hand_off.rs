@@ -348,7 +348,7 @@ fn a_clock_that_steps_back_starves_nobody() {
     let [holder, first, second] = [(); 3].map(|()| scene.process());
     scene.wait(&holder);
     // Records written while the clock was an hour ahead.
-    let now = scene.stage.engine.server_time(scene.stage.engine.settle());
+    let now = scene.stage.engine.server_time(scene.stage.engine.run_due_work());
     let ahead = now + 3_600_000_000;
     let record = super::Foreign::Text(format!("{ahead} {ahead}"));
     scene.stage.engine.put_foreign(scene.target.yield_key(), record, None);

@@ -517,7 +517,7 @@ fn inspection_reports_the_higher_of_both_tokens() {
 }
 
 #[test]
-fn an_answer_carries_its_times_and_settles_its_request() {
+fn an_answer_carries_its_times_and_leaves_no_request_in_flight() {
     let stage = Stage::new();
     stage.pass(250);
     let requests = Arc::new(InFlightRequests::new());

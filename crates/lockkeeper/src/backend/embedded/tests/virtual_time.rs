@@ -135,7 +135,7 @@ async fn a_renewal_due_before_an_expiry_counts_and_one_after_it_does_not() {
     *lost.due.lock().unwrap() = Some(lost.began.plus(31 * SECOND));
     *kept.due.lock().unwrap() = Some(kept.began.plus(29 * SECOND));
     tokio::time::advance(35 * SECOND).await;
-    engine.settle();
+    engine.run_due_work();
     assert_eq!(kept.renewals(), [(29 * SECOND, Renewed::Held)]);
     assert_eq!(lost.renewals(), [(31 * SECOND, Renewed::Gone)]);
 }
@@ -170,14 +170,14 @@ async fn scheduled_work_runs_in_due_order() {
         participant
     });
     tokio::time::advance(105 * SECOND).await;
-    engine.settle();
+    engine.run_due_work();
     let seen = order.lock().unwrap().clone();
     assert_eq!(seen.len(), 35 + 21 + 15);
     assert!(seen.is_sorted());
 
     drop(participants);
     tokio::time::advance(105 * SECOND).await;
-    engine.settle();
+    engine.run_due_work();
     assert_eq!(order.lock().unwrap().len(), seen.len(), "the dropped ones are gone");
 }
 
@@ -187,13 +187,13 @@ async fn what_becomes_due_earlier_is_not_overlooked() {
     let target = target("a");
     let renewing = Renewing::start(&engine, &target, 10 * SECOND).await;
     tokio::time::advance(SECOND).await;
-    engine.settle();
+    engine.run_due_work();
     assert_eq!(renewing.renewals(), []);
     let sooner = renewing.began.plus(2 * SECOND);
     *renewing.due.lock().unwrap() = Some(sooner);
     engine.expect(sooner);
     tokio::time::advance(SECOND).await;
-    engine.settle();
+    engine.run_due_work();
     assert_eq!(renewing.renewals(), [(2 * SECOND, Renewed::Held)]);
 }
 
@@ -222,7 +222,7 @@ async fn nothing_due_means_nobody_is_asked() {
     let mut asked = Vec::new();
     for _ in 0..1000 {
         tokio::time::advance(SECOND).await;
-        engine.settle();
+        engine.run_due_work();
         asked.push(counting.asked.load(Ordering::Relaxed));
     }
     asked.dedup();
@@ -239,7 +239,7 @@ async fn work_without_progress_blocks_no_other_work() {
         }
         fn run_due(&self, _: Moment, engine: &EmbeddedEngine) {
             // A re-entrant call neither recurses nor waits.
-            assert_eq!(engine.settle(), self.0);
+            assert_eq!(engine.run_due_work(), self.0);
             self.1.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -250,7 +250,7 @@ async fn work_without_progress_blocks_no_other_work() {
     engine.enroll(Arc::downgrade(&(stuck.clone() as Arc<dyn ScheduledWork>)));
     let renewing = Renewing::start(&engine, &target, 10 * SECOND).await;
     tokio::time::advance(60 * SECOND).await;
-    engine.settle();
+    engine.run_due_work();
     assert_in_time!(began.elapsed() < 10 * SECOND, "{:?}", began.elapsed());
     assert_eq!(renewing.renewals().len(), 6);
     assert!(stuck.1.load(Ordering::Relaxed) >= 1);
@@ -279,7 +279,7 @@ async fn much_at_one_moment_may_be_done_in_parts() {
     });
     engine.enroll(Arc::downgrade(&(in_parts.clone() as Arc<dyn ScheduledWork>)));
     tokio::time::advance(SECOND).await;
-    engine.settle();
+    engine.run_due_work();
     assert_eq!(in_parts.left.load(Ordering::Relaxed), 0);
 }
 
@@ -335,7 +335,7 @@ async fn a_step_never_overtakes_due_work_on_another_thread() {
     };
 
     std::thread::scope(|scope| {
-        let behind = scope.spawn(|| engine.settle());
+        let behind = scope.spawn(|| engine.run_due_work());
         was_entered.recv().unwrap();
         drop(was_entered);
         let meanwhile = inspect(&engine);

@@ -38,7 +38,7 @@ pub(super) fn inspect(fields: &BTreeMap<String, String>, stored: &StoredKeys) ->
     let holders = fields.iter().filter(|(field, _)| *field != "mode");
     let holder = |(owner, holds): (&String, &String)| {
         // A Redisson writer can also have read holds, so a hash in write mode may list readers too. The suffix of the
-        // owner id marks the writer.
+        // owner id identifies the writer.
         let writes = is_written && is_writing(owner);
         let reads_for = stored.read_holds.get(owner).filter(|_| !writes).copied();
         Some(Holder {

@@ -138,7 +138,7 @@ local function raise_token(record, write)
   if scores.err then
     return is_failure(scores) and scores or exhausted()
   end
-  if token <= math.max(token_after(scores[1]), ARGV[3] + 0) + ${MAX_MARK_STEP} then
+  if token <= math.max(token_after(scores[1]), ARGV[3] + 0) + ${MAX_HIGH_WATER_MARK_STEP} then
     call('ZADD', KEYS[2], 'GT', ARGV[1], '')
   else
     call('ZADD', KEYS[2], 'GT', ARGV[1], KEYS[1])

@@ -34,7 +34,7 @@ use std::sync::OnceLock;
 use redis::{Arg, Cmd, ToRedisArgs};
 
 use crate::backend::recipes::library::{LuaLibrary, library};
-use crate::backend::recipes::store::token::{MAX_MARK_STEP, MAX_NAMES_AHEAD, MAX_PRUNED_BLOCKS, MIN_BLOCK};
+use crate::backend::recipes::store::token::{MAX_HIGH_WATER_MARK_STEP, MAX_NAMES_AHEAD, MAX_PRUNED_BLOCKS, MIN_BLOCK};
 use crate::backend::recipes::stored::{GRANT_SUFFIX, MAX_MODE_LEN, NUMBER_LIMIT, TOKENS_EXHAUSTED};
 use crate::backend::recipes::turns::priority::PRIORITY_LUA;
 use crate::backend::recipes::turns::record::RECORD_LUA;
@@ -66,7 +66,7 @@ const COMMON: &[LuaLibrary] = &[
         TOKENS_EXHAUSTED,
         GRANT_SUFFIX,
         MIN_BLOCK,
-        MAX_MARK_STEP,
+        MAX_HIGH_WATER_MARK_STEP,
         MAX_NAMES_AHEAD,
         MAX_PRUNED_BLOCKS
     ),

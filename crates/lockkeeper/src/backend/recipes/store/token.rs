@@ -9,22 +9,22 @@
 //! used, in a *clock key* that many names share. That key is a sorted set which never expires, and has two kinds of
 //! members:
 //!
-//! - The empty string. Its score is the *mark*, which is unrelated to a job's mark. Every grant raises the mark to the
-//!   server time, and at least by one. No new token is below the mark, so tokens still rise after the clock has stepped
-//!   back. If the key is lost, the server time alone keeps them rising.
-//! - A lock's name, while its last token is above the mark, as after a block. The score is that token, and the name's
-//!   next block starts above it. Once the mark has passed the score, the member is not needed, and a later grant
-//!   removes it.
+//! - The empty string. Its score is the *high-water mark* (`mark` in `grant.lua`). Every grant raises it to the server
+//!   time, and at least by one. No new token is below it, so tokens still rise after the clock has stepped back. If the
+//!   key is lost, the server time alone keeps them rising.
+//! - A lock's name, while its last token is above the high-water mark, as after a block. The score is that token, and
+//!   the name's next block starts above it. Once the high-water mark has passed the score, the member is not needed,
+//!   and a later grant removes it.
 //!
-//! Names have scores of their own because the mark affects all names. If each block raised the mark to its last token,
-//! a few contended names would drive the tokens of all names ahead of the clock.
+//! Names have scores of their own because the high-water mark affects all names. If each block raised it to the block's
+//! last token, a few contended names would drive the tokens of all names ahead of the clock.
 //!
 //! Two more things can raise a name's tokens:
 //!
 //! - *Redisson's token* is the counter that Redisson's fenced lock keeps for a name. New tokens must exceed it. If that
-//!   puts them above the mark, only the name's own score rises.
+//!   puts them above the high-water mark, only the name's own score rises.
 //! - On a quorum, each node proposes a token. The client chooses one, and *writes it back* to the nodes. That can also
-//!   move the mark, as [`raise`] explains.
+//!   move the high-water mark, as [`raise`] explains.
 
 use super::{Store, Value, signed};
 use crate::backend::recipes::stored::{GrantRecord, NUMBER_LIMIT, TOKENS_EXHAUSTED, grant_field, parse_token};
@@ -32,29 +32,30 @@ use crate::base::owner::Owner;
 use crate::engine::{Acquire, Acquired, FENCED_MUTEX, StepError, Target};
 use crate::error::Refusal;
 
-/// The member of the clock key whose score is the mark. No name is empty.
-pub(crate) const MARK: &str = "";
+/// The member of the clock key whose score is the high-water mark. No name is empty.
+pub(crate) const HIGH_WATER_MARK_MEMBER: &str = "";
 
 /// The smallest size to which a block is reduced.
 ///
 /// A name that reserved blocks faster than the clock advances would get ever further ahead. So a block is reduced by
-/// its *lead*, which is how far its first token is above the mark. For example, with a lead of 300, a request for 1,000
-/// tokens gets 700.
+/// its *lead*, which is how far its first token is above the high-water mark. For example, with a lead of 300, a
+/// request for 1,000 tokens gets 700.
 ///
 /// The clock advances by one token each microsecond, and a grant takes more than 16 microseconds. So the clock catches
 /// up with a name whose blocks have this minimum size.
 pub(crate) const MIN_BLOCK: u32 = 16;
 
-/// The maximum number of names that one grant removes from the clock key, because the mark has passed their scores.
+/// The maximum number of names below the high-water mark that one grant removes from the clock key.
 pub(crate) const MAX_PRUNED_BLOCKS: usize = 128;
 
-/// How far ahead a token that a quorum writes back may be, in microseconds, and still raise the mark. See [`raise`].
+/// How far ahead a token that a quorum writes back may be, in microseconds, and still raise the high-water mark. See
+/// [`raise`].
 ///
-/// The distance is measured from this node's mark or from the time of the node that granted the token, whichever is
-/// later.
-pub(crate) const MAX_MARK_STEP: u64 = 1_000_000;
+/// The distance is measured from this node's high-water mark or from the time of the node that granted the token,
+/// whichever is later.
+pub(crate) const MAX_HIGH_WATER_MARK_STEP: u64 = 1_000_000;
 
-/// A bound on the names that stay above the mark when a quorum writes back a token. See [`raise`].
+/// A bound on the names that stay above the high-water mark when a quorum writes back a token. See [`raise`].
 pub(crate) const MAX_NAMES_AHEAD: usize = 128;
 
 /// Consecutive tokens that no hold has taken yet.
@@ -62,8 +63,8 @@ pub(crate) const MAX_NAMES_AHEAD: usize = 128;
 pub(crate) struct FreeBlock {
     pub(crate) first: u64,
     pub(crate) size: u32,
-    /// The value to which the mark rises when the block is taken.
-    mark: u64,
+    /// The value to which the high-water mark rises when the block is taken.
+    high_water_mark: u64,
 }
 
 /// Grants a block of tokens for an acquire, and returns the grant record.
@@ -98,28 +99,34 @@ pub(crate) fn grant(store: &mut Store<'_>, step: &Acquire, is_holder: bool) -> R
 /// The block is above all earlier tokens of the name, and above Redisson's token.
 pub(crate) fn next_block(store: &mut Store<'_>, target: &Target, size: u32) -> Result<FreeBlock, StepError> {
     let now = store.now.server_time;
-    let mark = token_after(store, target, MARK)?.max(now);
+    let high_water_mark = token_after(store, target, HIGH_WATER_MARK_MEMBER)?.max(now);
     let own = token_after(store, target, target.key())?;
-    let first = mark.max(own).max(peer_token(store, target)?.map_or(0, |peer| peer + 1));
-    let lead = u32::try_from(first - mark).unwrap_or(u32::MAX);
-    // The block shrinks by its lead over the mark, but keeps `MIN_BLOCK` tokens, or all if fewer were requested.
+    let first = high_water_mark
+        .max(own)
+        .max(peer_token(store, target)?.map_or(0, |peer| peer + 1));
+    let lead = u32::try_from(first - high_water_mark).unwrap_or(u32::MAX);
+    // The block shrinks by its lead, but keeps `MIN_BLOCK` tokens, or all if fewer were requested.
     let size = size.saturating_sub(lead).max(size.clamp(1, MIN_BLOCK));
     if first + u64::from(size) > NUMBER_LIMIT {
         return Err(exhausted());
     }
-    Ok(FreeBlock { first, size, mark })
+    Ok(FreeBlock {
+        first,
+        size,
+        high_water_mark,
+    })
 }
 
 /// Records a block as used, so that all later tokens of its name are higher. Redisson's token is raised if it exists.
 pub(crate) fn take_block(store: &mut Store<'_>, target: &Target, block: FreeBlock) -> GrantRecord {
-    let (clock, mark) = (target.clock_key(), signed(block.mark));
+    let (clock, high_water_mark) = (target.clock_key(), signed(block.high_water_mark));
     let record = GrantRecord {
         first: block.first,
         size: block.size,
         since: store.now.server_time,
     };
-    store.add_score(clock, MARK.to_owned(), mark, i64::max);
-    if record.last() > block.mark {
+    store.add_score(clock, HIGH_WATER_MARK_MEMBER.to_owned(), high_water_mark, i64::max);
+    if record.last() > block.high_water_mark {
         store.add_score(clock, target.key().to_owned(), signed(record.last()), i64::max);
         prune_clock(store, clock);
     }
@@ -129,13 +136,16 @@ pub(crate) fn take_block(store: &mut Store<'_>, target: &Target, block: FreeBloc
     record
 }
 
-/// Removes the names from the clock key whose last token is below the mark.
+/// Removes the names from the clock key whose last token is below the high-water mark.
 fn prune_clock(store: &mut Store<'_>, clock: &str) {
-    let Some(&mark) = store.scores(clock).and_then(|scores| scores.get(MARK)) else {
+    let Some(&high_water_mark) = store
+        .scores(clock)
+        .and_then(|scores| scores.get(HIGH_WATER_MARK_MEMBER))
+    else {
         return;
     };
     let entries = store.sorted(clock).into_iter().take(MAX_PRUNED_BLOCKS);
-    let passed = entries.take_while(|(score, _)| *score < mark);
+    let passed = entries.take_while(|(score, _)| *score < high_water_mark);
     for name in passed.map(|(_, name)| name.clone()).collect::<Vec<_>>() {
         store.remove_score(clock, &name);
     }
@@ -174,13 +184,14 @@ pub(crate) fn remove_record(store: &mut Store<'_>, target: &Target, owner: &str)
 ///
 /// There are two cases:
 ///
-/// - Usually the token is at most `MAX_MARK_STEP` ahead of this node's mark or of `granted_at`. It then raises the
-///   mark. If it was stored under its name instead, a node with a slow clock would collect a member for every name.
+/// - Usually the token is at most `MAX_HIGH_WATER_MARK_STEP` ahead of this node's high-water mark or of `granted_at`.
+///   It then raises the high-water mark. If it was stored under its name instead, a node with a slow clock would
+///   collect a member for every name.
 /// - A token that is further ahead is stored under its name, so that it does not affect the other names.
 ///
-/// The second case applies to every name if another node's mark is far ahead of that node's clock. The clock key would
-/// then grow by one member for each name. To prevent that, the mark rises just enough that fewer than
-/// [`MAX_NAMES_AHEAD`] names stay above it.
+/// The second case applies to every name if another node's high-water mark is far ahead of that node's clock. The clock
+/// key would then grow by one member for each name. To prevent that, this node's high-water mark rises just enough that
+/// fewer than [`MAX_NAMES_AHEAD`] names stay above it.
 pub(crate) fn raise(
     store: &mut Store<'_>,
     target: &Target,
@@ -189,15 +200,16 @@ pub(crate) fn raise(
     granted_at: u64,
 ) -> Result<(), StepError> {
     let clock = target.clock_key();
-    let mark = token_after(store, target, MARK)?.max(store.now.server_time);
-    if token <= mark.max(granted_at) + MAX_MARK_STEP {
-        store.add_score(clock, MARK.to_owned(), signed(token), i64::max);
+    let high_water_mark = token_after(store, target, HIGH_WATER_MARK_MEMBER)?.max(store.now.server_time);
+    if token <= high_water_mark.max(granted_at) + MAX_HIGH_WATER_MARK_STEP {
+        store.add_score(clock, HIGH_WATER_MARK_MEMBER.to_owned(), signed(token), i64::max);
     } else {
         store.add_score(clock, target.key().to_owned(), signed(token), i64::max);
-        // The member with the `MAX_NAMES_AHEAD`-th highest score, if there are that many. The mark rises to it.
+        // The member with the `MAX_NAMES_AHEAD`-th highest score, if there are that many. The high-water mark rises to
+        // that score.
         let crowded = store.sorted(clock).into_iter().nth_back(MAX_NAMES_AHEAD - 1);
         if let Some((score, _)) = crowded {
-            store.add_score(clock, MARK.to_owned(), score, i64::max);
+            store.add_score(clock, HIGH_WATER_MARK_MEMBER.to_owned(), score, i64::max);
         }
         prune_clock(store, clock);
     }

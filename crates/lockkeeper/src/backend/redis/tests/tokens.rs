@@ -107,9 +107,9 @@ async fn only_the_holder_writes_a_token_back() {
     }
 }
 
-/// The tokens come from a server whose mark leads its clock, so each name would get an entry.
+/// The tokens come from a server whose high-water mark leads its clock, so each name would get an entry.
 #[test(wire)]
-async fn the_mark_follows_once_many_names_are_written_back_far_ahead() {
+async fn the_high_water_mark_follows_once_many_names_are_written_back_far_ahead() {
     let stage = Stage::new().await;
     let mut granted = Vec::new();
     for number in 0..=MAX_NAMES_AHEAD as u64 {

@@ -150,7 +150,7 @@ async fn only_the_first_attempt_pays_for_a_declined_script() {
     clock.advance(Duration::from_secs(1));
     assert_eq!(requests_for("busy").await, 2);
 
-    // A mark ahead of the clock concerns all names.
+    // A high-water mark ahead of the clock concerns all names.
     stage.ask::<()>(&["ZADD", CLOCK_KEY, "7000000000000000", ""]).await;
     assert_eq!((requests_for("a").await, requests_for("b").await), (2, 1));
 }

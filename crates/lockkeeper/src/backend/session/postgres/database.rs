@@ -62,8 +62,8 @@ pub(super) struct PostgresDatabase {
     watch_tasks: OnceLock<oneshot::Sender<()>>,
     /// The id of this keeper's next session.
     pub(super) next_session: AtomicI64,
-    /// The sessions that a task is expiring, each with the result of marking it.
-    expiring: Mutex<HashMap<i64, Arc<SessionMark>>>,
+    /// The sessions that a task is expiring, each with the result of marking it as expired.
+    expiring: Mutex<HashMap<i64, Arc<ExpiryResult>>>,
     /// Whether the check in `reach` has succeeded, so that it need not run again.
     is_reached: AtomicBool,
     /// Whether the last read without a session had to copy the tables.
@@ -75,8 +75,8 @@ pub(super) struct PostgresDatabase {
     listed: Mutex<Option<(Arc<TableCopy>, Instant)>>,
 }
 
-/// The result of `PostgresDatabase::mark_expired`, for which several callers can wait.
-type SessionMark = SetOnce<Result<bool, StepError>>;
+/// The result of `PostgresDatabase::mark_as_expired`, for which several callers can wait.
+type ExpiryResult = SetOnce<Result<bool, StepError>>;
 
 impl PostgresDatabase {
     pub(super) fn new(config: PostgresConfig) -> Self {
@@ -146,35 +146,36 @@ impl PostgresDatabase {
     ///
     /// A keeper sets `is_closing` to end a session of its own, which is then marked regardless of the timeout.
     ///
-    /// The mark is flushed. After a failover, a live session looks expired on the old primary, because its heartbeats
+    /// The commit is flushed. After a failover, a live session looks expired on the old primary, because its heartbeats
     /// go to the new one. The old primary cannot finish a flush, and so cannot free that session's locks.
     ///
     /// The entries are deleted by a second call, `purge`. The procedure cannot do that itself, because only the client
     /// learns whether the standby has confirmed the flush.
-    pub(super) async fn mark_expired(&self, session: i64, is_closing: bool) -> Result<bool, StepError> {
+    pub(super) async fn mark_as_expired(&self, session: i64, is_closing: bool) -> Result<bool, StepError> {
         self.flushed
             .step(Some(session), "expire", json!({ "is_closing": is_closing }))
             .await
     }
 
-    /// Deletes everything that belongs to a marked session. Each request deletes up to 100 entries, so other calls run
-    /// between.
+    /// Deletes everything that belongs to a session that is marked as expired. Each request deletes up to 100 entries,
+    /// so other calls run between.
     pub(super) async fn purge(&self, session: i64) -> Result<(), StepError> {
         while !self.scans.step::<bool>(Some(session), "purge", json!({})).await? {}
         Ok(())
     }
 
-    /// Marks and purges another keeper's session in the background. Concurrent callers share one task.
+    /// Marks another keeper's session as expired and purges it, in the background. Concurrent callers share one task.
     ///
-    /// The returned value is set as soon as the marking has ended, so that a caller need not wait for the purge.
-    pub(super) fn expire(self: &Arc<Self>, session: i64) -> Arc<SessionMark> {
+    /// The returned value is set as soon as `mark_as_expired` has returned, so that a caller need not wait for the
+    /// purge.
+    pub(super) fn expire(self: &Arc<Self>, session: i64) -> Arc<ExpiryResult> {
         let start = || {
             let this = Arc::clone(self);
-            let mark = Arc::<SessionMark>::default();
-            let result = Arc::clone(&mark);
+            let expiry = Arc::<ExpiryResult>::default();
+            let result = Arc::clone(&expiry);
             task::spawn(&Handle::current(), async move {
                 let is_closing = false;
-                let marked = this.mark_expired(session, is_closing).await;
+                let marked = this.mark_as_expired(session, is_closing).await;
                 drop(result.set(marked.clone()));
                 let purged = if marked == Ok(true) {
                     this.purge(session).await
@@ -186,7 +187,7 @@ impl PostgresDatabase {
                 }
                 lock(&this.expiring).remove(&session);
             });
-            mark
+            expiry
         };
         Arc::clone(lock(&self.expiring).entry(session).or_insert_with(start))
     }

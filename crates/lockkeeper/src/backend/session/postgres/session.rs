@@ -62,7 +62,7 @@ pub(super) struct PostgresSession {
     /// The highest generation that the server has confirmed, so that it is known to refuse all lower ones.
     ///
     /// `raise_generation` holds the mutex during its request, so that concurrent callers wait for that one request.
-    settled: tokio::sync::Mutex<u64>,
+    confirmed_generation: tokio::sync::Mutex<u64>,
     /// The entries that this session has removed, and that a crash could still bring back.
     removed: Mutex<UnflushedRemovals>,
     /// The heartbeats have their own queue, so that they never wait behind other calls.
@@ -98,7 +98,7 @@ impl PostgresSession {
             proof: Arc::new(SessionProof::new(timeout, sent)),
             next_entry: AtomicI64::new(1),
             generation: AtomicU64::new(0),
-            settled: tokio::sync::Mutex::default(),
+            confirmed_generation: tokio::sync::Mutex::default(),
             removed: Mutex::default(),
             sent_heartbeat: AtomicU64::new(0),
             confirmed_heartbeat: AtomicU64::new(0),
@@ -273,16 +273,16 @@ impl PostgresSession {
     /// Makes the server refuse all commits that were sent so far. Concurrent callers share one request.
     async fn raise_generation(&self) -> Result<(), StepError> {
         let latest_in_use = self.generation.load(Ordering::Relaxed);
-        let mut settled = self.settled.lock().await;
+        let mut confirmed_generation = self.confirmed_generation.lock().await;
         // Another caller may have raised the generation while this one waited for the lock.
-        if *settled <= latest_in_use {
+        if *confirmed_generation <= latest_in_use {
             let generation = self.generation.fetch_add(1, Ordering::Relaxed) + 1;
             let request = json!({ "generation": generation });
             self.database
                 .flushed
                 .step::<()>(Some(self.id), "settle", request)
                 .await?;
-            *settled = generation;
+            *confirmed_generation = generation;
         }
         Ok(())
     }
@@ -426,7 +426,7 @@ impl Session for PostgresSession {
             // With `is_closing`, the session is marked as expired although it has time left. `purge` then deletes its
             // rows.
             let is_closing = true;
-            match self.database.mark_expired(self.id, is_closing).await {
+            match self.database.mark_as_expired(self.id, is_closing).await {
                 Ok(_) => self.database.purge(self.id).await,
                 Err(error) if error == session_gone() => Ok(()),
                 Err(error) => Err(error),

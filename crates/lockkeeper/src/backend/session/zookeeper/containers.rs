@@ -5,7 +5,7 @@
 //! more. So the keeper deletes its empty containers itself.
 //!
 //! A client cannot tell a container from a persistent node, which another application may need. So Lockkeeper writes a
-//! fixed text into the containers that it creates, and deletes no other parent.
+//! fixed text, its *signature*, into the containers that it creates, and deletes no other parent.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use super::tree::NodeTree;
 use crate::base::lock;
 
 /// The data of each container that Lockkeeper creates.
-pub(super) const CONTAINER_MARK: &str = "lockkeeper";
+pub(super) const CONTAINER_SIGNATURE: &str = "lockkeeper";
 
 /// How long an empty container is kept after its last use. A name that is locked again soon can then reuse it.
 pub(super) const CONTAINER_IDLE_TIME: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ impl NodeTree {
         paths.iter().try_for_each(|path| reader.add_get_data(path))?;
         for (path, found) in paths.iter().zip(reader.commit().await?) {
             if let MultiReadResult::Data { data, stat } = found
-                && data == CONTAINER_MARK.as_bytes()
+                && data == CONTAINER_SIGNATURE.as_bytes()
                 && stat.num_children == 0
             {
                 // Later writes must create this parent again, and its own parent may become empty in turn.

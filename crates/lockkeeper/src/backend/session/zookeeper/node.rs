@@ -1,14 +1,14 @@
 //! Builds and parses the names of ZooKeeper nodes. Each object has a node, and its entries are nodes below that one.
 //!
-//! An entry is named `_c_<owner id>~<serial>~<role>-<marker><number>`. That of a mutex ends in
+//! An entry is named `_c_<owner id>~<serial>~<role>-<label><number>`. That of a mutex ends in
 //! `~mutex-lock-0000000007`, for example. The form follows Curator, the usual Java client, so that both libraries can
 //! share a queue.
 //!
 //! - The *serial* is a session's id and a counter. The server's numbers restart when an empty parent is deleted, so
 //!   without the serial, a later entry of the same owner id could get the path of an earlier one.
 //! - The *role* says what the entry stands for: a mutex, a reader, a permit and so on.
-//! - The *marker*, such as `lock-`, is what Curator writes for that role. Curator orders nodes by what follows the
-//!   marker, and ignores what precedes it.
+//! - The *label*, such as `lock-`, is what Curator writes for that role. Curator orders nodes by what follows the
+//!   label, and ignores what precedes it.
 //! - The *number* is the sequence number that the server appends. It is the entry's position in the queue.
 //!
 //! A semaphore's entries lie one level deeper, under two nodes that are called *folders*. One has the permits. The
@@ -29,14 +29,15 @@ pub(super) const PERMITS: &str = "leases";
 /// The child of an object's node that stores its record.
 pub(super) const RECORD: &str = "lockkeeper_record";
 
-/// The start of the name of the *stamp*, a sibling of the record that gets a new name with each write of the record.
+/// The start of the name of the *version node*, an empty sibling of the record. Each write of the record replaces it
+/// with one that has a new name.
 ///
 /// A client that writes the record must be sure that no other has written since its read. So its transaction checks
-/// that the stamp which it has read still exists. ZooKeeper's own numbers cannot show this:
+/// that the version node which it has read still exists. ZooKeeper's own numbers cannot show this:
 ///
 /// - The record's version restarts when the node is deleted and created again.
 /// - The zxid, the global id of the last write, cannot be checked by a transaction.
-pub(super) const STAMP: &str = "lockkeeper_stamp-";
+pub(super) const VERSION_NODE_PREFIX: &str = "lockkeeper_stamp-";
 
 /// The highest sequence number, because a parent's counter has 32 bits.
 ///
@@ -44,13 +45,13 @@ pub(super) const STAMP: &str = "lockkeeper_stamp-";
 /// position, and `NodeTree::complete` then orders them by their creation.
 pub(super) const LAST_NUMBER: i64 = i32::MAX as i64;
 
-const LOCK_MARKER: &str = "lock-";
+const LOCK_LABEL: &str = "lock-";
 
-/// The markers that Curator and the Python client kazoo put before the number.
+/// The labels that Curator and the Python client kazoo put before the number.
 ///
 /// If a role has several, Lockkeeper recognizes all, and writes the one that is listed first.
-const FOREIGN_MARKERS: [(&str, Role); 7] = [
-    (LOCK_MARKER, Role::Mutex),
+const FOREIGN_LABELS: [(&str, Role); 7] = [
+    (LOCK_LABEL, Role::Mutex),
     ("latch-", Role::Candidate),
     ("__READ__", Role::Reader),
     ("__WRIT__", Role::Writer),
@@ -70,23 +71,23 @@ pub(super) const fn folder_of(role: Role) -> Option<&'static str> {
 
 /// The name of a new node.
 ///
-/// It normally ends with the marker, and the server appends the number. If the entry must take a given position, as a
+/// It normally ends with the label, and the server appends the number. If the entry must take a given position, as a
 /// writer takes that of the reader in an upgrade, the name already includes that number.
 ///
-/// Curator has two kinds of election, with different markers. A candidate gets that of `LeaderSelector` if
+/// Curator has two kinds of election, with different labels. A candidate gets that of `LeaderSelector` if
 /// `uses_selector` is set, and otherwise that of `LeaderLatch`.
 pub(super) fn name_of(entry: &NewEntry, serial: &str, uses_selector: bool) -> String {
     let word = match entry.role {
         Role::Applicant(permits) => permits.to_string(),
         role => role.word().to_owned(),
     };
-    let marker = match FOREIGN_MARKERS.iter().find(|(_, role)| *role == entry.role) {
-        Some((_, Role::Candidate)) if uses_selector => LOCK_MARKER,
-        known => known.map_or(LOCK_MARKER, |(marker, _)| marker),
+    let label = match FOREIGN_LABELS.iter().find(|(_, role)| *role == entry.role) {
+        Some((_, Role::Candidate)) if uses_selector => LOCK_LABEL,
+        known => known.map_or(LOCK_LABEL, |(label, _)| label),
     };
     let number = entry.position.map(|position| format!("{position:010}"));
     let number = number.unwrap_or_default();
-    format!("_c_{}~{serial}~{word}-{marker}{number}", escape(entry.owner.as_str()))
+    format!("_c_{}~{serial}~{word}-{label}{number}", escape(entry.owner.as_str()))
 }
 
 /// Parses the name of the node `child` under the path `parent`. Returns `None` if that node is no entry.
@@ -97,17 +98,17 @@ pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, uses_select
     let digits = &child[stem.len()..];
     // The server pads the number to ten characters. One may be a minus sign, so there are at least nine digits.
     let number: i64 = digits.parse().ok().filter(|_| digits.len() >= 9)?;
-    // A minus sign between the marker and the digits means that the parent's counter has overflowed.
-    let ((head, marked), position) = match strip_marker(stem) {
+    // A minus sign between the label and the digits means that the parent's counter has overflowed.
+    let ((head, label_role), position) = match strip_label(stem) {
         Some(found) => (found, number),
-        None => (strip_marker(stem.strip_suffix('-')?)?, LAST_NUMBER),
+        None => (strip_label(stem.strip_suffix('-')?)?, LAST_NUMBER),
     };
     let own = parse_own(head);
     let is_foreign = own.is_none();
     let (owner, role) = own.unwrap_or_else(|| {
-        // Another library's node has only its marker to show its role. Curator uses a mutex's marker also for an
+        // Another library's node has only its label to show its role. Curator uses a mutex's label also for an
         // applicant, which wants one permit, and for the candidate of a `LeaderSelector`.
-        let role = match marked {
+        let role = match label_role {
             Role::Mutex if folder.is_some() => Role::Applicant(1),
             Role::Mutex if uses_selector => Role::Candidate,
             role => role,
@@ -139,14 +140,14 @@ pub(super) fn parent_of(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
 
-/// Removes the marker from the end of `stem`. Returns the part before it, and the role that the marker stands for.
-fn strip_marker(stem: &str) -> Option<(&str, Role)> {
-    FOREIGN_MARKERS
+/// Removes the label from the end of `stem`. Returns the part before it, and the role that the label stands for.
+fn strip_label(stem: &str) -> Option<(&str, Role)> {
+    FOREIGN_LABELS
         .iter()
-        .find_map(|(marker, role)| Some((stem.strip_suffix(marker)?, *role)))
+        .find_map(|(label, role)| Some((stem.strip_suffix(label)?, *role)))
 }
 
-/// Parses the owner id and the role from the part before the marker. Returns `None` for a node of another library.
+/// Parses the owner id and the role from the part before the label. Returns `None` for a node of another library.
 fn parse_own(head: &str) -> Option<(Owner, Role)> {
     let mut parts = head.strip_prefix("_c_")?.strip_suffix('-')?.rsplitn(3, '~');
     // The parts come from the right: the role, the serial (which is skipped), and the owner id.

@@ -19,9 +19,9 @@ use zookeeper_client::{
 };
 
 use super::connection::empty_write;
-use super::containers::CONTAINER_MARK;
+use super::containers::CONTAINER_SIGNATURE;
 use super::error::{DriverResult, if_present};
-use super::node::{self, RECORD, STAMP, parent_of};
+use super::node::{self, RECORD, VERSION_NODE_PREFIX, parent_of};
 use super::read::read_nodes;
 use super::size::path_bytes;
 use super::tree::NodeTree;
@@ -52,7 +52,7 @@ enum NodeWrite<'a> {
 /// With this version, ZooKeeper's `check` only requires that the node exists.
 const ANY_VERSION: i32 = -1;
 
-const NEW_PARENT: NodeWrite<'_> = NodeWrite::Create(CreateMode::Container, CONTAINER_MARK);
+const NEW_PARENT: NodeWrite<'_> = NodeWrite::Create(CreateMode::Container, CONTAINER_SIGNATURE);
 
 /// The operations of a transaction, each with its path.
 type NodeWrites<'a> = Vec<(String, NodeWrite<'a>)>;
@@ -195,11 +195,11 @@ impl NodeTree {
     /// Adds the operations that compare and write the record. Returns false if its version is already known to differ.
     ///
     /// The record's version is the id of its last write (`mzxid`), which no ZooKeeper operation can check. So the
-    /// record has a *stamp*, a sibling node that gets a new name with each write (see `STAMP`). The comparison has two
-    /// parts:
+    /// record has a *version node*, a sibling that gets a new name with each write (see `VERSION_NODE_PREFIX`). The
+    /// comparison has two parts:
     ///
-    /// 1. This function reads the record, compares the version, and finds the stamp.
-    /// 2. The transaction deletes or checks that stamp, and so fails if another client has written since the read.
+    /// 1. This function reads the record, compares the version, and finds the version node.
+    /// 2. The transaction deletes or checks that node, and so fails if another client has written since the read.
     ///
     /// `change.if_record` is `None` for no comparison, and `Some(None)` if the record must be missing. `change.record`
     /// is `None` for no write, and `Some(None)` for a deletion.
@@ -217,7 +217,7 @@ impl NodeTree {
         let text = change.record.as_ref().and_then(Option::as_deref);
         if let Some(expected) = expected {
             self.count_round_trip();
-            // Read the record's version, and list its siblings to find the stamp.
+            // Read the record's version, and list its siblings to find the version node.
             let found = read_nodes(client, &[parent.clone(), path.clone()], |_| true).await?;
             let siblings = match &found[..] {
                 [Some(node), Some(record)] if record.stat.mzxid.cast_unsigned() == expected => &node.children,
@@ -231,7 +231,7 @@ impl NodeTree {
             };
             let old = siblings
                 .iter()
-                .filter(|child| *child == RECORD || child.starts_with(STAMP));
+                .filter(|child| *child == RECORD || child.starts_with(VERSION_NODE_PREFIX));
             writes.extend(old.map(|child| (format!("{parent}/{child}"), write)));
         } else {
             self.plan_parent(&parent, writes);
@@ -248,10 +248,10 @@ impl NodeTree {
             } else {
                 CreateMode::Persistent
             };
-            let stamp = format!("{parent}/{STAMP}{}", self.next_serial());
+            let version_node = format!("{parent}/{VERSION_NODE_PREFIX}{}", self.next_serial());
             writes.extend([
                 (path, NodeWrite::Create(mode, text)),
-                (stamp, NodeWrite::Create(mode, "")),
+                (version_node, NodeWrite::Create(mode, "")),
             ]);
         }
         Ok(true)

@@ -16,18 +16,18 @@ async fn short_holds_are_handed_off_in_milliseconds(layout: Layout) {
     const ROUNDS: usize = 6;
     let bed = Bed::new(layout);
     let turns = async |_| {
-        let (mutex, mut stamps) = (bed.client().mutex("hands"), Vec::new());
+        let (mutex, mut hold_times) = (bed.client().mutex("hands"), Vec::new());
         for _ in 0..ROUNDS {
             let guard = mutex.lock().await.unwrap();
             let got = Instant::now();
             guard.unlock().await.unwrap();
-            stamps.push((got, Instant::now()));
+            hold_times.push((got, Instant::now()));
         }
-        stamps
+        hold_times
     };
-    let mut stamps = soon("all turns", join_all((0..KEEPERS).map(turns))).await.concat();
-    stamps.sort();
-    let mut gaps = Vec::from_iter(stamps.windows(2).map(|pair| pair[1].0 - pair[0].1));
+    let mut hold_times = soon("all turns", join_all((0..KEEPERS).map(turns))).await.concat();
+    hold_times.sort();
+    let mut gaps = Vec::from_iter(hold_times.windows(2).map(|pair| pair[1].0 - pair[0].1));
     gaps.sort();
     // A remote hand-off arrives with the reply to the release. Otherwise the next holder needs one request.
     let usual = if layout == Layout::Plain {

@@ -165,7 +165,7 @@ async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it(layout: 
     let (next, at) = soon("the lock after the pause", waiting).await.unwrap().unwrap();
     assert_eq!(at - thawed, ms(1));
     assert!(next.token() > guard.token());
-    bed.network.settled().await;
+    bed.network.wait_until_idle().await;
     assert_eq!(guard.state(), HoldState::Lost(reason.clone()));
     assert_lost!(guard.unlock().await, reason);
     client.close().await;

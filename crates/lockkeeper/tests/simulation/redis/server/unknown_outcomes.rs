@@ -103,7 +103,7 @@ async fn an_acquire_that_runs_late_is_refused(layout: Layout) {
     assert_eq!(client.traffic("stuck"), [2, 0, 1]);
     client.close().await;
     stuck.release();
-    bed.network.settled().await;
+    bed.network.wait_until_idle().await;
     assert_eq!(bed.leftovers(), [""; 0]);
 }
 

@@ -154,16 +154,16 @@ async fn a_missing_command_is_named(lacking: &'static str) {
     assert_all_expires([&server]).await;
 }
 
-/// Puts the mark of a clock key a day ahead of the server's clock.
-async fn advance_mark(server: &RedisServer, key: &str) {
+/// Puts the high-water mark of a clock key a day ahead of the server's clock.
+async fn advance_high_water_mark(server: &RedisServer, key: &str) {
     let (seconds, _): (u64, u64) = server.query(&redis::cmd("TIME")).await;
     let () = server
         .query(redis::cmd("ZADD").arg((key, (seconds + 86_430) * 1_000_000, "")))
         .await;
 }
 
-/// Whether each diagnosis reports a mark that is a day ahead, and says what removing it does.
-async fn leading_marks(url: &str) -> Vec<bool> {
+/// Whether each diagnosis reports a high-water mark that is a day ahead, and says what removing it does.
+async fn reports_tokens_ahead(url: &str) -> Vec<bool> {
     let reports = Keeper::builder()
         .diagnose(&with_parameters(url, LONG_CONNECT), None)
         .await
@@ -176,27 +176,27 @@ async fn leading_marks(url: &str) -> Vec<bool> {
 }
 
 #[test(wire)]
-async fn a_mark_that_leads_the_clock_is_found_under_the_prefix() {
+async fn a_high_water_mark_that_leads_the_clock_is_found_under_the_prefix() {
     let server = RedisServer::start();
-    advance_mark(&server, &format!("{CLOCK_KEY}shop:")).await;
+    advance_high_water_mark(&server, &format!("{CLOCK_KEY}shop:")).await;
     let (bare, shop) = (server.url(), server.url() + "?prefix=shop:");
     let keeper = Keeper::connect(&with_parameters(&bare, LONG_CONNECT)).await.unwrap();
     drop(keeper.mutex("a").try_lock().await.unwrap());
     assert_eq!(
-        tokio::join!(leading_marks(&bare), leading_marks(&shop)),
+        tokio::join!(reports_tokens_ahead(&bare), reports_tokens_ahead(&shop)),
         (vec![false], vec![true])
     );
 }
 
 #[test(stores)]
-async fn a_mark_that_leads_the_clock_is_found_on_its_node_of_a_quorum() {
+async fn a_high_water_mark_that_leads_the_clock_is_found_on_its_node_of_a_quorum() {
     let (servers, url) = independent_masters(3);
-    advance_mark(&servers[1], CLOCK_KEY).await;
-    assert_eq!(leading_marks(&url).await, [false, false, true, false]);
+    advance_high_water_mark(&servers[1], CLOCK_KEY).await;
+    assert_eq!(reports_tokens_ahead(&url).await, [false, false, true, false]);
 }
 
 #[test(stores)]
-async fn a_mark_that_leads_the_clock_is_found_in_any_slot_of_a_cluster() {
+async fn a_high_water_mark_that_leads_the_clock_is_found_in_any_slot_of_a_cluster() {
     let cluster = tolerant_cluster(2).await;
     let keeper = Keeper::connect(&with_parameters(&cluster.url(), LONG_CONNECT))
         .await
@@ -207,11 +207,11 @@ async fn a_mark_that_leads_the_clock_is_found_in_any_slot_of_a_cluster() {
             .query::<Vec<String>>(redis::cmd("KEYS").arg("lockkeeper_clock:*"))
             .await
         {
-            advance_mark(node, &key).await;
+            advance_high_water_mark(node, &key).await;
         }
     }
     assert_eq!(
-        leading_marks(&cluster.url())
+        reports_tokens_ahead(&cluster.url())
             .await
             .iter()
             .filter(|leads| **leads)

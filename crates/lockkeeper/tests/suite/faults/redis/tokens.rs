@@ -67,12 +67,12 @@ async fn only_clock_keys_stay(topology: Topology) {
     }
 }
 
-/// A mark in the future is what a server finds after its clock has stepped back.
+/// A high-water mark in the future is what a server finds after its clock has stepped back.
 async fn put_clock_ahead(server: &RedisServer, key: &str) -> u64 {
-    let mark: f64 = server.query(cmd("ZSCORE").arg(key).arg("")).await;
-    let mark = format!("{mark:.0}").parse::<u64>().unwrap() + HOUR_US;
-    let () = server.query(cmd("ZADD").arg(key).arg(mark).arg("")).await;
-    mark
+    let high_water_mark: f64 = server.query(cmd("ZSCORE").arg(key).arg("")).await;
+    let high_water_mark = format!("{high_water_mark:.0}").parse::<u64>().unwrap() + HOUR_US;
+    let () = server.query(cmd("ZADD").arg(key).arg(high_water_mark).arg("")).await;
+    high_water_mark
 }
 
 #[test(wire)]
@@ -105,10 +105,16 @@ async fn keepers_agree_on_the_clock_key_of_a_slot() {
     lock_once(&knowing, "a", Layout::Redisson).await;
     let keys: Vec<String> = server.query(cmd("KEYS").arg("lockkeeper_clock:*")).await;
     assert_eq!(cluster.slot(&keys[0]).await, cluster.slot("a").await);
-    let mark = put_clock_ahead(server, &keys[0]).await;
+    let high_water_mark = put_clock_ahead(server, &keys[0]).await;
     let unknowing = Keeper::connect(&server.url()).await.unwrap();
-    assert_eq!(lock_once(&unknowing, "a", Layout::Plain).await.get(), mark + 1);
-    assert_eq!(lock_once(&knowing, "a", Layout::Redisson).await.get(), mark + 2);
+    assert_eq!(
+        lock_once(&unknowing, "a", Layout::Plain).await.get(),
+        high_water_mark + 1
+    );
+    assert_eq!(
+        lock_once(&knowing, "a", Layout::Redisson).await.get(),
+        high_water_mark + 2
+    );
 }
 
 /// Neither keeper knows that the server has all keys, and one of them may not even probe.
@@ -121,9 +127,9 @@ async fn keepers_agree_on_the_clock_key_without_a_probe() {
     let confined = Keeper::connect(&url).await.unwrap();
     let names = ["order:1", "order:2"];
     free.multi_mutex(names).lock().await.unwrap().unlock().await.unwrap();
-    let mark = put_clock_ahead(&server, CLOCK_KEY).await;
+    let high_water_mark = put_clock_ahead(&server, CLOCK_KEY).await;
     let guard = confined.multi_mutex(names).lock().await.unwrap();
-    assert!(guard.tokens().all(|(_, token)| token.unwrap().get() > mark));
+    assert!(guard.tokens().all(|(_, token)| token.unwrap().get() > high_water_mark));
 }
 
 #[test(wire)]
@@ -135,9 +141,9 @@ async fn each_prefix_has_its_own_clock_key() {
     };
     let (shop, blog) = (connect("shop:").await, connect("blog:").await);
     lock_once(&blog, "a", Layout::Redisson).await;
-    let mark = put_clock_ahead(&server, &format!("{CLOCK_KEY}blog:")).await;
-    assert!(lock_once(&shop, "a", Layout::Redisson).await.get() < mark);
-    assert!(lock_once(&blog, "a", Layout::Redisson).await.get() > mark);
+    let high_water_mark = put_clock_ahead(&server, &format!("{CLOCK_KEY}blog:")).await;
+    assert!(lock_once(&shop, "a", Layout::Redisson).await.get() < high_water_mark);
+    assert!(lock_once(&blog, "a", Layout::Redisson).await.get() > high_water_mark);
 }
 
 #[test(wire)]

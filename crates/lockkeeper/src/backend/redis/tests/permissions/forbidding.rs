@@ -22,7 +22,8 @@ redis.call('SELECT', ARGV[1])
 for _, key in ipairs(redis.call('KEYS', '*')) do redis.call('COPY', key, key, 'DB', ARGV[2]) end
 redis.call('SELECT', 0)";
 
-/// Returns a line for each key, with its TTL and content. The mark is left out, because a token may go unused.
+/// Returns a line for each key, with its TTL and content. The high-water mark is left out, because a token may go
+/// unused.
 const STATE: &str = "local lines = {}
 for _, key in ipairs(redis.call('KEYS', '*')) do
   local kind, items = redis.call('TYPE', key).ok, {}

@@ -175,7 +175,7 @@ impl HeldBack<'_> {
         match self {
             Self::Model(network, rule) => {
                 rule.release();
-                network.settled().await;
+                network.wait_until_idle().await;
             }
             Self::Real(relay) => relay.release(),
         }

@@ -173,14 +173,14 @@ impl Moves {
 
     /// Writes the clock key as after a step of the server's clock, with or without a block, or with another type.
     pub(super) fn write_clock(&mut self, now: i64) -> Move {
-        let mark = now + [-5_000_000, 2_000, 5_000_000][self.random.usize(0..3)];
+        let high_water_mark = now + [-5_000_000, 2_000, 5_000_000][self.random.usize(0..3)];
         let target = self.target().1;
-        let block = (target.key().to_owned(), mark + self.random.i64(-2..3_000));
+        let block = (target.key().to_owned(), high_water_mark + self.random.i64(-2..3_000));
         let (value, life) = match self.random.u32(0..8) {
             0 => (Foreign::List, Some(1_000)),
             1 => (Foreign::Scores(vec![(String::new(), (1 << 53) - 3)]), Some(1_000)),
             2 => (Foreign::Scores(vec![block]), None),
-            _ => (Foreign::Scores(vec![(String::new(), mark), block]), None),
+            _ => (Foreign::Scores(vec![(String::new(), high_water_mark), block]), None),
         };
         let key = target.clock_key().to_owned();
         Move::Write { key, value, life }

@@ -115,7 +115,7 @@ async fn a_deposed_primary_expires_no_session() {
     let attempts = wait_until("the end of the test", LONG_TIMEOUT, async || {
         reaper.mutex("a").try_lock().await.is_ok()
     });
-    // The first cancelled commit makes the mark visible. That is no reason to delete anything either.
+    // The first cancelled commit makes the session appear as expired. That is no reason to delete anything either.
     let cancels = async {
         for _ in 0..6 {
             cancel_wait(&primary).await;
