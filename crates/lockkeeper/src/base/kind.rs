@@ -45,7 +45,7 @@ pub enum ObjectKind {
 }
 
 impl ObjectKind {
-    /// Whether the server records the holders of this kind of object. Only such objects can be released by force.
+    /// Whether the server stores the holders of this kind of object. Only such objects can be released by force.
     #[must_use]
     pub const fn has_holders(self) -> bool {
         match self {
@@ -60,8 +60,8 @@ impl ObjectKind {
         }
     }
 
-    /// The name used in messages. It is also stored on the server, for example at the start of the record of a
-    /// semaphore on etcd.
+    /// The name used in messages. It is also stored on the server, for example at the start of the text that holds a
+    /// semaphore's total on etcd.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Mutex => "mutex",

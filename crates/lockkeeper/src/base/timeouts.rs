@@ -120,7 +120,7 @@ impl ReplyPace {
         Self(AtomicU64::new(0))
     }
 
-    /// Records how long a request has waited.
+    /// Notes how long a request has waited.
     pub(crate) fn note(&self, waited: Duration) {
         self.0.store(whole_milliseconds(waited), Ordering::Relaxed);
     }

@@ -28,8 +28,8 @@ pub struct Inspection {
     ///
     /// - A fair mutex without waiters, Redisson's fenced lock (`RFencedLock`) and a running job are all reported as a
     ///   mutex. The kind is [`ObjectKind::Job`] only if the name has nothing but a [`mark`](Self::mark).
-    /// - Redis stores both a semaphore and a latch as an integer. When Lockkeeper sets one, it records the kind for a
-    ///   day. A semaphore is also recognized while leased permits are held. Any other integer is an
+    /// - Redis stores both a semaphore and a latch as an integer. When Lockkeeper sets one, it stores the kind in a
+    ///   helper key for a day. A semaphore is also recognized while leased permits are held. Any other integer is an
     ///   [`ObjectKind::Number`].
     pub kind: Option<ObjectKind>,
     /// How Redis stores the lock. `None` on the stores with sessions: etcd, ZooKeeper and PostgreSQL.
@@ -134,7 +134,7 @@ pub struct Holder {
     pub address: Option<IpAddr>,
     /// Whether this holder is the writer of a read-write lock.
     pub writes: bool,
-    /// The holder's process. `None` if the holder uses another library, or its record is missing or unreadable.
+    /// The holder's process. `None` if the holder uses another library, or its process record is missing or unreadable.
     pub process: Option<Process>,
     /// The time since the grant, by the server's clock.
     ///

@@ -41,7 +41,7 @@ pub(crate) struct Acquire {
     ///
     /// The step sets this total first, even if the semaphore then turns out to be busy.
     pub(crate) total_permits: Option<u32>,
-    /// Set if the caller will wait when the object is busy. Some objects then record the waiter on the server.
+    /// Set if the caller will wait when the object is busy. Some objects then store the waiter on the server.
     pub(crate) waiting: Option<Waiting>,
     /// Whether the caller lets other waiters go first.
     ///

@@ -51,9 +51,9 @@ pub(crate) use operation::{
     MARK_LIMIT, NO_MARK, Operation, Outcome, ParticipantState, mark_time,
 };
 pub(crate) use peek::{Occupied, PEEK_BATCH, Peeks, peek_in_batches};
-pub(crate) use process::{ProcessFuture, ProcessList, ProcessRecord, ProcessRequest};
+pub(crate) use process::{KnownProcess, ProcessFuture, ProcessList, ProcessRequest};
 pub(crate) use proof::{RemovalNotice, SessionProof};
-pub(crate) use requests::{InFlightRequests, RenewalRecord};
+pub(crate) use requests::{InFlightRequests, RenewalStatus};
 pub(crate) use signal::{Channel, Notice, RemoteGrant, Seen, SignalChange, SignalTable, Subscription, Topic};
 
 /// A boxed future of an engine call.
@@ -117,7 +117,8 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
     /// Stores the process record of this keeper, or looks up those of others, within `timeout`.
     ///
     /// An inspection uses process records to name the host, program and pid of a holder. An engine that stores those
-    /// with each hold needs no records. It keeps this default, and its inspections set [`Holder::process`] directly.
+    /// with each hold needs no process records. It keeps this default, and its inspections set [`Holder::process`]
+    /// directly.
     fn processes(&self, _request: ProcessRequest, _timeout: Duration) -> ProcessFuture<'_> {
         Box::pin(async { Ok(ProcessList::default()) })
     }

@@ -141,7 +141,7 @@ pub(crate) enum LocalCallers {
     HandOff,
 }
 
-/// How the server records waiting callers.
+/// How the server stores waiting callers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ServerQueue {
     None,
@@ -236,7 +236,7 @@ impl fmt::Display for ObjectSpec {
 pub(crate) struct Support {
     /// Why the engine cannot store the object, and what to use instead. `None` if the object is supported.
     pub(crate) unsupported: Option<&'static str>,
-    /// How this engine records waiters. It replaces the value in the spec.
+    /// How this engine stores waiters. It replaces the value in the spec.
     pub(crate) server_queue: ServerQueue,
     /// Whether the engine can do remote hand-offs, in which a release grants the object to a queued waiter, and informs
     /// that waiter by a [`Notice`](super::Notice). They happen only if the object's `server_queue` uses them too.

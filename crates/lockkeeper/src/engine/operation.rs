@@ -24,7 +24,7 @@ pub(crate) const LATCH_OPENED: i64 = 0;
 /// In a reply to [`Action::AwaitLatch`], this count means that the latch was removed before it opened.
 pub(crate) const LATCH_REMOVED: i64 = -1;
 
-/// In a reply to [`Action::AwaitLatch`], this count means that the latch is gone, and the store has no record of why.
+/// In a reply to [`Action::AwaitLatch`], this count means that the latch is gone, and the store does not know why.
 ///
 /// For example, another library such as Redisson has opened or removed it.
 pub(crate) const LATCH_GONE: i64 = -2;
@@ -170,8 +170,8 @@ pub(crate) enum Outcome {
         time_left: Option<u64>,
         /// The value for `since` in the waiter's next [`Action::AwaitLatch`].
         ///
-        /// A store with sessions gives the version of the latch's record. With `None`, the waiter uses `Answer::stamp`
-        /// instead, which on Redis is the server's time of this step.
+        /// A store with sessions gives the version of the latch's stored state. With `None`, the waiter uses
+        /// `Answer::stamp` instead, which on Redis is the server's time of this step.
         version: Option<u64>,
     },
     /// For a participant of a barrier.
@@ -237,7 +237,7 @@ pub(crate) enum ParticipantState {
     Acting(BarrierSeat),
     /// All participants have arrived, and the action has run.
     Opened(BarrierSeat),
-    /// The round is broken, or no longer on record.
+    /// The round is broken, or the store no longer knows how it ended.
     Broken,
     /// The participant has left with this step, which broke the round.
     Left,

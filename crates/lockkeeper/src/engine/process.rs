@@ -1,7 +1,7 @@
 //! Requests about the processes that use a store, so that an inspection can say who holds a lock.
 //!
 //! Some engines cannot store a description of the process with each hold. There each keeper stores one *process record*
-//! with its host, pid and program. Every owner id contains the id of that record, so a reader can look it up.
+//! with its host, pid and program. Every owner id contains the id of that process record, so a reader can look it up.
 //! `service/processes.rs` sends these requests.
 
 use std::time::Duration;
@@ -15,10 +15,10 @@ use crate::base::random::HashMap;
 /// A request about processes. It affects no object.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ProcessRequest {
-    /// Stores the record of this process, with this TTL.
-    Record(Duration),
-    /// Reads the record of the process with this id. A record can outlive its process, so finding one does not prove
-    /// that the process still runs.
+    /// Stores this keeper's process record, with this TTL.
+    Write(Duration),
+    /// Reads the process record with this id. It can outlive its process, so finding one does not prove that the
+    /// process still runs.
     Read(ProcessId),
     /// Lists the connected processes. The cost grows with the number of all clients.
     ListConnected,
@@ -27,16 +27,16 @@ pub(crate) enum ProcessRequest {
 /// The processes that a request found.
 #[derive(Debug, Default)]
 pub(crate) struct ProcessList {
-    pub(crate) records: HashMap<ProcessId, ProcessRecord>,
+    pub(crate) processes: HashMap<ProcessId, KnownProcess>,
     /// Whether the list has all connected processes.
     ///
-    /// If so, a [listable](ProcessRecord::is_listable) process that is missing from it is not connected.
+    /// If so, a [listable](KnownProcess::is_listable) process that is missing from it is not connected.
     pub(crate) is_complete: bool,
 }
 
 /// What a deployment knows about one process.
 #[derive(Clone, Debug)]
-pub(crate) struct ProcessRecord {
+pub(crate) struct KnownProcess {
     pub(crate) process: Process,
     /// Whether [`ProcessRequest::ListConnected`] can recognise the connections of this process.
     ///
@@ -48,10 +48,10 @@ pub(crate) struct ProcessRecord {
 pub(crate) type ProcessFuture<'a> = BoxFuture<'a, Result<ProcessList, StepError>>;
 
 impl ProcessList {
-    /// The reply to a read that found a record.
+    /// The reply to a read that found a process record.
     pub(crate) fn of(id: ProcessId, process: Process, is_listable: bool) -> Self {
         Self {
-            records: HashMap::from_iter([(id, ProcessRecord { process, is_listable })]),
+            processes: HashMap::from_iter([(id, KnownProcess { process, is_listable })]),
             is_complete: false,
         }
     }
@@ -61,7 +61,7 @@ impl ProcessList {
         let is_complete = |list: &Option<Self>| list.as_ref().is_some_and(|list| list.is_complete);
         Self {
             is_complete: !lists.is_empty() && lists.iter().all(is_complete),
-            records: lists.into_iter().flatten().flat_map(|list| list.records).collect(),
+            processes: lists.into_iter().flatten().flat_map(|list| list.processes).collect(),
         }
     }
 }

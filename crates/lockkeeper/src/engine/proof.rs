@@ -13,10 +13,10 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::time::Duration;
 
-use super::RenewalRecord;
+use super::RenewalStatus;
 use crate::base::clock::Moment;
 
-/// Records until when the servers are certain to keep a session. No hold in that session has a later deadline.
+/// The time until which the servers are certain to keep a session. No hold in that session has a later deadline.
 ///
 /// That time is `since` plus `timeout`. For example, with a timeout of 30 s, a confirmed heartbeat that was sent at
 /// 12:00:00 proves the session until 12:00:30, however late its reply arrived.
@@ -33,7 +33,7 @@ pub(crate) struct SessionProof {
     /// [`abandon`](Self::abandon)).
     is_abandoned: AtomicBool,
     /// Why the heartbeats are failing, if they are.
-    pub(crate) heartbeats: RenewalRecord,
+    pub(crate) heartbeats: RenewalStatus,
 }
 
 impl SessionProof {
@@ -43,7 +43,7 @@ impl SessionProof {
             since: AtomicU64::new(since.as_nanos()),
             is_gone: AtomicBool::new(false),
             is_abandoned: AtomicBool::new(false),
-            heartbeats: RenewalRecord::default(),
+            heartbeats: RenewalStatus::default(),
         }
     }
 
@@ -52,7 +52,7 @@ impl SessionProof {
         Moment::from_nanos(self.since.load(Ordering::Acquire))
     }
 
-    /// Records that a request which was sent at `sent`, such as a heartbeat, has restarted the session's timeout.
+    /// Notes that a request which was sent at `sent`, such as a heartbeat, has restarted the session's timeout.
     pub(crate) fn confirm(&self, sent: Moment) {
         if !self.is_abandoned.load(Ordering::Acquire) {
             self.since.fetch_max(sent.as_nanos(), Ordering::AcqRel);
@@ -71,7 +71,7 @@ impl SessionProof {
         self.is_abandoned.store(true, Ordering::Release);
     }
 
-    /// Records that the servers no longer have the session.
+    /// Notes that the servers no longer have the session.
     pub(crate) fn mark_gone(&self) {
         self.is_gone.store(true, Ordering::Release);
     }

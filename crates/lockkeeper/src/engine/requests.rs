@@ -1,4 +1,4 @@
-//! Records which requests of an owner id are unanswered, to decide when its release is final.
+//! Tracks which requests of an owner id are unanswered, to decide when its release is final.
 //!
 //! A request that was sent cannot be recalled. Suppose that an acquire times out, and the client sends a release to
 //! clean up. The acquire may only be delayed, run after that release, and create a lock that no caller uses. So the
@@ -7,8 +7,8 @@
 //! For that purpose a request can have a *use-by*, after which the server no longer runs it. On Redis, a use-by is a
 //! time on the server's clock. On Kubernetes, it is a version of the Lease.
 //!
-//! The engines record each request in [`InFlightRequests`] before they send it. `service/wait_queue/revocation.rs`
-//! reads that record. [`RenewalRecord`], at the end of this file, serves only error messages.
+//! The engines note each request in [`InFlightRequests`] before they send it. `service/wait_queue/revocation.rs` reads
+//! from there which requests may still run. [`RenewalStatus`], at the end of this file, serves only error messages.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex};
@@ -68,7 +68,7 @@ impl InFlightRequests {
         }
     }
 
-    /// Records a request that is about to be sent, and that has no use-by.
+    /// Notes a request that is about to be sent, and that has no use-by.
     ///
     /// Call [`InFlightRequest::answered`] when its reply arrives. Otherwise it counts as a request that may still run.
     pub(crate) fn sending(&self, now: Moment) -> InFlightRequest<'_> {
@@ -88,13 +88,13 @@ impl InFlightRequests {
 
     /// Like [`sending_until`](Self::sending_until), for an acquire. Fails if the owner id is [retired](Self::retire).
     ///
-    /// Another thread may retire the id at the same time. This call records the request and then checks the flag, while
+    /// Another thread may retire the id at the same time. This call notes the request and then checks the flag, while
     /// that thread sets the flag and then looks for requests. So either that thread sees the request, or this call
     /// fails. In the opposite order, both could miss each other.
     pub(crate) fn acquiring(&self, now: Moment, last: u64) -> Result<InFlightRequest<'_>, StepError> {
         let request = self.sending_until(now, last);
         if self.is_retired.load(Ordering::SeqCst) {
-            // The request will not be sent, so record it as ended without effect.
+            // The request will not be sent, so it counts as ended without effect.
             request.ended_with_error(Effect::None);
             return Err(StepError::none(Cause::Revoked));
         }
@@ -120,7 +120,7 @@ impl InFlightRequests {
         }
     }
 
-    /// Records a grant that the client cannot use, such as one that too few replicas confirmed.
+    /// Notes a grant that the client cannot use, such as one that too few replicas confirmed.
     ///
     /// The owner id must then be revoked.
     pub(crate) fn undo(&self) {
@@ -170,7 +170,7 @@ impl InFlightRequests {
     }
 }
 
-/// One request in flight. If it is dropped before its reply is recorded, it counts as unanswered for good.
+/// One request in flight. If it is dropped before a reply or an error has been noted, it counts as unanswered for good.
 #[derive(Debug)]
 #[must_use = "a dropped request counts as never answered"]
 pub(crate) struct InFlightRequest<'a> {
@@ -179,13 +179,13 @@ pub(crate) struct InFlightRequest<'a> {
 }
 
 impl InFlightRequest<'_> {
-    /// Records the reply. The request can have no further effect.
+    /// Notes the reply. The request can have no further effect.
     pub(crate) fn answered(mut self) {
         self.answered = true;
         self.requests.touched.store(true, Ordering::Release);
     }
 
-    /// Records that the request ended with an error, and cannot run later. `effect` says if it may have changed
+    /// Notes that the request ended with an error, and cannot run later. `effect` says if it may have changed
     /// something.
     pub(crate) fn ended_with_error(mut self, effect: Effect) {
         match effect {
@@ -210,9 +210,9 @@ impl Drop for InFlightRequest<'_> {
 /// It stores when the first renewal since the last successful one was sent, and the errors since then.
 /// `StepError::follow_with` merges those errors into one.
 #[derive(Debug, Default)]
-pub(crate) struct RenewalRecord(Mutex<Option<(Moment, Option<StepError>)>>);
+pub(crate) struct RenewalStatus(Mutex<Option<(Moment, Option<StepError>)>>);
 
-impl RenewalRecord {
+impl RenewalStatus {
     pub(crate) fn sending(&self, now: Moment) {
         lock(&self.0).get_or_insert((now, None));
     }
@@ -227,8 +227,8 @@ impl RenewalRecord {
         }
     }
 
-    /// Why the renewals are failing, or `None` if the last one has succeeded. If no error has been recorded yet, the
-    /// cause is the missing reply.
+    /// Why the renewals are failing, or `None` if the last one has succeeded. If no renewal has returned an error yet,
+    /// the cause is the missing reply.
     pub(crate) fn failure(&self, now: Moment) -> Option<StepError> {
         let (since, last) = lock(&self.0).clone()?;
         Some(last.unwrap_or_else(|| StepError::possible(Cause::NoReply("reply".to_owned(), now.since(since)))))

@@ -126,7 +126,7 @@ impl Channel {
         self.zeros.load(Ordering::Acquire)
     }
 
-    /// Records a message and wakes all waiters. `None` is a message that is not a number.
+    /// Notes a message and wakes all waiters. `None` is a message that is not a number.
     pub(crate) fn message(&self, message: Option<i64>) {
         self.note_message(message);
         self.signal();
@@ -140,7 +140,7 @@ impl Channel {
         self.messages.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Records the start of a yield. It wakes only the waiters without a queue entry, for which the lock was left free.
+    /// Notes the start of a yield. It wakes only the waiters without a queue entry, for which the lock was left free.
     pub(crate) fn outside_turn(&self) {
         // It counts as a release, which is the message 0. Unlike `signal`, this leaves `for_queue` unchanged.
         self.note_message(Some(0));

@@ -87,7 +87,7 @@ pub(super) fn found_kind(found: ObjectKind, wanted: ObjectKind) -> String {
 ///
 /// That key may be a lock that another library holds. So the advice for a lock is about sharing the key. A caller that
 /// moved to a different name would no longer exclude that library's holders. A job is the exception: there the wrong
-/// data is in the helper key that records its last successful period, the *mark*.
+/// data is in the helper key that stores its last successful period, the *mark*.
 pub(super) fn kind_advice(found: ObjectKind, wanted: ObjectKind) -> &'static str {
     match (found, wanted) {
         (_, ObjectKind::Job) => {

@@ -12,7 +12,7 @@ pub enum LossReason {
     /// The deadline passed because renewals failed. The error is that of the last failed renewal.
     #[error("its renewal failed: {0}")]
     RenewalFailed(Box<Error>),
-    /// The server has no record of the hold: it expired, it was released by force, or the server lost its data.
+    /// The server no longer has the hold: it expired, it was released by force, or the server lost its data.
     #[error("the server has no record of it")]
     GoneOnServer,
     /// The hold reached its [maximum hold time](crate::Mutex::max_hold).

@@ -234,7 +234,7 @@ pub enum Error {
 
     /// The work of a [`Job`](crate::Job) has succeeded, but the server did not confirm its mark while the lock lasted.
     ///
-    /// The mark is the stored record of that success. Another call may therefore run the job again in the same period.
+    /// Other calls learn of that success only from the mark. So one of them may run the job again in the same period.
     #[error("the job \"{name}\" has finished, but may run again, because its success could not be recorded: {detail}")]
     #[non_exhaustive]
     Unrecorded {
@@ -303,7 +303,7 @@ impl Error {
         }
     }
 
-    /// Records whether a busy object is a semaphore whose number of permits is not set.
+    /// Sets whether a busy object is a semaphore whose number of permits is not set.
     pub(crate) const fn with_unset(mut self, value: bool) -> Self {
         if let Self::Busy { is_unset, .. } | Self::TimedOut { is_unset, .. } = &mut self {
             *is_unset = value;

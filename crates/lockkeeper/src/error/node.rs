@@ -29,7 +29,7 @@ pub enum NodeOutcome {
     Done,
     /// Another owner holds the lock on this node.
     Busy,
-    /// The node has no record of the hold.
+    /// The node does not have the hold.
     NotThere,
     /// The node had not replied yet when the other nodes decided the outcome.
     Pending,

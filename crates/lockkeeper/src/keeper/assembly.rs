@@ -74,7 +74,7 @@ impl Keeper {
     pub(crate) fn connected(self) -> BoxFuture<'static, Result<Self, Error>> {
         Box::pin(async move {
             self.core.engine.ready().await?;
-            self.core.record_process().await;
+            self.core.start_process_record().await;
             Ok(self)
         })
     }

@@ -139,10 +139,10 @@ impl KeeperBuilder {
 
     /// Sets whether the keeper stores its host, pid and program name on the server. The default is `true`.
     ///
-    /// The [record](crate::guide::observing#who-holds-it) lets other clients name this process as a holder, even after
-    /// a crash. Turn it off in tools that only inspect.
+    /// This [process record](crate::guide::observing#who-holds-it) lets other clients name this process as a holder,
+    /// even after a crash. Turn it off in tools that only inspect.
     pub const fn record_process(mut self, record: bool) -> Self {
-        self.settings.records_process = record;
+        self.settings.writes_process_record = record;
         self
     }
 

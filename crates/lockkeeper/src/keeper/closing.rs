@@ -3,9 +3,9 @@
 //! Closing has four phases, and each starts when the one before it is done:
 //!
 //! 1. Reject new calls.
-//! 2. Wait for finished jobs to write their *marks*, which record that they have run.
+//! 2. Wait for finished jobs to write their *marks*, which show that they have run.
 //! 3. Release all holds, and leave all queues and barriers.
-//! 4. End the sessions, or remove the record that names this process.
+//! 4. End the sessions, or remove the keeper's process record.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -113,8 +113,8 @@ impl Keeper {
             // releases. If the caller is cancelled during the wait, the releases start at once.
             let if_cancelled = OnDrop::new(|| drop(ClosingQueue::close_all(core)));
             let half_time = core.clock_now().plus(timeout / 2);
-            // `recordings` counts the tasks that write a job's mark.
-            core.timeout_at(half_time, core.recordings.wait_until_idle()).await;
+            // `mark_writes` counts the tasks that write a job's mark.
+            core.timeout_at(half_time, core.mark_writes.wait_until_idle()).await;
             if_cancelled.disarm();
             // Fail all waiters, and start to release all holds.
             let mut closing = ClosingQueue::close_all(core);

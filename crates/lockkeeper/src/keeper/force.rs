@@ -33,7 +33,7 @@ impl Keeper {
     /// an arbitrary string without an expiry. If that key is a hand-written lock, release it with
     /// [`force_unlock_holder`](Self::force_unlock_holder).
     ///
-    /// A job's [mark](Inspection::mark) records its last successful period. If the name has such a mark and no holder,
+    /// A job's [mark](Inspection::mark) stores its last successful period. If the name has such a mark and no holder,
     /// the call clears the mark and returns `true`. The job then runs again at its next call.
     ///
     /// A holder [notices later](crate::guide::observing#releasing-by-force), at its deadline at the latest. Until then

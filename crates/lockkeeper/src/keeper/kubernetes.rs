@@ -24,7 +24,7 @@ impl KeeperBuilder {
         let engine = KubernetesEngine::new(
             Arc::new(HttpTransport::new(config.clone())),
             &config,
-            self.settings.records_process,
+            self.settings.writes_process_record,
             clock,
             executor.handle().clone(),
         );

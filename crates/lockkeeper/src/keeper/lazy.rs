@@ -48,7 +48,7 @@ impl KeeperBuilder {
             connect_in_background(&core).await;
             if let Some(core) = core.upgrade() {
                 // Store the process record, with which inspections name this process as a holder.
-                core.record_process().await;
+                core.start_process_record().await;
             }
         });
         Ok(keeper)

@@ -35,7 +35,7 @@ impl KeeperBuilder {
 
     /// Whether the keeper stores a process record, as set with [`record_process`](Self::record_process).
     #[cfg(any(feature = "etcd", feature = "kubernetes"))]
-    pub(crate) const fn records_process(&self) -> bool {
-        self.settings.records_process
+    pub(crate) const fn writes_process_record(&self) -> bool {
+        self.settings.writes_process_record
     }
 }

@@ -116,8 +116,8 @@ macro_rules! hold_methods {
             /// nothing and the result is [`Unlocked::Ended`].
             ///
             /// # Errors
-            /// - [`Error::Lost`] if the hold was already lost, or if the server has no record of it after a forced
-            ///   unlock or a data loss.
+            /// - [`Error::Lost`] if the hold was already lost, or if the server no longer has it after a forced unlock
+            ///   or a data loss.
             /// - [`Error::OutcomeUnknown`] if the server did not reply while the hold lasted. The release is retried in
             ///   the background until it is confirmed or the lease expires.
             ///

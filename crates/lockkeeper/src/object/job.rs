@@ -1,9 +1,8 @@
 //! The handle of a scheduled job, and the steps before and after its work.
 //!
 //! [`JobCall`] reads the job's mark and acquires its lock, and so decides whether a call runs the job. This module then
-//! runs the work with `work.rs`, as a mutex does. The only difference is that the run is *recorded*, which means that
-//! the mark is written. That happens after successful work and before the release, or with `at_most_once` before the
-//! work.
+//! runs the work with `work.rs`, as a mutex does. The only difference is that a job also writes its mark. That happens
+//! after successful work and before the release, or with `at_most_once` before the work.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -44,8 +43,8 @@ use crate::service::wait_queue::GuardInner;
 /// - **A call skips only if the run of its period, or of a later one, has succeeded**, unless the job uses
 ///   `at_most_once`. If the running replica fails, panics, is cancelled, loses the lock or dies, a waiting one runs the
 ///   job.
-/// - **A recorded run is not repeated** while its mark lasts. The mark expires three periods after it was written, or
-///   after ten minutes if that is longer. It survives the same restarts and failovers as a grant does.
+/// - **A run whose mark was written is not repeated** while that mark lasts. The mark expires three periods after it
+///   was written, or after ten minutes if that is longer. It survives the same restarts and failovers as a grant does.
 ///
 /// So a run that was cut short starts again, and work that always fails runs once on every replica. For work that must
 /// not start twice, use [`at_most_once`](Self::at_most_once).
@@ -125,7 +124,7 @@ impl Job {
         self
     }
 
-    /// Records the run before the work instead of after it, for work that must not start twice.
+    /// Writes the job's mark before the work instead of after it, for work that must not start twice.
     ///
     /// A skipped call then only means that a run has started, not that it has succeeded. The mark is never taken back.
     /// So if the work fails, or the call ends between the write of the mark and the work, the period has no complete
@@ -160,7 +159,7 @@ impl Job {
         self
     }
 
-    /// Runs `work` under the job's lock, as [`Mutex::run`] does, unless the period's run is already recorded.
+    /// Runs `work` under the job's lock, as [`Mutex::run`] does, unless the job's mark has already reached this period.
     ///
     /// Returns the work's value, or `None` if the call has skipped the work. The run has succeeded if the work returns
     /// `Ok` before the lock is lost.
@@ -196,7 +195,7 @@ impl Job {
     /// If the work panics, the lock is released and the panic continues in the caller.
     ///
     /// # Cancelling
-    /// Work that has started runs to its end. Its success is recorded, and its result is dropped.
+    /// Work that has started runs to its end. If it succeeds, the mark is written. Its result is dropped.
     pub async fn carry<T, E, F>(&self, work: impl FnOnce(HoldHandle) -> F) -> Result<Option<T>, E>
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
@@ -225,10 +224,10 @@ impl Job {
             let run = StartedJob {
                 guard,
                 call,
-                is_recorded: self.is_at_most_once,
+                is_mark_written: self.is_at_most_once,
             };
             if self.is_at_most_once {
-                run.record().await?;
+                run.write_mark().await?;
             }
             // The lock may have been lost while the mark was read or written. Another replica may then have found the
             // old mark and started the work, so this call must not start it too.
@@ -244,7 +243,7 @@ struct StartedJob {
     call: JobCall,
     /// Whether the mark is written before the work, as with `at_most_once`. Nothing is then left to write after the
     /// work.
-    is_recorded: bool,
+    is_mark_written: bool,
 }
 
 impl StartedJob {
@@ -253,18 +252,18 @@ impl StartedJob {
     }
 
     /// Writes the mark. Gives up when the lock is lost.
-    async fn record(&self) -> Result<(), Error> {
+    async fn write_mark(&self) -> Result<(), Error> {
         tokio::select! {
             biased;
             reason = self.handle().lost() => Err(self.guard.lost_error(reason)),
-            recorded = self.call.record(&self.guard) => recorded,
+            written = self.call.write_mark(&self.guard) => written,
         }
     }
 
     /// Writes the mark of work that has succeeded, and then releases the lock.
-    async fn record_and_release(self) -> Result<(), Error> {
+    async fn write_mark_and_release(self) -> Result<(), Error> {
         let name = self.guard.hold.target().name.clone();
-        let recorded = self.record().await.map_err(|error| {
+        let written = self.write_mark().await.map_err(|error| {
             tracing::warn!(%name, %error, "a job has finished, but may run again, because its mark was not written");
             Error::Unrecorded {
                 name: name.to_string(),
@@ -273,7 +272,7 @@ impl StartedJob {
         });
         // Release the lock even if the mark was not written.
         let (is_ok, lost) = (true, None);
-        recorded.and(self.guard.finish(is_ok, lost).await)
+        written.and(self.guard.finish(is_ok, lost).await)
     }
 }
 
@@ -286,9 +285,9 @@ impl WorkHold for StartedJob {
 
     #[inline]
     fn finish(self, is_ok: bool, lost: Option<Error>) -> impl Future<Output = Result<(), Error>> + Send {
-        // `is_ok` says whether the work returned `Ok`, and `lost` is set if the lock was lost during the work. If there
-        // is no success left to record, only release the lock.
-        if !is_ok || lost.is_some() || self.is_recorded {
+        // `is_ok` says whether the work returned `Ok`, and `lost` is set if the lock was lost during the work. If the
+        // run has failed, or its mark is already written, only release the lock.
+        if !is_ok || lost.is_some() || self.is_mark_written {
             return self.guard.finish(is_ok, lost).boxed();
         }
         // The work has succeeded, so write the mark and release the lock in a background task. If that ran in the
@@ -298,8 +297,8 @@ impl WorkHold for StartedJob {
         // The caller gets the error `shut_down` if the runtime shuts down, and drops that task.
         let shut_down = self.guard.lost_error(LossReason::KeeperClosed);
         let (core, (caller, finished)) = (Arc::clone(self.guard.core()), oneshot::channel());
-        core.spawn_recording(
-            self.record_and_release()
+        core.spawn_mark_write(
+            self.write_mark_and_release()
                 .map(|result| drop(caller.send(result)))
                 .boxed(),
         );

@@ -224,7 +224,7 @@ impl CountDownLatch {
         })
     }
 
-    /// Infers from the pub/sub messages how a latch has ended, if it is gone and the server has no record of why.
+    /// Infers from the pub/sub messages how a latch has ended, if it is gone and the server does not know why.
     ///
     /// That happens if another library, such as Redisson, has ended it. The message `0` means that the latch opened. It
     /// may still be on its way, so this waits briefly for it. The message `1` is sent both for a removal and when the

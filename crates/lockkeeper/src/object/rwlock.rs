@@ -275,7 +275,7 @@ impl RwLockWriteGuard {
     /// # Errors
     /// The write guard is consumed in every case.
     ///
-    /// - [`Error::Lost`] if the hold is lost, or the server has no record of it.
+    /// - [`Error::Lost`] if the hold is lost, or the server no longer has it.
     /// - [`Error::Invalid`] if re-entrant guards share the hold. They keep the write lock.
     /// - [`Error::Unreachable`] or [`Error::Refused`] if the downgrade was not confirmed. Whichever lock is held is
     ///   then released in the background.

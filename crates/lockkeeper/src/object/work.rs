@@ -25,7 +25,7 @@ use crate::service::wait_queue::GuardInner;
 
 /// The holds under which work runs, and the way to release them afterwards.
 ///
-/// A guard simply releases its holds. A job first writes its mark, to record a successful run (`job.rs`).
+/// A guard simply releases its holds. After a successful run, a job first writes its mark (`job.rs`).
 pub(super) trait WorkHold: Sized + Send + Sync + 'static {
     type Holds: Holds;
 
@@ -85,7 +85,7 @@ where
 /// Chooses the result for the caller.
 ///
 /// `result` is that of the work, or `None` if the work was cancelled. `held` is an error if the hold was lost, or a
-/// job's run was not recorded. If both are errors, the caller gets the work's own.
+/// job's mark was not written. If both are errors, the caller gets the work's own.
 fn outcome<T, E: From<Error>>(result: Option<Result<T, E>>, held: Result<(), Error>) -> Result<T, E> {
     let value = result.transpose()?;
     held?;

@@ -24,7 +24,7 @@ use super::meters::{Counted, Meters};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::owner::Owner;
 use crate::base::timeouts::{RETRY_WINDOW, ReplyPace};
-use crate::engine::{Release, Renew, RenewalRecord, Target};
+use crate::engine::{Release, Renew, RenewalStatus, Target};
 use crate::error::LossReason;
 
 /// The state of a hold, judged by the local clock without a request.
@@ -77,7 +77,7 @@ pub(crate) struct Hold {
     /// When the next renewal is due. The renewal schedule is sorted by this time, and uses it to find the hold.
     pub(super) renewal_due: AtomicMoment,
     /// Why the renewals are failing, so that the report of a loss can name the cause.
-    pub(super) renewals: RenewalRecord,
+    pub(super) renewals: RenewalStatus,
     /// The keeper's metrics, which count a loss.
     pub(super) meters: Arc<Meters>,
     /// Detects a forked child, which inherits the memory, but not the lock.
@@ -116,7 +116,7 @@ impl Hold {
             is_picked_up: AtomicBool::new(true),
             is_converting: AtomicBool::new(false),
             renewal_due: AtomicMoment::default(),
-            renewals: RenewalRecord::default(),
+            renewals: RenewalStatus::default(),
             meters,
             fork: forkguard::new(),
             deadline: AtomicMoment::new(since.plus(grant.trusted).min(max_deadline)),
@@ -263,7 +263,7 @@ impl Hold {
         }
     }
 
-    /// Records a confirmed renewal that was sent at `sent`, and on which the holder may rely for `trusted`.
+    /// Notes a confirmed renewal that was sent at `sent`, and on which the holder may rely for `trusted`.
     ///
     /// The deadline never moves back. A lost hold stays lost, because its holder may already have been told.
     pub(crate) fn confirm(&self, sent: Moment, trusted: Duration, now: Moment) {
@@ -324,7 +324,7 @@ impl Hold {
             .timeout(response_timeout, self.spec().terms.lease.duration())
     }
 
-    /// Builds the step that renews this hold for `lease_ms`, and records that lease as requested.
+    /// Builds the step that renews this hold for `lease_ms`, and remembers the longest lease requested so far.
     pub(crate) fn renew_step(&self, lease_ms: u64) -> Renew {
         self.longest_lease_ms.fetch_max(lease_ms, Ordering::AcqRel);
         Renew {

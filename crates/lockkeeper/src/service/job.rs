@@ -4,9 +4,8 @@
 //! mutex stores the start of the latest period whose run has succeeded. A call runs the job if it holds the mutex, and
 //! the mark has not reached the call's period. `object/job.rs` has the public API, and runs the work.
 //!
-//! A run is *recorded* once the mark has reached its period. The mark is written before the mutex is released, and the
-//! next holder reads it after its own grant. So a recorded run never happens twice. If a run ends without being
-//! recorded, the next holder runs the job.
+//! The mark is written before the mutex is released, and the next holder reads it after its own grant. So a run whose
+//! mark was written never happens twice. If a run ends without writing the mark, the next holder runs the job.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -105,8 +104,8 @@ impl JobCall {
         }
     }
 
-    /// Acquires the job's lock. Returns `None` if the period's run is already recorded, and the caller should skip the
-    /// job.
+    /// Acquires the job's lock. Returns `None` if the mark has already reached the call's period, and the caller should
+    /// skip the job.
     pub(crate) async fn acquire(&self, request: &Request) -> Result<Option<Arc<GuardInner>>, Error> {
         let core = self.core();
         // A retry deadline says when failed requests are not retried any more. Each read of the mark and the acquire
@@ -122,7 +121,7 @@ impl JobCall {
         };
         // Read the mark before locking (`false`: without the lock). Otherwise a late caller would wait for the lock,
         // perhaps behind the run of the next period.
-        if self.is_recorded(false, retry_deadline()).await? {
+        if self.is_period_done(false, retry_deadline()).await? {
             return Ok(None);
         }
         let locked = tokio::select! {
@@ -131,15 +130,20 @@ impl JobCall {
             busy = self.stays_busy(), if request.wait_timeout == WaitTimeout::Unlimited => Err(busy),
         };
         match locked {
-            // This read decides (`true`: under the lock). If the run is recorded, dropping the guard releases the lock.
-            Ok(guard) => Ok((!self.is_recorded(true, retry_deadline()).await?).then_some(guard)),
-            // The lock is busy, but its holder need not be running this period's job. That run may have been recorded
-            // since the first read. So read the mark once more, to skip the job in that case instead of failing.
+            // This read decides (`true`: under the lock). If the job is to be skipped, dropping the guard releases the
+            // lock.
+            Ok(guard) => Ok((!self.is_period_done(true, retry_deadline()).await?).then_some(guard)),
+            // The lock is busy, but its holder need not be running this period's job. That run may have written its
+            // mark since the first read. So read the mark once more, to skip the job in that case instead of failing.
             //
             // Only a call without a wait timeout (`Moment::MAX`) does this. Any other has used up its time.
             Err(busy) if busy.is_busy() && deadline == Moment::MAX => {
-                let is_recorded = self.is_recorded(false, retry_deadline()).await;
-                if is_recorded == Ok(true) { Ok(None) } else { Err(busy) }
+                let is_period_done = self.is_period_done(false, retry_deadline()).await;
+                if is_period_done == Ok(true) {
+                    Ok(None)
+                } else {
+                    Err(busy)
+                }
             }
             Err(error) => Err(error),
         }
@@ -163,7 +167,8 @@ impl JobCall {
             if error.is_busy() {
                 let waited = core.now().since(started);
                 // The acquire is about to be cancelled, so count the failed call in the metrics here.
-                self.queue.record(WaitTimeout::Within(self.period), waited, Err(&error));
+                self.queue
+                    .report_call(WaitTimeout::Within(self.period), waited, Err(&error));
                 return error;
             }
             core.sleep_until(core.now().plus(MIN_POLL_PAUSE)).await;
@@ -173,7 +178,7 @@ impl JobCall {
     /// Reads whether the mark has reached the call's period.
     ///
     /// With `holds_lock`, the result decides whether the job runs, so the engine must not return a stale mark.
-    async fn is_recorded(&self, holds_lock: bool, retry_deadline: RetryDeadline) -> Result<bool, Error> {
+    async fn is_period_done(&self, holds_lock: bool, retry_deadline: RetryDeadline) -> Result<bool, Error> {
         const DOING: &str = "reading the mark of";
         let core = self.core();
         let read = Operation::new(&self.mark, Action::ReadMark { holds_lock }, &core.owners.next());
@@ -192,7 +197,7 @@ impl JobCall {
     /// The retries end after one lease, or at the hold's current deadline if that is later. The caller also cancels
     /// this future if the hold is lost. But that alone might never happen, because a server may accept renewals and
     /// still refuse to write the mark.
-    pub(crate) async fn record(&self, guard: &GuardInner) -> Result<(), Error> {
+    pub(crate) async fn write_mark(&self, guard: &GuardInner) -> Result<(), Error> {
         let (core, hold, now) = (self.core(), &guard.hold, self.core().now());
         let action = Action::RaiseMark {
             start: self.start,
@@ -218,11 +223,11 @@ impl JobCall {
 }
 
 impl Core {
-    /// Starts the task that records a successful run and then releases the lock.
+    /// Starts the task that writes the mark of a successful run and then releases the lock.
     ///
     /// Closing the keeper waits for this task, and so does the exit of the process.
-    pub(crate) fn spawn_recording(&self, task: BoxFuture<'static, ()>) {
-        let pending = (self.recordings.begin(), self.flush.begin());
+    pub(crate) fn spawn_mark_write(&self, task: BoxFuture<'static, ()>) {
+        let pending = (self.mark_writes.begin(), self.flush.begin());
         self.executor.spawn_short(Box::pin(async move {
             task.await;
             drop(pending);

@@ -104,7 +104,7 @@ impl Meters {
         }
     }
 
-    /// The handles to record with. A newly installed recorder first receives the totals so far.
+    /// The handles of the current recorder. A newly installed recorder first receives the totals so far.
     pub(super) fn handles(&self) -> &MetricHandles {
         if let Some(later) = self.later.get() {
             return later;

@@ -46,7 +46,7 @@ use self::holder_lookup::HolderLookup;
 use self::in_flight::{InFlightReleases, TaskCount};
 use self::meters::Meters;
 use self::parking::ParkedThread;
-use self::processes::{OwnRecord, ProcessCache};
+use self::processes::{ProcessCache, ProcessRecordTask};
 use self::renewal::Renewal;
 use self::sets::Searches;
 use self::traffic::TrafficTable;
@@ -81,8 +81,8 @@ pub(crate) struct Core {
     pub(crate) barrier_waits: Arc<TaskCount>,
     /// Delays the exit of the process until the background releases are answered.
     pub(crate) flush: Arc<Flush>,
-    /// This keeper's process record on the server.
-    pub(crate) own_record: Arc<OwnRecord>,
+    /// Controls the task that writes this keeper's process record.
+    pub(crate) process_record_task: Arc<ProcessRecordTask>,
     /// The process records of other keepers that were read from the server.
     process_cache: Mutex<ProcessCache>,
     /// The background lookups that find out who holds a lock, so that a timeout error can name the holder.
@@ -94,8 +94,8 @@ pub(crate) struct Core {
     /// The tasks that run the user's work under a lock for the public `carry` methods. Such a task finishes the work
     /// even if its caller is cancelled.
     pub(crate) carried: Arc<TaskCount>,
-    /// The tasks that record the success of a job, and then release its lock.
-    pub(crate) recordings: Arc<TaskCount>,
+    /// The tasks that write a job's mark, and then release its lock.
+    pub(crate) mark_writes: Arc<TaskCount>,
     time: Arc<dyn Timebase>,
     /// The releases in flight. A new acquire of the same name waits for them, or it could find the old hold still
     /// there.
@@ -181,7 +181,7 @@ pub(crate) struct Settings {
     /// signal, so only a retry finds it free.
     pub(crate) recheck_plain: Duration,
     /// Whether the keeper writes its process record.
-    pub(crate) records_process: bool,
+    pub(crate) writes_process_record: bool,
     /// How long after the holder's TTL has run out a waiter retries. Redis keeps a key through its last millisecond, so
     /// a retry exactly at that time would still find the lock busy.
     pub(crate) expiry_delay_ms: u64,
@@ -248,7 +248,7 @@ impl Default for Settings {
             recheck: Duration::from_secs(30),
             recheck_unsubscribed: Duration::from_secs(1),
             recheck_plain: Duration::from_millis(100),
-            records_process: true,
+            writes_process_record: true,
             expiry_delay_ms: 1,
         }
     }
@@ -290,13 +290,13 @@ impl Core {
             queues: QueueRegistry::default(),
             revocations: Arc::default(),
             barrier_waits: Arc::default(),
-            own_record: Arc::default(),
+            process_record_task: Arc::default(),
             process_cache: Mutex::default(),
             holder_lookups: Mutex::default(),
             last_failure: Mutex::default(),
             searches: Searches::default(),
             carried: Arc::default(),
-            recordings: Arc::default(),
+            mark_writes: Arc::default(),
             time,
             releases: Arc::default(),
             traffic,

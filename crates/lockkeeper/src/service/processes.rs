@@ -1,7 +1,7 @@
 //! Stores the description of this process on the server, and looks up those of holders and waiters.
 //!
 //! An owner id alone does not tell an operator who holds a lock. So each keeper writes a *process record* with its
-//! host, pid and program, under an id that all its owner ids contain. Inspections and timeout errors read these
+//! host, pid and program, under an id that all its owner ids contain. Inspections and timeout errors read these process
 //! records.
 //!
 //! All of this is best effort. A failed request leaves a holder without a description, and never fails a call.
@@ -21,46 +21,48 @@ use crate::base::random::{HashMap, HashSet};
 use crate::base::task;
 use crate::base::task::join_all;
 use crate::base::timeouts::NO_REPLY_AFTER;
-use crate::engine::{Holder, ProcessList, ProcessRecord, ProcessRequest};
+use crate::engine::{Holder, KnownProcess, ProcessList, ProcessRequest};
 
-/// How often the record is written again. That also restores it after a data loss.
-const RECORD_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the process record is written again. That also restores it after a data loss.
+const PROCESS_RECORD_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The pause after a transient failure to write the record.
-const RECORD_RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// The pause after a transient failure to write the process record.
+const PROCESS_RECORD_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// The shortest lease that the record's TTL covers: one hour.
+/// The shortest lease that the process record's TTL covers: one hour.
 ///
-/// The record *covers* a lease if it outlives that lease, so that a crashed holder can be named for as long as its lock
-/// exists. A lease that is not yet covered causes an extra write of the record, with a longer TTL. This minimum makes
-/// such writes rare.
+/// The process record *covers* a lease if it outlives that lease, so that a crashed holder can be named for as long as
+/// its lock exists. A lease that is not yet covered causes an extra write, with a longer TTL. This minimum makes such
+/// writes rare.
 const MIN_COVERED_LEASE_MS: u64 = 60 * 60 * 1_000;
 
-/// The longest lease that the record's TTL covers: 30 days.
+/// The longest lease that the process record's TTL covers: 30 days.
 const MAX_COVERED_LEASE_MS: u64 = 30 * 24 * MIN_COVERED_LEASE_MS;
 
-/// How long the record outlives the longest lease that this keeper has used.
-const RECORD_EXTRA_TTL: Duration = Duration::from_secs(10 * 60);
+/// How long the process record outlives the longest lease that this keeper has used.
+const PROCESS_RECORD_EXTRA_TTL: Duration = Duration::from_secs(10 * 60);
 
 /// How long replies about other processes are reused.
 const CACHE_TTL: Duration = Duration::from_secs(2);
 
-/// The most records that one call of `describe` reads. Any further holders or waiters stay without a description.
-const MAX_RECORD_READS: usize = 256;
+/// The most process records that one call of `describe` reads. Any further holders or waiters stay without a
+/// description.
+const MAX_PROCESS_RECORD_READS: usize = 256;
 
-/// Controls the task that writes the record of this process.
+/// Controls the task that writes this keeper's process record.
 #[derive(Debug, Default)]
-pub(crate) struct OwnRecord {
+pub(crate) struct ProcessRecordTask {
     /// The longest lease that this keeper has used. It stays 0 until a lease exceeds [`MIN_COVERED_LEASE_MS`].
     longest_lease_ms: AtomicU64,
-    /// Wakes the task, so that it writes the record with a longer TTL.
+    /// Wakes the task, so that it writes the process record with a longer TTL.
     changed: Notify,
-    /// Whether the task has started, so that the server may have a record that `leave_server` must remove.
+    /// Whether the task has started, so that the server may have a process record that `leave_server` must remove.
     exists: AtomicBool,
 }
 
-impl OwnRecord {
-    /// Makes the record outlive a lease, so that the lock of a crashed holder can still be traced to its process.
+impl ProcessRecordTask {
+    /// Makes the process record outlive a lease, so that the lock of a crashed holder can still be traced to its
+    /// process.
     pub(crate) fn cover(&self, lease_ms: u64) {
         if lease_ms > MIN_COVERED_LEASE_MS && self.longest_lease_ms.fetch_max(lease_ms, Ordering::AcqRel) < lease_ms {
             self.changed.notify_one();
@@ -69,7 +71,7 @@ impl OwnRecord {
 
     fn ttl(&self) -> Duration {
         let lease_ms = self.longest_lease_ms.load(Ordering::Acquire);
-        Duration::from_millis(lease_ms.clamp(MIN_COVERED_LEASE_MS, MAX_COVERED_LEASE_MS)) + RECORD_EXTRA_TTL
+        Duration::from_millis(lease_ms.clamp(MIN_COVERED_LEASE_MS, MAX_COVERED_LEASE_MS)) + PROCESS_RECORD_EXTRA_TTL
     }
 }
 
@@ -77,8 +79,8 @@ impl OwnRecord {
 #[derive(Debug, Default)]
 pub(super) struct ProcessCache {
     expires: Option<Moment>,
-    /// `None` for a process without a readable record.
-    records: HashMap<ProcessId, Option<ProcessRecord>>,
+    /// `None` for a process without a readable process record.
+    process_records: HashMap<ProcessId, Option<KnownProcess>>,
     /// The results of `check_processes`: the description of each process, including whether it is connected to the
     /// server. `None` if that is unknown.
     ///
@@ -88,29 +90,29 @@ pub(super) struct ProcessCache {
 }
 
 impl Core {
-    /// Starts writing the record of this process, and waits briefly for the first write.
-    pub(crate) async fn record_process(&self) {
-        if !self.settings.records_process {
+    /// Starts the task that writes this keeper's process record, and waits briefly for the first write.
+    pub(crate) async fn start_process_record(&self) {
+        if !self.settings.writes_process_record {
             return;
         }
-        let (engine, record) = (Arc::clone(&self.engine), Arc::clone(&self.own_record));
-        record.exists.store(true, Ordering::Release);
+        let (engine, control) = (Arc::clone(&self.engine), Arc::clone(&self.process_record_task));
+        control.exists.store(true, Ordering::Release);
         let closed = Arc::clone(&self.closed);
         let timeout = self.settings.response_timeout;
         let (first_write, written) = oneshot::channel::<()>();
         let mut first_write = Some(first_write);
         self.executor.spawn(async move {
             while !closed.initialized() {
-                let mut pause = RECORD_INTERVAL;
-                if let Err(error) = engine.processes(ProcessRequest::Record(record.ttl()), timeout).await {
+                let mut pause = PROCESS_RECORD_INTERVAL;
+                if let Err(error) = engine.processes(ProcessRequest::Write(control.ttl()), timeout).await {
                     tracing::debug!(?error, "cannot write the process record");
                     if error.is_transient() {
-                        pause = RECORD_RETRY_PAUSE;
+                        pause = PROCESS_RECORD_RETRY_PAUSE;
                     }
                 }
                 // Dropping the sender ends the wait below, whether or not the write has succeeded.
                 drop(first_write.take());
-                let _ = tokio::time::timeout(pause, record.changed.notified()).await;
+                let _ = tokio::time::timeout(pause, control.changed.notified()).await;
             }
         });
         // Run the timeout on the keeper's runtime, which has timers even if the caller's has none.
@@ -124,26 +126,29 @@ impl Core {
     /// Call it only when nothing is held any more. The future must run on the keeper's runtime.
     pub(crate) fn leave_server(&self) -> Option<BoxFuture<'static, ()>> {
         let engine = Arc::clone(&self.engine);
-        let has_record = self.own_record.exists.swap(false, Ordering::AcqRel);
+        let has_process_record = self.process_record_task.exists.swap(false, Ordering::AcqRel);
         // An engine with sessions closes them, which also deletes the process record. Any other engine returns `None`,
-        // and the record must then be removed with a request.
+        // and needs a request to remove it.
         self.engine.close().or_else(|| {
-            // Rewriting the record with a TTL of 1 ms removes it, and needs no permission to delete. The timeout is
-            // short, because the record expires anyway.
-            let request = ProcessRequest::Record(Duration::from_millis(1));
-            has_record.then(|| Box::pin(async move { drop(engine.processes(request, NO_REPLY_AFTER).await) }) as _)
+            // Rewriting the process record with a TTL of 1 ms removes it, and needs no permission to delete. The
+            // timeout is short, because the process record expires anyway.
+            let request = ProcessRequest::Write(Duration::from_millis(1));
+            has_process_record
+                .then(|| Box::pin(async move { drop(engine.processes(request, NO_REPLY_AFTER).await) }) as _)
         })
     }
 
-    /// Fills in the `process` of holders or waiters from their records. It reads at most [`MAX_RECORD_READS`] records.
+    /// Fills in the `process` of holders or waiters from at most [`MAX_PROCESS_RECORD_READS`] process records.
     pub(crate) async fn describe(&self, holders: &mut [Holder]) {
         let undescribed = holders.iter().filter(|holder| holder.process.is_none());
         let mut seen = HashSet::default();
         let ids = undescribed.filter_map(|holder| process_of(&holder.owner).filter(|id| seen.insert(*id)));
-        let records = self.records(ids.take(MAX_RECORD_READS).collect()).await;
+        let described = self
+            .read_process_records(ids.take(MAX_PROCESS_RECORD_READS).collect())
+            .await;
         for holder in holders {
-            if let Some(record) = process_of(&holder.owner).and_then(|id| records.get(&id)) {
-                holder.process = Some(record.process.clone());
+            if let Some(known) = process_of(&holder.owner).and_then(|id| described.get(&id)) {
+                holder.process = Some(known.process.clone());
             }
         }
     }
@@ -175,37 +180,39 @@ impl Core {
     async fn check_processes(&self, ids: HashSet<ProcessId>) -> HashMap<ProcessId, Option<Process>> {
         let list = self.ask_processes(ProcessRequest::ListConnected).await;
         // The list may be incomplete, for example if one master of a cluster has not replied. Only a process that is
-        // missing from a complete list counts as disconnected. The list has no description of it, so read its record.
-        let is_absent = |id: &ProcessId| list.is_complete && !list.records.contains_key(id);
-        let absent = self.records(ids.iter().copied().filter(is_absent).collect()).await;
+        // missing from a complete list counts as disconnected. Its description must then come from its process record.
+        let is_absent = |id: &ProcessId| list.is_complete && !list.processes.contains_key(id);
+        let absent = self
+            .read_process_records(ids.iter().copied().filter(is_absent).collect())
+            .await;
         let check = |id| {
-            let listed = list.records.get(&id);
+            let listed = list.processes.get(&id);
             // On Redis, the list recognises a process by the names of its connections. If the server did not let it set
             // those names, it is not `is_listable`, and is missing from the list even while it is connected.
-            let record = listed.or(absent.get(&id)).filter(|record| record.is_listable)?;
+            let known = listed.or(absent.get(&id)).filter(|known| known.is_listable)?;
             Some(Process {
                 connected: Some(listed.is_some()),
-                ..record.process.clone()
+                ..known.process.clone()
             })
         };
         ids.into_iter().map(|id| (id, check(id))).collect()
     }
 
-    async fn records(&self, ids: Vec<ProcessId>) -> HashMap<ProcessId, ProcessRecord> {
+    async fn read_process_records(&self, ids: Vec<ProcessId>) -> HashMap<ProcessId, KnownProcess> {
         let reads = ids
             .into_iter()
-            .map(|id| async move { Some((id, self.record(id).await?)) });
+            .map(|id| async move { Some((id, self.read_process_record(id).await?)) });
         join_all(reads).await.into_iter().flatten().collect()
     }
 
-    /// Reads the record of one process, through the cache. `None` if it is missing or cannot be read.
-    async fn record(&self, id: ProcessId) -> Option<ProcessRecord> {
-        if let Some(cached) = self.process_cache().records.get(&id) {
+    /// Reads one process record, through the cache. `None` if it is missing or cannot be read.
+    async fn read_process_record(&self, id: ProcessId) -> Option<KnownProcess> {
+        if let Some(cached) = self.process_cache().process_records.get(&id) {
             return cached.clone();
         }
-        let record = self.ask_processes(ProcessRequest::Read(id)).await.records.remove(&id);
-        self.process_cache().records.insert(id, record.clone());
-        record
+        let known = self.ask_processes(ProcessRequest::Read(id)).await.processes.remove(&id);
+        self.process_cache().process_records.insert(id, known.clone());
+        known
     }
 
     /// Sends a request about processes. If it fails, the result is an empty list that is marked as incomplete.

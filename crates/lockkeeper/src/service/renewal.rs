@@ -357,11 +357,11 @@ impl Renewal {
             .ask(ConnectionKind::Background, steps(&batch, now), timeout)
             .await;
         let (sent, now) = (now, self.clock_now());
-        // Record how long the request took. If it was slow, the next request of each hold gets a longer timeout.
+        // Note how long the request took. If it was slow, the next request of each hold gets a longer timeout.
         batch.iter().for_each(|hold| hold.pace().note(now.since(sent)));
         if (answer.as_ref()).is_ok_and(|answer| answer.reply.iter().any(Result::is_ok)) {
-            // Record that the server has replied. Other calls that are still waiting for it then know that it is slow
-            // and not down. All holds of a batch are on one server, so the first name identifies it.
+            // Note that the server has replied. Other calls that are still waiting for it then know that it is slow and
+            // not down. All holds of a batch are on one server, so the first name identifies it.
             self.traffic.of(&*self.engine, &batch[0].target().name).note_answer(now);
         }
         if self.failovers.load(Ordering::Acquire) == failovers {

@@ -170,7 +170,7 @@ impl Core {
         streak
     }
 
-    /// Performs a step once, and records that the server has replied.
+    /// Performs a step once, and notes that the server has replied.
     pub(super) async fn send<S: TypedStep>(
         &self,
         connection_kind: ConnectionKind,

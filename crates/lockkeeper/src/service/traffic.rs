@@ -1,4 +1,4 @@
-//! Limits the requests that a keeper has in flight to each server, and records when each server last replied.
+//! Limits the requests that a keeper has in flight to each server, and remembers when each server last replied.
 //!
 //! Suppose that thousands of tasks call `lock()` at once. If the keeper sent all those requests, the renewals behind
 //! them would be late, and held locks could expire. The requests themselves would time out too, and each retry would

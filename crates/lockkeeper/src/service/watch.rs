@@ -87,7 +87,7 @@ impl Watch {
     /// Waits up to `timeout` for the message `0`, with which a latch announces that it has opened.
     ///
     /// Returns whether one has arrived since `seen`. A latch's waiter uses this if it finds the latch gone, and the
-    /// server has no record of whether it opened or was removed.
+    /// server does not know whether it opened or was removed.
     pub(crate) async fn receives_zero(&self, seen: SignalCounts, timeout: Duration) -> Result<bool, Error> {
         let end = self.core.clock_now().plus(timeout).min(self.deadline);
         while let (Some(subscription), Some(counts)) = (&self.subscription, self.signal_counts()) {

@@ -25,7 +25,7 @@ pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
         // The fencing token that Redisson keeps in a key of its own.
         peer_token: store.text(target.peer_token_key()).and_then(|text| parse_token(text)),
         server_time: store.now.server_time,
-        number_kind: recipes::kind_on_record(store, &target),
+        number_kind: recipes::read_kind_record(store, &target),
         permits: recipes::leased_permits(store, &target),
         read_holds: recipes::read_hold_ttls(store, &target),
         queue: recipes::queued(store, &target),

@@ -203,12 +203,12 @@ impl EmbeddedEngine {
 pub(crate) fn dispatch(step: Step, store: &mut Store<'_>) -> Result<Reply, StepError> {
     Ok(match step {
         Step::Acquire(step) => {
-            record_request(&step.requests, store.now.at);
+            note_answered_request(&step.requests, store.now.at);
             Reply::Acquired(steps_of(step.target.spec).acquire(store, &step)?)
         }
         Step::Renew(entries) => {
             let mut renew = |entry: &Renew| {
-                record_request(&entry.requests, store.now.at);
+                note_answered_request(&entry.requests, store.now.at);
                 Ok(steps_of(entry.target.spec).renew(store, entry))
             };
             Reply::Renewed(entries.iter().map(&mut renew).collect())
@@ -218,7 +218,7 @@ pub(crate) fn dispatch(step: Step, store: &mut Store<'_>) -> Result<Reply, StepE
             Reply::ForceReleased(steps_of(target.spec).force_release(store, &target)?)
         }
         Step::Operate(step) => {
-            record_request(&step.requests, store.now.at);
+            note_answered_request(&step.requests, store.now.at);
             Reply::Operated(operate(store, &step)?)
         }
         Step::Inspect(Inspect(name)) => Reply::Inspected(Box::new(inspect::inspect(store, &name))),
@@ -244,8 +244,8 @@ fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError
     Ok(outcome)
 }
 
-/// Records a request as sent and answered at the same moment `at`, because there is no network in between.
-fn record_request(requests: &InFlightRequests, at: Moment) {
+/// Notes a request as sent and answered at the same moment `at`, because there is no network in between.
+fn note_answered_request(requests: &InFlightRequests, at: Moment) {
     requests.sending(at).answered();
 }
 
@@ -284,7 +284,7 @@ impl Engine for EmbeddedEngine {
         let is_listable = false;
         let list = match request {
             ProcessRequest::Read(id) => ProcessList::of(id, process, is_listable),
-            ProcessRequest::Record(_) | ProcessRequest::ListConnected => ProcessList::default(),
+            ProcessRequest::Write(_) | ProcessRequest::ListConnected => ProcessList::default(),
         };
         Box::pin(async move { Ok(list) })
     }

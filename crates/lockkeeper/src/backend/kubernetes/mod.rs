@@ -79,7 +79,7 @@ pub(crate) struct LeaseClient {
     observations: LeaseObservations,
     /// Has a signal channel for each Lease that this process waits for, under the name of that Lease.
     signals: Arc<SignalTable>,
-    /// The process record that a leader writes into its Lease. `None` if the user has turned such records off.
+    /// The process record that a leader writes into its Lease. `None` if the user has turned process records off.
     process: Option<Process>,
 }
 
@@ -87,7 +87,7 @@ impl KubernetesEngine {
     pub(crate) fn new(
         transport: Arc<dyn ApiTransport>,
         config: &KubernetesConfig,
-        records_process: bool,
+        writes_process_record: bool,
         clock: Arc<dyn Clock>,
         keeper: Handle,
     ) -> Arc<Self> {
@@ -108,7 +108,7 @@ impl KubernetesEngine {
                 api: ApiClient::new(transport, config, clock),
                 observations: LeaseObservations::default(),
                 signals: SignalTable::with_tasks(&keeper, watch),
-                process: records_process.then(|| Process {
+                process: writes_process_record.then(|| Process {
                     program: config.options.client_name.clone(),
                     ..Process::current()
                 }),

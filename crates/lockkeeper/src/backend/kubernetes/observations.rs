@@ -88,18 +88,18 @@ impl LeaseObservations {
         lock(&self.0).get(name).map(|observed| observed.lease.version)
     }
 
-    /// Records a Lease that has arrived `now`. Returns the latest observation, and whether the holder has changed.
+    /// Remembers a Lease that has arrived `now`. Returns the latest observation, and whether the holder has changed.
     ///
-    /// A Lease can arrive with a lower version than the recorded one, for two reasons:
+    /// A Lease can arrive with a lower version than the remembered one, for two reasons:
     ///
     /// - A newer reply or watch event has overtaken it. It must then be ignored.
     /// - The API server's database, etcd, was restored from a backup, which lowers the versions for good. The Lease
     ///   must then be accepted.
     ///
-    /// `version_at_send` tells the two apart. It is the [`version`](Self::version) that was recorded when the request
-    /// was sent. If that is still the recorded one, nothing has overtaken the reply, so it is accepted. A watch event
-    /// has no request and passes `None`, so it counts only with a higher version.
-    pub(super) fn record(
+    /// `version_at_send` tells the two apart. It is the [`version`](Self::version) that this keeper knew when the
+    /// request was sent. If that is still the remembered one, nothing has overtaken the reply, so it is accepted. A
+    /// watch event has no request and passes `None`, so it counts only with a higher version.
+    pub(super) fn remember(
         &self,
         name: &str,
         lease: LeaseObject,

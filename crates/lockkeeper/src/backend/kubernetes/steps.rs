@@ -45,8 +45,9 @@ impl LeaseClient {
                 return Ok(Acquired::Busy(Busy::until(busy_for.map(whole_milliseconds))));
             }
             let grant = lease.granted(step, self.process.as_ref(), self.api.unix_time());
-            // Record the write before it is sent, together with the version that it replaces. If no reply comes, the
-            // write can still run for as long as the Lease has that version, and `release` must then prevent it.
+            // Note the write as in flight before it is sent, together with the version that it replaces. If no reply
+            // comes, the write can still run for as long as the Lease has that version, and `release` must then prevent
+            // it.
             let request = step.requests.acquiring(self.api.now(), lease.version)?;
             match self.write(name, &grant, options).await {
                 Ok(Some(_)) => {
@@ -57,7 +58,7 @@ impl LeaseClient {
                 // A conflict. The next round reads the Lease again.
                 Ok(None) => request.ended_with_error(Effect::None),
                 Err(error) => {
-                    // If the write may have run, `request` is only dropped, which records it as unanswered.
+                    // If the write may have run, `request` is only dropped, so it counts as unanswered.
                     if error.effect == Effect::None {
                         request.ended_with_error(Effect::None);
                     }
@@ -201,7 +202,7 @@ impl LeaseClient {
         Ok(lease.map(|lease| self.observe(name, lease, version_at_send)))
     }
 
-    /// Records a Lease from a reply or a watch event, and wakes this process's waiters if its holder has changed.
+    /// Remembers a Lease from a reply or a watch event, and wakes this process's waiters if its holder has changed.
     ///
     /// Returns the latest known state. That is not `lease` if a newer reply or watch event has overtaken it.
     ///
@@ -209,7 +210,7 @@ impl LeaseClient {
     /// the request, or `None` for a watch event. If the known version is still the same, nothing has overtaken the
     /// reply.
     pub(super) fn observe(&self, name: &str, lease: LeaseObject, version_at_send: Option<u64>) -> ObservedLease {
-        let (observed, has_new_holder) = self.observations.record(name, lease, version_at_send, self.api.now());
+        let (observed, has_new_holder) = self.observations.remember(name, lease, version_at_send, self.api.now());
         if has_new_holder && let Some(channel) = self.signals.get(name) {
             channel.signal();
         }

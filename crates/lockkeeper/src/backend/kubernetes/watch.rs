@@ -3,7 +3,7 @@
 //! Such a waiter is either a *candidate*, which wants to become the leader, or an *observer*, which only wants to know
 //! who leads. The watch wakes the waiters when the holder changes.
 //!
-//! The watch also records each of the leader's renewals, without waking anybody. A candidate may take over once a whole
+//! The watch also notes each of the leader's renewals, without waking anybody. A candidate may take over once a whole
 //! lease has passed since this process *saw* the last renewal. With a watch, the process sees each renewal at once. So
 //! if the leader crashes, it is replaced one lease after its last renewal, although the candidates seldom send a
 //! request.

@@ -1,17 +1,16 @@
 //! Acquires a mutex on a quorum, which consists of several independent Redis masters, the *nodes*.
 //!
-//! A node that grants the mutex stores the mutex's key with the owner id. In this folder, that key is called a
-//! *record*. The caller holds the lock once it has a record on a majority of the nodes. Acquiring takes two rounds of
-//! requests:
+//! A node that grants the mutex stores the mutex's key with the owner id. The caller holds the lock once a majority of
+//! the nodes has its key. Acquiring takes two rounds of requests:
 //!
 //! 1. The client sends the acquire to all nodes, under one owner id. Each node that grants it chooses a fencing token
 //!    of its own. If a majority grants, [`grants`](super::grants) picks one of those tokens for the hold.
 //! 2. The client writes that token back, until a majority has it. The majority of any later holder includes one of
 //!    these nodes, so that holder gets a higher token.
 //!
-//! If a majority replies, but only a minority grants, the result is a busy reply. The records on that minority are not
+//! If a majority replies, but only a minority grants, the result is a busy reply. The keys on that minority are not
 //! removed here. They stay until the service layer revokes the owner id, which sends a release. A node is *clean* if it
-//! has no record of the owner id, and no request on its way can still create one (`owner_state.rs`).
+//! has no key with the owner id, and no request on its way can still create one (`owner_state.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,8 +33,8 @@ const UNDECIDED_GRACE: Duration = Duration::from_millis(10);
 
 /// Like `UNDECIDED_GRACE`, for the case that too many nodes have replied busy for a majority to grant.
 ///
-/// The result is already known, but the short wait can save a release. A node without a reply may have a record, and so
-/// needs a release. A node that has replied busy does not.
+/// The result is already known, but the short wait can save a release. A node without a reply may have stored the key,
+/// and so needs a release. A node that has replied busy does not.
 const BUSY_GRACE: Duration = Duration::from_millis(2);
 
 /// The replies to the first round, from at least a majority of the nodes.
@@ -74,13 +73,13 @@ pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquire
                 let token_count = 1;
                 return Ok(Acquired::granted(*state.token.get_or_init(|| token), token_count));
             }
-            // This attempt never held the lock, so the release that removes its records must not wake the waiters.
+            // This attempt never held the lock, so the release that removes its keys must not wake the waiters.
             state.was_busy.store(true, Ordering::Release);
             // Report the time until a majority could be free. The nodes that have granted count as free, and the busy
             // ones follow in the order in which their holds expire. With five nodes and one grant, two more nodes are
             // needed, so the second busy reply gives that time.
             let mut busy = busy_replies[quorum.majority - grants.count() - 1];
-            // Competing clients may each get a minority, which is a *split*. They then release their records without a
+            // Competing clients may each get a minority, which is a *split*. They then release their keys without a
             // signal. So the waiter must retry on a timer, after a random pause (`backoff.rs`).
             let is_split = grants.count() > 0;
             busy.retry_after = Some(quorum.backoff.next_pause_ms(&step.target.name, is_split, call.sent));
@@ -234,7 +233,7 @@ async fn write_back_token(
         if tally.count(&NodeOutcome::Done) + broadcast.pending() >= call.quorum.majority
             && let Some((node, result)) = broadcast.next().await
         {
-            tally.record(node, result);
+            tally.set_result(node, result);
         } else {
             return Err(tally.no_quorum_with_effect());
         }

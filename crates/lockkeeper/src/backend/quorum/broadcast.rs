@@ -24,7 +24,7 @@ type NodeResult<T> = (usize, Result<T, StepError>);
 ///
 /// If this value is dropped, the pending requests finish in the background, and their results are discarded. A slow
 /// node may thus grant a lock without the step ever seeing that reply. A later release must still clean up on that
-/// node. So each request must itself note its effect in the `OwnerState`, the client's record of what an owner id has
+/// node. So each request must itself note its effect in the `OwnerState`, where the client tracks what an owner id has
 /// on each node.
 pub(super) struct Broadcast<T: Send + 'static> {
     pending: FuturesUnordered<BoxFuture<'static, NodeResult<T>>>,
@@ -77,7 +77,7 @@ impl<T: Send + 'static> Broadcast<T> {
         let mut tally = NodeTally::new(quorum);
         let mut replies: Vec<_> = quorum.nodes.iter().map(|_| None).collect();
         while let Some((node, result)) = self.next().await {
-            replies[node] = tally.record(node, result);
+            replies[node] = tally.set_result(node, result);
             if tally.has_majority() {
                 self.limit_wait(grace);
             }

@@ -62,9 +62,9 @@ impl NodeGrants {
         self.tokens.contains(&(token, node))
     }
 
-    /// Records the nodes that granted in the tally of a failed round, for its error message.
+    /// Enters the nodes that granted into the tally of a failed round, for its error message.
     ///
-    /// The nodes whose token is too far ahead are recorded as failed.
+    /// The nodes whose token is too far ahead count as failed.
     pub(super) fn report(&self, tally: &mut NodeTally<'_>) {
         let (counted, ahead) = self.tokens.split_at(self.count());
         counted.iter().for_each(|&(_, node)| tally.set(node, NodeOutcome::Done));

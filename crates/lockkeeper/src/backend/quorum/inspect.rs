@@ -36,9 +36,9 @@ pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspecti
     merged.token = reached_by(majority, &tokens, |token| *token).copied();
 
     // An owner holds the lock for as long as a majority has its key. So report the longest TTL that a majority reaches.
-    let mut records: Vec<Holder> = views.into_iter().flat_map(|view| view.holders).collect();
-    records.sort_unstable_by(|one, next| one.owner.cmp(&next.owner));
-    for same_owner in records.chunk_by(|one, next| one.owner == next.owner) {
+    let mut holders: Vec<Holder> = views.into_iter().flat_map(|view| view.holders).collect();
+    holders.sort_unstable_by(|one, next| one.owner.cmp(&next.owner));
+    for same_owner in holders.chunk_by(|one, next| one.owner == next.owner) {
         let holder = reached_by(majority, same_owner, |holder| holder.time_left.unwrap_or(Duration::MAX));
         merged.holders.extend(holder.cloned());
     }
@@ -59,8 +59,8 @@ pub(super) async fn processes(
     }
     // The shortest wait for the remaining nodes, once a majority has replied.
     let grace = match request {
-        ProcessRequest::Record(_) => CONNECT_GRACE,
-        // The record was written to a majority, so any majority of replies includes it.
+        ProcessRequest::Write(_) => CONNECT_GRACE,
+        // The process record was written to a majority, so any majority of replies includes it.
         ProcessRequest::Read(_) => Duration::ZERO,
         ProcessRequest::ListConnected => NO_REPLY_AFTER,
     };

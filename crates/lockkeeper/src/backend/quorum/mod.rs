@@ -1,18 +1,18 @@
 //! The quorum engine, which stores each mutex on several independent Redis masters (the Redlock algorithm).
 //!
 //! The masters are called *nodes*, and do not know of each other. A caller holds the mutex while a majority of them has
-//! its *record*: the ordinary key of a mutex, with its owner id. Any two majorities share a node, so there cannot be
+//! the ordinary key of a mutex, with the caller's owner id in it. Any two majorities share a node, so there cannot be
 //! two holders, and a minority of the nodes may fail.
 //!
-//! A node that restarts may have lost its records, and could grant a held mutex to a second caller. So its grants do
-//! not count during a *quarantine*, which lasts until the lost records would have expired anyway.
+//! A node that restarts may have lost its keys, and could grant a held mutex to a second caller. So its grants do not
+//! count during a *quarantine*, which lasts until the lost keys would have expired anyway.
 //!
 //! - Each [`node`] has its own Redis engine.
 //! - [`acquire`], [`renewal`], [`release`] and [`inspect`] perform the steps. They send requests to all nodes with a
 //!   [`broadcast`], and count the replies in a [`tally`].
 //! - [`grants`] chooses one fencing token from those that the nodes have granted.
-//! - [`owner_state`] tracks on which nodes an owner id may still have a record. A node is *clean* for that owner id if
-//!   it has no such record, and no delayed request can create one.
+//! - [`owner_state`] tracks on which nodes an owner id may still have a key. A node is *clean* for that owner id if it
+//!   has no such key, and no delayed request can create one.
 //! - [`signals`] subscribes on all nodes, and [`backoff`] spreads the retries of competing clients.
 
 mod acquire;
@@ -162,7 +162,7 @@ impl Quorum {
         self.longest_lease_ms.fetch_max(lease_ms, Ordering::AcqRel);
     }
 
-    /// How long a node must be up before its grants count, so that the records it lost in a restart would have expired.
+    /// How long a node must be up before its grants count, so that the keys it lost in a restart would have expired.
     fn quarantine(&self) -> Duration {
         let longest_lease = Duration::from_millis(self.longest_lease_ms.load(Ordering::Acquire));
         self.min_quarantine.max(longest_lease)
@@ -219,11 +219,11 @@ fn perform(
             quorum,
             connection_kind,
         };
-        // For a release: how much longer an earlier, unanswered request of the owner id may still create a record. The
+        // For a release: how much longer an earlier, unanswered request of the owner id may still create a key. The
         // services retry the release until this is `None`.
         let mut open_for = None;
-        // For a release: whether a majority of the nodes certainly has no record of the owner id. The next acquire can
-        // then succeed, whatever records are left over on the remaining nodes.
+        // For a release: whether a majority of the nodes certainly has no key with the owner id. The next acquire can
+        // then succeed, whatever keys are left over on the remaining nodes.
         let mut outvotes_leftovers = false;
         let reply = match step {
             Step::Acquire(step) => Reply::Acquired(acquire::acquire(&call, &step).await?),

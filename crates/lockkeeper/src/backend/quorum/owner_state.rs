@@ -1,13 +1,14 @@
-//! Tracks on which nodes an owner id may still have a record, to decide when its release is final.
+//! Tracks on which nodes an owner id may still have a key, to decide when its release is final.
 //!
-//! The *nodes* are the Redis masters of a quorum, and a *record* is the mutex's key with this owner id on one of them.
+//! The *nodes* are the Redis masters of a quorum. An owner *has a key* on a node while the mutex's key there contains
+//! its owner id.
 //!
 //! A step on a quorum returns once a majority has replied. An acquire may then still be on its way to another node, and
-//! arrive there after the release. Its record would block that node until the lease expires. So the client keeps
-//! releasing until every node is *clean*, which means one of two things:
+//! arrive there after the release. Its key would block that node until the lease expires. So the client keeps releasing
+//! until every node is *clean*, which means one of two things:
 //!
-//! - The node never had a record of this owner id, and no request that could create one is still on its way.
-//! - The node has run a release later than every request that has created a record, or could still create one.
+//! - The node never had a key with this owner id, and no request that could create one is still on its way.
+//! - The node has run a release later than every request that has created such a key, or could still create one.
 //!
 //! An unanswered request can run until its use-by, so the release must be later than that. A use-by is a time on the
 //! node's own clock. Each node therefore has its own [`InFlightRequests`], which tracks the use-bys of its requests.
@@ -33,8 +34,8 @@ pub(super) struct OwnerState {
     pub(super) token: OnceLock<u64>,
     /// Whether the last attempt found the lock busy.
     ///
-    /// That attempt may have left records on a minority of the nodes, but it never held the lock. So the release that
-    /// removes those records wakes no waiters.
+    /// That attempt may have left keys on a minority of the nodes, but it never held the lock. So the release that
+    /// removes those keys wakes no waiters.
     pub(super) was_busy: AtomicBool,
     /// Whether a release has begun, after which no further acquire may be sent. Acquires that were already sent may
     /// still run, so this does not mean that the release is final.
@@ -52,11 +53,11 @@ pub(super) struct OwnerState {
 pub(super) struct NodeState {
     /// The requests that were sent to this node, with their use-bys.
     pub(super) requests: Arc<InFlightRequests>,
-    /// The latest time at which the node is known to have had a record of the owner. 0 if it never had one.
+    /// The latest time at which the node is known to have had the owner's key. 0 if it never had one.
     held_at: AtomicU64,
     /// The latest time at which the node ran a release. 0 if it never did.
     released_at: AtomicU64,
-    /// Whether any release has removed a record here.
+    /// Whether any release has removed the owner's key here.
     freed: AtomicBool,
     /// Whether the node has replied busy to any acquire.
     has_replied_busy: AtomicBool,
@@ -110,7 +111,7 @@ impl OwnerState {
         self.nodes.iter().all(NodeState::is_clean)
     }
 
-    /// The number of nodes that have shown by a reply that they have no record of the owner.
+    /// The number of nodes that have shown by a reply that they do not have the owner's key.
     ///
     /// Such a node has either run a release, or has replied busy and is clean. If these nodes are a majority, the next
     /// acquire can succeed on them, and need not wait until the other nodes are clean too.
@@ -157,12 +158,12 @@ impl OwnerState {
 }
 
 impl NodeState {
-    /// Notes that the node had a record of the owner at this time, as a grant or a renewal has shown.
+    /// Notes that the node had the owner's key at this time, as a grant or a renewal has shown.
     pub(super) fn note_held(&self, server_time: u64) {
         self.held_at.fetch_max(server_time, Ordering::AcqRel);
     }
 
-    /// The latest time at which the node is known to have had a record of the owner.
+    /// The latest time at which the node is known to have had the owner's key.
     pub(super) fn held_at(&self) -> u64 {
         self.held_at.load(Ordering::Acquire)
     }
@@ -187,12 +188,12 @@ impl NodeState {
         self.released_at.fetch_max(server_time, Ordering::AcqRel);
     }
 
-    /// Whether any release of this owner id removed a record here.
+    /// Whether any release of this owner id removed its key here.
     pub(super) fn was_freed(&self) -> bool {
         self.freed.load(Ordering::Acquire)
     }
 
-    /// Whether the node has no record of the owner, and no earlier request can still create one.
+    /// Whether the node does not have the owner's key, and no earlier request can still create it.
     pub(super) fn is_clean(&self) -> bool {
         // `acquiring` must be read first. An acquire stores its result in `requests` and `held_at`, and then lowers
         // that counter. If the counter were read last, the node could wrongly seem clean:
@@ -204,7 +205,7 @@ impl NodeState {
             return false;
         }
         let open_until = self.requests.open_until();
-        // The latest time at which a record existed or can still be created. 0 if neither is the case.
+        // The latest time at which the owner's key existed or can still be created. 0 if neither is the case.
         let latest = open_until.max(self.held_at.load(Ordering::Acquire));
         // The release must be strictly later, because the order of two requests within one microsecond is unknown.
         latest == 0 || latest < self.released_at.load(Ordering::Acquire)
@@ -225,7 +226,7 @@ impl Drop for CountedRequest {
     }
 }
 
-/// The states of all owner ids that may still have a record on a node.
+/// The states of all owner ids that may still have a key on a node.
 #[derive(Default)]
 pub(super) struct OwnerStates(Mutex<OwnerTable>);
 
@@ -256,7 +257,7 @@ impl OwnerStates {
         state
     }
 
-    /// The state of an owner id, or `None` if it is not tracked. An untracked owner id may have a record on any node.
+    /// The state of an owner id, or `None` if it is not tracked. An untracked owner id may have a key on any node.
     pub(super) fn get(&self, owner: &Owner) -> Option<Arc<OwnerState>> {
         lock(&self.0).states.get(owner).cloned()
     }

@@ -11,11 +11,11 @@
 //!
 //! This file uses three more terms:
 //!
-//! - A *record* is the mutex's key on one node, while that key has the owner id that is being released.
-//! - A node is *clean* if it has no record, and no delayed acquire or renewal can still create one.
+//! - The *owner's key* is the mutex's key on one node, while it contains the owner id that is being released.
+//! - A node is *clean* if it does not have the owner's key, and no delayed acquire or renewal can still create it.
 //! - An owner id is *tracked* while the engine keeps an [`OwnerState`] for it, which says which nodes are clean.
 //!   Tracking starts with the first acquire or renewal that this engine sends for the id, and ends when all nodes are
-//!   clean. About an untracked id the engine knows nothing, so any node may have a record.
+//!   clean. About an untracked id the engine knows nothing, so any node may have the owner's key.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -40,12 +40,12 @@ const EARLIER_RELEASE_WAIT: Duration = Duration::from_millis(50);
 /// The shortest wait for slow nodes in a forced release, once a majority has replied.
 const FORCE_RELEASE_GRACE: Duration = Duration::from_millis(50);
 
-/// Releases on every node that may have a record of the owner. Returns the outcome, and whether the release is final.
+/// Releases on every node that may have the owner's key. Returns the outcome, and whether the release is final.
 ///
 /// The outcome is:
 ///
-/// - `Freed` if a majority has removed a record. Earlier releases of the same owner id count too.
-/// - `NotThere` if a majority had no record.
+/// - `Freed` if a majority has removed that key. Earlier releases of the same owner id count too.
+/// - `NotThere` if a majority did not have it.
 /// - `Unclear` if a majority has replied, but with mixed results, and the other nodes do not decide it in a short time.
 ///   The owner is then gone from a majority, so others can acquire the lock. Waiting for a slow or dead node would only
 ///   delay the next caller.
@@ -80,7 +80,7 @@ pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Releas
     let mut broadcast = Broadcast::new();
     let mut tally = NodeTally::new(quorum);
     for (node, node_state) in state.nodes.iter().enumerate() {
-        // An untracked owner id may have a record on any node.
+        // An untracked owner id may have a key on any node.
         if is_tracked && node_state.is_clean() {
             tally.set(node, NodeOutcome::NotThere);
         } else {
@@ -103,13 +103,13 @@ pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Releas
     // Whether any node has replied to this release. The clean nodes are in the tally without a request, and may be a
     // majority by themselves. Even then, the loop waits for at least one reply.
     let mut has_reply = false;
-    // How many nodes have replied `Unclear`: they had no record, but an earlier release whose reply was lost may have
-    // removed it.
+    // How many nodes have replied `Unclear`: they did not have the owner's key, but an earlier release whose reply was
+    // lost may have removed it.
     let mut unclear = 0;
     // `None` if too few nodes have replied.
     let outcome = loop {
         let freed = tally.count(&NodeOutcome::Done);
-        // Whether a majority agrees: it has either removed a record, or had none.
+        // Whether a majority agrees: it has either removed the owner's key, or did not have it.
         let is_certain = tally.has_majority() || tally.is_gone();
         // Whether a majority is free of this owner, in one way or another, so that others can acquire the lock.
         let is_available = freed + tally.count(&NodeOutcome::NotThere) + unclear >= quorum.majority;
@@ -168,12 +168,12 @@ async fn release_on_node(
     state: Arc<OwnerState>,
 ) -> Result<Reply, StepError> {
     let _releasing = state.releasing(node);
-    // A node counts as clean once a release has run there later than any request that could create a record. That is
-    // decided by comparing times on the node's clock. But the cheaper release that `is_uncontended` asks for runs no
-    // script, and so reports no time.
+    // A node counts as clean once a release has run there later than any request that could create the owner's key.
+    // That is decided by comparing times on the node's clock. But the cheaper release that `is_uncontended` asks for
+    // runs no script, and so reports no time.
     //
     // The cheaper release is therefore used only if all earlier requests to this node have been answered, so that it
-    // certainly runs after them. `follows` is then the last time at which the node was seen to have the record, and the
+    // certainly runs after them. `follows` is then the last time at which the node was seen to have that key, and the
     // release is noted as one microsecond later.
     let follows = state.nodes[node].held_at_if_idle();
     step.is_uncontended &= follows.is_some();

@@ -1,11 +1,11 @@
-//! Renews holds on a quorum, and restores their records on nodes that lack them.
+//! Renews holds on a quorum, and restores their keys on nodes that lack them.
 //!
-//! The *nodes* are the quorum's Redis masters, and a hold's *record* is the mutex's key with its owner id on one node.
+//! The *nodes* are the quorum's Redis masters, and a hold's *key* is the mutex's key with its owner id on one node.
 //!
-//! A batch of renewals goes to all nodes. A hold is renewed if a majority has renewed it, and lost if a majority has no
-//! record of it.
+//! A batch of renewals goes to all nodes. A hold is renewed if a majority has renewed it, and lost if a majority does
+//! not have its key.
 //!
-//! A node may lack the record of a valid hold, because it has restarted or did not grant the acquire. A long hold would
+//! A node may lack the key of a valid hold, because it has restarted or did not grant the acquire. A long hold would
 //! thus end up on ever fewer nodes, until one more failure loses it. So after a successful renewal, the client acquires
 //! the lock again on such nodes, in the background.
 
@@ -35,19 +35,19 @@ const RENEWAL_GRACE: Duration = Duration::from_millis(10);
 /// A request for every missing hold at once would delay the next renewals on that node.
 const RESTORES_PER_TASK: usize = 32;
 
-/// The holds of one batch. Each comes with the state that says on which nodes its owner id may have a record.
+/// The holds of one batch. Each comes with the state that says on which nodes its owner id may have a key.
 type TrackedRenewals = Arc<[(Renew, Arc<OwnerState>)]>;
 
 /// Renews a batch of holds on all nodes, and returns one result for each hold.
 pub(super) async fn renew(call: &QuorumCall, entries: Vec<Renew>) -> Vec<Result<Renewed, StepError>> {
     let quorum = &call.quorum;
     let track = |entry: Renew| {
-        // A restarted node may have lost its records, so its grants do not count until those would have expired. For
-        // that, the quorum must know the longest lease in use.
+        // A restarted node may have lost its keys, so its grants do not count until those would have expired. For that,
+        // the quorum must know the longest lease in use.
         quorum.note_lease(entry.lease);
-        // Slow nodes may still run the renewal after this step has returned. So record it as a request that is never
-        // answered, which `drop` does. The services then retry the hold's later release until no node can have a record
-        // of the owner id.
+        // Slow nodes may still run the renewal after this step has returned. So note it as a request that is never
+        // answered, which `drop` does. The services then retry the hold's later release until no node can have a key
+        // with the owner id.
         drop(entry.requests.sending(call.sent));
         let state = quorum.owners.track(&entry.owner, &entry.requests, quorum.nodes.len());
         (entry, state)
@@ -115,7 +115,7 @@ fn entry_result(reply: &Result<Reply, StepError>, index: usize) -> Option<Result
     }
 }
 
-/// Sends the batch to one node. For each hold that the node renews, notes when it was seen to have the record.
+/// Sends the batch to one node. For each hold that the node renews, notes when it was seen to have the hold's key.
 async fn renew_on_node(call: QuorumCall, node: usize, batch: TrackedRenewals) -> Result<Reply, StepError> {
     // Each node has its own clock and so its own use-bys. The requests are therefore tracked for each node separately.
     let entries = batch.iter().map(|(entry, state)| Renew {
@@ -132,7 +132,7 @@ async fn renew_on_node(call: QuorumCall, node: usize, batch: TrackedRenewals) ->
     Ok(Reply::Renewed(answer.reply))
 }
 
-/// Acquires the holds at `indices` of the batch again, on a node that lacks their records. Failures are ignored.
+/// Acquires the holds at `indices` of the batch again, on a node that lacks their keys. Failures are ignored.
 async fn restore(mut call: QuorumCall, node: usize, batch: TrackedRenewals, indices: Vec<usize>) {
     for index in indices {
         let (entry, state) = &batch[index];

@@ -1,6 +1,6 @@
 //! Counts how one step has ended on each node (Redis master) of a quorum.
 //!
-//! The steps record each reply or error here, and ask whether a majority agrees. If none does, the tally builds the
+//! The steps enter each reply or error here, and ask whether a majority agrees. If none does, the tally builds the
 //! error for the caller, which lists the outcome on every node.
 
 use std::time::Duration;
@@ -33,7 +33,7 @@ impl<'a> NodeTally<'a> {
         }
     }
 
-    /// Records the outcome on one node. `Done` means that the step has succeeded there.
+    /// Sets the outcome on one node. `Done` means that the step has succeeded there.
     pub(super) fn set(&mut self, node: usize, outcome: NodeOutcome) {
         if outcome == NodeOutcome::Done {
             self.effect = Effect::Possible;
@@ -41,8 +41,8 @@ impl<'a> NodeTally<'a> {
         self.outcomes[node] = outcome;
     }
 
-    /// Records the result of a step for which any reply is a success, and returns the reply.
-    pub(super) fn record<T>(&mut self, node: usize, result: Result<T, StepError>) -> Option<T> {
+    /// Sets one node's outcome from its result, counting any reply as a success. Returns the reply.
+    pub(super) fn set_result<T>(&mut self, node: usize, result: Result<T, StepError>) -> Option<T> {
         match &result {
             Ok(_) => self.set(node, NodeOutcome::Done),
             Err(error) => self.failed(node, error),
@@ -50,7 +50,7 @@ impl<'a> NodeTally<'a> {
         result.ok()
     }
 
-    /// Records the error of one node.
+    /// Sets one node's outcome from its error.
     pub(super) fn failed(&mut self, node: usize, error: &StepError) {
         if error.effect == Effect::Possible {
             self.effect = Effect::Possible;

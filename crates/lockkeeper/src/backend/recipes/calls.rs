@@ -91,8 +91,8 @@ pub(crate) trait Calls: Sync {
                 time_left: u64::try_from(left).ok(),
                 // A latch may open and be set again between two requests of a waiter, which the count alone would not
                 // show. So each request says when the waiter last saw the latch closed, and the script reports any
-                // opening after that. A store with sessions expresses that moment as the version of the latch's record.
-                // Redis has no versions, and `None` makes the waiter use the server time of this reply.
+                // opening after that. A store with sessions expresses that moment as the version of the latch's stored
+                // state. Redis has no versions, and `None` makes the waiter use the server time of this reply.
                 version: None,
             },
             _ => return None,
@@ -123,8 +123,8 @@ pub(super) fn grant_call(
 
 /// Builds the call of a script that acquires an uncontended mutex through `uncontended.lua`.
 ///
-/// The keys are the three of [`grant_call`], and then the key that records yields and priorities. A plain mutex adds
-/// the key of its grant record. In Redisson's layout, that record is a field of the lock's hash, and needs no key.
+/// The keys are the three of [`grant_call`], and then the key of the yield record. A plain mutex adds the key of its
+/// grant record. In Redisson's layout, the grant record is a field of the lock's hash, and needs no key.
 pub(super) fn uncontended_call(script: &'static Script, step: &Acquire, window: Window) -> ScriptCall {
     let target = &*step.target;
     let keys = [

@@ -47,7 +47,7 @@ pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
         }
     };
     // `age` comes from the grant record, which only Lockkeeper's exclusive holds write. If the lock is held by a
-    // reader, as a semaphore's permit, or by a client of another library, any such record is left over from an earlier
+    // reader, as a semaphore's permit, or by a client of another library, any grant record is left over from an earlier
     // hold. Those holders therefore get no age.
     let is_shared = matches!(found.kind, Some(ObjectKind::RwLock | ObjectKind::Semaphore));
     for holder in &mut found.holders {

@@ -165,7 +165,7 @@ impl Target {
     /// The *end record* of a latch, which says when the latch last ended, and whether it was opened or removed.
     ///
     /// The main key is deleted in both cases, so a waiter that has missed the signal could not tell them apart.
-    pub(in crate::backend) fn latch_record_key(&self) -> String {
+    pub(in crate::backend) fn end_record_key(&self) -> String {
         self.name.prefixed("lockkeeper_latch")
     }
 
@@ -248,7 +248,7 @@ impl Target {
             self.permits_key(),
             self.kind_record_key(),
             self.mark_key(),
-            self.latch_record_key(),
+            self.end_record_key(),
             self.barrier_parties_key(),
             self.timeout_key(),
             self.hold_key_prefix(),

@@ -55,7 +55,7 @@ use crate::engine::{
 pub(crate) use fair_mutex::fair_queue;
 pub(crate) use inspect::{inspect, may_be_data};
 pub(crate) use mutex::queued;
-pub(crate) use number::kind_on_record;
+pub(crate) use number::read_kind_record;
 pub(crate) use rwlock::{RWLOCK_LUA, read_hold_ttls, waiting_writers};
 pub(crate) use semaphore::leased_permits;
 

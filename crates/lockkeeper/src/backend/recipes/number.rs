@@ -25,7 +25,7 @@ pub(super) const NUMBER_LUA: LuaLibrary = library!("number.lua", KIND_RECORD_TTL
 pub(super) fn read_counter(store: &mut Store<'_>, target: &Target) -> Result<Option<i64>, StepError> {
     let exists = store.check_kind(target.key(), "string")?;
     let has_permits = store.check_kind(&target.permits_key(), "zset")?;
-    let other = kind_on_record(store, target).filter(|known| known != target.spec.kind.name());
+    let other = read_kind_record(store, target).filter(|known| known != target.spec.kind.name());
     // Only the semaphore with leased permits has owner ids of the form `Permits`.
     if has_permits && target.spec.owner_ids != OwnerIds::Permits {
         return Err(wrong_kind(other.as_deref().unwrap_or("permits")));
@@ -38,21 +38,21 @@ pub(super) fn read_counter(store: &mut Store<'_>, target: &Target) -> Result<Opt
     store.text(target.key()).map(parse).transpose()
 }
 
-/// The kind of object in the kind record, if the record exists.
-pub(crate) fn kind_on_record(store: &mut Store<'_>, target: &Target) -> Option<String> {
+/// The kind of object in the kind record, if there is one. In Lua, this is `kind_on_record`.
+pub(crate) fn read_kind_record(store: &mut Store<'_>, target: &Target) -> Option<String> {
     let name = store.text(&target.kind_record_key())?;
     is_name(name).then(|| name.clone())
 }
 
-/// Writes the kind record. It expires no later than the counter.
-pub(super) fn record_kind(store: &mut Store<'_>, target: &Target) {
+/// Writes the kind record. It expires no later than the counter. In Lua, this is `record_kind`.
+pub(super) fn write_kind_record(store: &mut Store<'_>, target: &Target) {
     let ttl = store.ttl(target.key()).unwrap_or(u64::MAX).min(KIND_RECORD_TTL);
     store.put_text(&target.kind_record_key(), target.spec.kind.name(), ttl);
 }
 
 /// Renews the kind record if it exists.
 pub(super) fn refresh_kind(store: &mut Store<'_>, target: &Target) {
-    if kind_on_record(store, target).is_some() {
-        record_kind(store, target);
+    if read_kind_record(store, target).is_some() {
+        write_kind_record(store, target);
     }
 }

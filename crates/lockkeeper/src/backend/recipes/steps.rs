@@ -68,6 +68,6 @@ pub(crate) fn renew_lock(store: &mut Store<'_>, target: &Target, entry: &Renew) 
     // after the clock has stepped back.
     store.clamp_ttl(target.key(), entry.lease, entry.longest);
     // A grant record that has a key of its own must last as long as the lock.
-    token::extend_record(store, target, entry.lease);
+    token::extend_grant_record(store, target, entry.lease);
     Renewed::Held
 }

@@ -35,11 +35,12 @@ pub(crate) fn grant_field(owner: &str) -> String {
     [owner, GRANT_SUFFIX].concat()
 }
 
-/// The record of a hold's fencing tokens and of its start.
+/// A grant record, which stores a hold's fencing tokens and its start.
 ///
 /// While the hold lasts, the three fields are stored as one text, separated by spaces: `<first> <size> <since>`.
 ///
-/// With this record, a retried acquire gets the same tokens again, and an inspection can report the age of the hold.
+/// With the grant record, a retried acquire gets the same tokens again, and an inspection can report the age of the
+/// hold.
 ///
 /// The text must never be a single number. Suppose that Redisson's read-write lock is used on a mutex's name by
 /// mistake. Its script takes each number in the hash for a count of re-entrant holds, and loops that many times. With a
@@ -60,7 +61,7 @@ impl GrantRecord {
             return None;
         };
         let size = size.try_into().ok().filter(|size| *size > 0)?;
-        Some(Self { first, size, since }).filter(|record| record.last() < NUMBER_LIMIT)
+        Some(Self { first, size, since }).filter(|grant| grant.last() < NUMBER_LIMIT)
     }
 
     /// The last token of the block.

@@ -42,13 +42,13 @@ impl Contention {
         &self.of_names[usize::try_from(hash % ENTRIES).unwrap_or(0)]
     }
 
-    /// Records that another client holds this name, or waits for it.
+    /// Remembers that another client holds this name, or waits for it.
     pub(super) fn note(&self, name: &Name, now: Moment) {
         self.of_any_name.raise(now.plus(CONTENTION_TTL));
         self.of(name).raise(now.plus(CONTENTION_TTL));
     }
 
-    /// Records that the cheap acquire script has declined for a reason that concerns all names.
+    /// Remembers that the cheap acquire script has declined for a reason that concerns all names.
     ///
     /// For example, that script uses the server's time as the fencing token. So it declines every request while the
     /// latest token is ahead of that time.

@@ -63,7 +63,7 @@ fn read(rest: &[Value], server_time: u64) -> Option<StoredKeys> {
     // The header of `inspect.lua` has the format of each element. They are:
     //
     // - `kind`, `left`, `content`: the Redis type, the TTL and the value of the main key.
-    // - `record`: the grant record.
+    // - `grant`: the grant record.
     // - `peer`: the fencing token of Redisson's fenced lock.
     // - `fair_queue`, `queue`: the waiters of a fair mutex, and those of an ordinary one.
     // - `writers`, `read_holds`: a read-write lock's waiting writers, and the TTLs of its readers.
@@ -74,7 +74,7 @@ fn read(rest: &[Value], server_time: u64) -> Option<StoredKeys> {
     let [
         kind,
         left,
-        record,
+        grant,
         peer,
         content,
         fair_queue,
@@ -98,7 +98,7 @@ fn read(rest: &[Value], server_time: u64) -> Option<StoredKeys> {
     let (held, ended) = (*held, *ended);
     Some(StoredKeys {
         time_left: time_left(left),
-        grant: text(record).and_then(GrantRecord::parse),
+        grant: text(grant).and_then(GrantRecord::parse),
         peer_token: text(peer).and_then(parse_token),
         server_time,
         number_kind: Some(any_text(number_kind)).filter(|kind| !kind.is_empty()),

@@ -15,26 +15,26 @@ use super::reconnecting::ReconnectingConnection;
 use super::reply::{any_text, not_understood};
 use crate::base::lease::whole_milliseconds;
 use crate::base::process::ProcessId;
-use crate::engine::{ProcessList, ProcessRecord, ProcessRequest, StepError};
+use crate::engine::{KnownProcess, ProcessList, ProcessRequest, StepError};
 
-/// The last word of a record whose keeper could name its connection. A record is `<connection name> named`, or
-/// `... unnamed`.
+/// The last word of a process record whose keeper could name its connection. The whole text is
+/// `<connection name> named`, or `... unnamed`.
 ///
 /// The server may refuse `CLIENT SETNAME`. The process then cannot be recognised in `CLIENT LIST`, so its absence from
 /// that list does not mean that it has disconnected.
 const NAMED: &str = "named";
 
-/// How much of a record is read. Another client may have written data of any size under that key.
-const MAX_RECORD_BYTES: usize = 512;
+/// How much of a process record is read. Another client may have written data of any size under that key.
+const MAX_PROCESS_RECORD_BYTES: usize = 512;
 
-/// The prefix of a record's key. The keeper's id follows.
-pub(crate) const RECORD_PREFIX: &str = "lockkeeper_process:";
+/// The prefix of a process record's key. The keeper's id follows.
+pub(crate) const PROCESS_RECORD_PREFIX: &str = "lockkeeper_process:";
 
-pub(super) fn record_key(id: ProcessId) -> String {
-    format!("{RECORD_PREFIX}{id}")
+pub(super) fn process_record_key(id: ProcessId) -> String {
+    format!("{PROCESS_RECORD_PREFIX}{id}")
 }
 
-/// Writes this keeper's record, reads the record of another, or lists the connected keepers.
+/// Writes this keeper's process record, reads that of another, or lists the connected keepers.
 pub(super) fn perform(
     reconnecting: &Arc<ReconnectingConnection>,
     request: ProcessRequest,
@@ -44,17 +44,22 @@ pub(super) fn perform(
         let connection = reconnecting.checkout(until).await?;
         let config = &connection.server.config;
         match request {
-            ProcessRequest::Record(ttl) => {
+            ProcessRequest::Write(ttl) => {
                 let naming = if connection.is_named { NAMED } else { "unnamed" };
-                let record = format!("{} {naming}", connection_name(config));
-                let arguments = (record_key(config.process), record, "PX", whole_milliseconds(ttl));
+                let process_record = format!("{} {naming}", connection_name(config));
+                let arguments = (
+                    process_record_key(config.process),
+                    process_record,
+                    "PX",
+                    whole_milliseconds(ttl),
+                );
                 connection.request(cmd("SET").arg(arguments), until).await?;
                 Ok(ProcessList::default())
             }
             ProcessRequest::Read(id) => {
-                let arguments = (record_key(id), 0, MAX_RECORD_BYTES);
-                let record = any_text(&connection.request(cmd("GETRANGE").arg(arguments), until).await?);
-                let mut words = record.split(' ');
+                let arguments = (process_record_key(id), 0, MAX_PROCESS_RECORD_BYTES);
+                let process_record = any_text(&connection.request(cmd("GETRANGE").arg(arguments), until).await?);
+                let mut words = process_record.split(' ');
                 Ok(match words.next().and_then(parse_name) {
                     Some((id, process)) => {
                         let is_listable = words.next() == Some(NAMED);
@@ -79,11 +84,11 @@ fn parse_clients(clients: &str, own_id: ProcessId) -> ProcessList {
         let name = line.split(' ').find_map(|field| field.strip_prefix("name="));
         if let Some((id, process)) = name.and_then(parse_name) {
             let is_listable = true;
-            list.records.insert(id, ProcessRecord { process, is_listable });
+            list.processes.insert(id, KnownProcess { process, is_listable });
         }
     }
     // The list must contain this keeper's own connection. If it does not, a proxy may be hiding the names, and the
     // absence of another process proves nothing.
-    list.is_complete = list.records.contains_key(&own_id);
+    list.is_complete = list.processes.contains_key(&own_id);
     list
 }

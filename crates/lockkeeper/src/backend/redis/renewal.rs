@@ -156,7 +156,7 @@ fn renew_once<'a>(
         let sent = connection.server.now();
         let window = Window::of(connection, sent, until);
         let call = calls_of(batch[0].target.spec).renew(batch, window);
-        // Record the request and its use-by with each hold before sending it. If the reply is lost, a revocation of the
+        // Note the request and its use-by with each hold before sending it. If the reply is lost, a revocation of the
         // hold must know until when this renewal can still run.
         let requests: Vec<_> = batch
             .iter()
@@ -174,7 +174,7 @@ fn renew_once<'a>(
         };
         let result = run_with(connection, &call, &wait, sent, &parse).await;
         // A request that was answered, or never sent, cannot run later, so a revocation need not wait for its use-by.
-        // Any other request stays recorded as unanswered.
+        // Any other request still counts as unanswered.
         if result.as_ref().err().is_none_or(StepError::is_final) {
             requests.into_iter().for_each(|request| request.answered());
         }

@@ -91,7 +91,7 @@ impl Server {
         Moment::of(&*self.clock)
     }
 
-    /// Records that the server has replied as a replica.
+    /// Notes that the server has replied as a replica.
     ///
     /// The signal connection compares this count with the one from when it connected, and reconnects if it has risen.
     /// Otherwise it would stay subscribed on the replica. The new master would not see that subscription, and would
@@ -108,7 +108,7 @@ impl Server {
         self.is_spread.load(Ordering::Relaxed)
     }
 
-    /// Records that a proxy spreads the keys.
+    /// Notes that a proxy spreads the keys.
     ///
     /// This is never undone, because the client can prove only that there is such a proxy, and not that there is none.
     /// Its test (`connection/sharding.rs`) sends scripts with random keys, which may all reach one server by chance.

@@ -118,7 +118,7 @@ impl Subscriber {
         }
     }
 
-    /// Records that a channel has got its first local subscriber (`First`), or has lost its last one (`Last`).
+    /// Notes that a channel has got its first local subscriber (`First`), or has lost its last one (`Last`).
     fn apply(&mut self, change: SignalChange) {
         let (SignalChange::First(channel) | SignalChange::Last(channel)) = &change;
         self.dirty.insert(Arc::clone(channel.name()));
@@ -195,7 +195,7 @@ impl Subscriber {
         batch
     }
 
-    /// Sends one command for each channel and records the replies. Returns `None` if the connection is unusable.
+    /// Sends one command for each channel and notes the replies. Returns `None` if the connection is unusable.
     async fn send_batch(&mut self, connection: &Connection, pushes: &PushState, batch: Vec<Arc<str>>) -> Option<()> {
         let config = &self.server.config;
         // The command for a channel, and the kind of push that confirms it. On a cluster, `config.sharded` may select

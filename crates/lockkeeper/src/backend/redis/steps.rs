@@ -2,7 +2,7 @@
 //!
 //! The object's recipe builds the script call. This module adds what is the same for all objects:
 //!
-//! - It computes the request's use-by, and records the request before it is sent, so that it can be revoked.
+//! - It computes the request's use-by, and notes the request as in flight before it is sent, so that it can be revoked.
 //! - It first tries the cheap requests for an uncontended mutex.
 //! - It sends `WAIT` after a write that replicas must confirm.
 //!
@@ -63,7 +63,7 @@ fn sending_time(connection: &Connection, requests: &InFlightRequests) -> Result<
 pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Instant) -> Result<Answer, StepError> {
     let sent = sending_time(connection, &step.requests)?;
     let window = Window::of(connection, sent, until);
-    // Record the request as in flight. This fails if the revocation of the owner id has already begun.
+    // Note the request as in flight. This fails if the revocation of the owner id has already begun.
     let request = step.requests.acquiring(sent, window.use_by)?;
     let wait = || wait_command(&connection.server.config, until).into_iter().collect();
     // Try the cheap script first. `None` means that it was skipped or has declined. The second element of the result
@@ -73,7 +73,7 @@ pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Inst
         None => acquire_in_general(connection, step, window, &wait, sent).await,
     };
     // An error is *final* if the server replied with it, or if the request was never sent. The request then cannot run
-    // any more. After any other error, such as a timeout, it may still run, so it stays on record as unanswered.
+    // any more. After any other error, such as a timeout, it may still run, so it still counts as unanswered.
     match &result {
         Ok(_) => request.answered(),
         Err(error) if error.is_final() => request.ended_with_error(error.effect),

@@ -2,7 +2,7 @@
 //!
 //! A node that has restarted may have lost its locks, and would then grant them a second time. So unless the nodes are
 //! configured as durable, the quorum ignores a node's grants until it has been up for longer than any lease. The
-//! handshake of each new connection reads `INFO server`, and records here which *run* of the server process it has
+//! handshake of each new connection reads `INFO server`, and notes here which *run* of the server process it has
 //! reached, and for how long that has been up.
 
 use std::sync::{Arc, Mutex};
@@ -49,7 +49,7 @@ impl Uptime {
         lock(&self.0).clone()
     }
 
-    /// Records the reply to `INFO server`.
+    /// Remembers the run and the uptime from a reply to `INFO server`.
     pub(crate) fn learn(&self, info: &Result<Value, StepError>, now: Moment) {
         let incomplete = || StepError::not_sent("INFO server has no run_id or no uptime_in_seconds");
         let reported = info.as_ref().map_err(StepError::clone);

@@ -1,8 +1,8 @@
 //! The barrier on a store with sessions. This module applies operations to a *draft*, a copy of the barrier's state in
 //! memory. Its caller, the *record writer* task (`operation/`), then stores the draft with a compare-and-set.
 //!
-//! A barrier is stored as a record with the current round and its number of arrivals, and one entry for each waiting
-//! participant. The owner id of such an entry ends with `:<round>`.
+//! The name's record stores the barrier's current round and its number of arrivals. There is also one entry for each
+//! waiting participant. The owner id of such an entry ends with `:<round>`.
 //!
 //! When a participant crashes, its entry ends with its session. The round then has fewer entries than arrivals, which
 //! tells the others that it is *broken*. A live participant keeps its entry until it has read how its round ended,
@@ -43,8 +43,8 @@ use crate::engine::{
 
 /// The TTL of a vacant barrier's record.
 ///
-/// A vacant record is tied to the session that wrote it (see `vacate`), and ZooKeeper limits how much a session may
-/// own. So the TTL is short, or a keeper that uses many barriers would fill its session with their records.
+/// Such a record is tied to the session that wrote it (see `vacate`), and ZooKeeper limits how much a session may own.
+/// So the TTL is short, or a keeper that uses many barriers would fill its session with their records.
 const VACANT_TTL: Duration = Duration::from_secs(60);
 
 /// The current round of a barrier.
@@ -268,7 +268,7 @@ impl CurrentRound {
     }
 
     fn break_round(&mut self) {
-        self.barrier.record_broken();
+        self.barrier.list_as_broken();
         let is_broken = true;
         self.dismiss(is_broken);
     }
@@ -280,14 +280,14 @@ impl CurrentRound {
         self.dismiss(is_broken);
     }
 
-    /// Clears the arrivals of a round that has ended, and records whether the barrier is broken afterwards.
+    /// Clears the arrivals of a round that has ended, and sets whether the barrier is broken afterwards.
     fn dismiss(&mut self, broken: bool) {
         (self.barrier.broken, self.barrier.acting) = (broken, None);
         (self.arrived, self.has_lost_participant) = (0, false);
     }
 }
 
-/// Records an arrival that may or may not have been stored, because both its reply and its session were lost.
+/// Remembers an arrival that may or may not have been stored, because both its reply and its session were lost.
 ///
 /// `state` is the outcome that the arrival has if the write was stored. An outcome without a seat, such as `Full`,
 /// means that the arrival was not counted in either case. There is no doubt then, and its retry simply runs it again.

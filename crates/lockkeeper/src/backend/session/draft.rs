@@ -5,8 +5,8 @@
 //!
 //! 1. It reads a snapshot of the name, and makes a *draft* from it.
 //! 2. It applies the operations to the draft.
-//! 3. It stores the result with one compare-and-set. If another process has changed the record in the meantime, it
-//!    discards the draft and starts again.
+//! 3. It stores the result with one compare-and-set. If another process has changed the name's record (the object's
+//!    stored state) in the meantime, it discards the draft and starts again.
 //!
 //! A *participant's entry* is an entry with `Role::Participant`. Each participant of a barrier has one. A latch uses
 //! the same role, with one entry for all of a keeper's waiters.

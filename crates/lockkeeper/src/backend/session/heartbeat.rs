@@ -73,9 +73,9 @@ impl SessionEngine {
         let first_sweep = self.now().plus(FIRST_SWEEP_DELAY);
         while !self.retire_if(slot, is_idle) {
             sleep(slot.closes_in(self.now())).await;
-            // A sweep (the deletion of expired records) needs a session. So offer one just before an idle session
-            // closes. A session in constant use never gets there, so after `FIRST_SWEEP_DELAY`, offer one in every pass
-            // of this loop. The call does nothing unless a sweep is due.
+            // A sweep, which deletes the expired records of names, needs a session. So offer one just before an idle
+            // session closes. A session in constant use never gets there, so after `FIRST_SWEEP_DELAY`, offer one in
+            // every pass of this loop. The call does nothing unless a sweep is due.
             if (is_idle() || first_sweep <= self.now()) && self.is_alive(session) {
                 self.sweep_in_background(session).await;
             }

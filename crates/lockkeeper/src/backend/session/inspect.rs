@@ -5,7 +5,7 @@
 //! ZooKeeper, where every connection has one.
 //!
 //! This file also writes and reads the *process record*, from which an inspection learns a holder's host, pid and
-//! program. It is stored as an entry, so that it ends with its session. Elsewhere in this file, "record" means the
+//! program. It is stored as an entry, so that it ends with its session. It is not the *name's record*, which is the
 //! stored state of a semaphore, a latch or a barrier.
 
 use std::sync::Arc;
@@ -33,9 +33,9 @@ impl SessionEngine {
         let found = if record::has_expired(&snapshot, access.unix_time()) {
             Inspection::default()
         } else {
-            // A record that Lockkeeper cannot parse must be another application's data. It is reported as a `string`,
-            // like such a value on Redis.
-            inspect_record(&snapshot).unwrap_or_else(|_| ObjectKind::Other("string").into())
+            // If Lockkeeper cannot parse the name's record, it must be another application's data. It is reported as a
+            // `string`, like such a value on Redis.
+            inspect_snapshot(&snapshot).unwrap_or_else(|_| ObjectKind::Other("string").into())
         };
         Ok(found.with_mark(mark_in(&marks)))
     }
@@ -73,14 +73,17 @@ impl SessionEngine {
 
     /// Stores the description of this process as an entry of the session, so that it lasts as long as the session's
     /// holds.
-    pub(super) async fn record_process(&self, session: &dyn Session) {
-        let Some(id) = self.recorded_process else { return };
+    pub(super) async fn write_process_record(&self, session: &dyn Session) {
+        let Some(id) = self.process_record_id else { return };
         let Process { host, pid, .. } = Process::current();
         let entry = NewEntry {
             text: Some(format!("{host} {pid} {}", self.config.options.client_name).into()),
             ..NewEntry::new(&OwnerSource::of(id).next(), Role::Process)
         };
-        match session.commit_one(NameChange::adding(&record_name(id), entry)).await {
+        match session
+            .commit_one(NameChange::adding(&process_record_name(id), entry))
+            .await
+        {
             Ok(_) => self.note_reply(),
             Err(error) => tracing::debug!(?error, "cannot write the process record"),
         }
@@ -97,8 +100,8 @@ pub(super) fn occupied(snapshot: &Snapshot) -> Option<Occupied> {
     Some(Occupied { busy, turn })
 }
 
-/// Builds an inspection from the entries and the record. Fails if the record is malformed.
-fn inspect_record(snapshot: &Snapshot) -> Result<Inspection, StepError> {
+/// Builds an inspection from the name's entries and record. Fails if the record is malformed.
+fn inspect_snapshot(snapshot: &Snapshot) -> Result<Inspection, StepError> {
     let (record, mut found) = (RecordFields::of(snapshot)?, inspect_entries(snapshot));
     found.kind = record.as_ref().map(|record| record.kind).or(found.kind);
     match (found.kind, record.as_ref()) {
@@ -140,7 +143,7 @@ fn inspect_entries(snapshot: &Snapshot) -> Inspection {
     found
 }
 
-/// Reads the description that the process `id` has stored with `record_process`.
+/// Reads the description that the process `id` has stored with `write_process_record`.
 pub(super) async fn read_process(access: &dyn NameAccess, id: ProcessId) -> Result<ProcessList, StepError> {
     let parse = |entry: &Entry| {
         let mut words = entry.text.as_ref()?.split(' ');
@@ -149,11 +152,11 @@ pub(super) async fn read_process(access: &dyn NameAccess, id: ProcessId) -> Resu
         let is_listable = false;
         Some(ProcessList::of(id, process, is_listable))
     };
-    let snapshot = access.inspect(&record_name(id)).await?;
+    let snapshot = access.inspect(&process_record_name(id)).await?;
     Ok(snapshot.entries.iter().find_map(parse).unwrap_or_default())
 }
 
 /// The name under which a process stores its description.
-fn record_name(id: ProcessId) -> Name {
+fn process_record_name(id: ProcessId) -> Name {
     Name::new(&format!("lockkeeper_process:{id}")).expect("the name is short and has no braces")
 }

@@ -31,8 +31,9 @@ impl Contender {
             // Read the queue, after adding an entry if the owner id has none. `commit` also sets `self.entries` to the
             // entries that this owner id has in the snapshot.
             let (_, snapshot) = self.commit(&self.change(!is_queued)).await?;
-            // Locks have no record, but the name may have been used for a semaphore, say, whose record has expired
-            // since. That record would make the check of the kind fail. So delete it, and start again.
+            // The name may have been used for another object before, such as a semaphore, whose state is still in the
+            // name's record. If that record has expired, delete it and start again. Otherwise the check of the kind
+            // would reject the lock because of an object that no longer exists.
             if record::has_expired(&snapshot, self.session.unix_time()) {
                 self.leave().await?;
                 record::purge(&*self.session, snapshot).await?;

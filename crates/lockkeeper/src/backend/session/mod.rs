@@ -10,7 +10,7 @@
 //! - Acquire, renew and release go to the *contender* of the owner id, a task that owns the id's entries
 //!   (`contender/`).
 //! - An operation on a semaphore, a latch or a barrier goes to the *record writer* of the name. That task updates the
-//!   *record*, a short text with the object's state (`operation/`).
+//!   name's *record*, a short text with the object's state (`operation/`).
 //! - Inspections, forced releases and the marks of jobs each run as a short task of their own (`inspect.rs`,
 //!   `mark.rs`).
 
@@ -98,7 +98,7 @@ pub(crate) struct SessionEngine {
     /// The keeper's thread, on which all requests run.
     runtime: Handle,
     /// The id under which this process stores its process record. `None` if it stores none.
-    pub(crate) recorded_process: Option<ProcessId>,
+    pub(crate) process_record_id: Option<ProcessId>,
     pub(crate) config: SessionConfig,
     /// The open sessions, one for each lease in use.
     pool: Mutex<SessionPool>,
@@ -141,7 +141,7 @@ impl SessionEngine {
     pub(crate) fn new(
         ensemble: Arc<dyn Ensemble>,
         config: &SessionConfig,
-        recorded_process: Option<ProcessId>,
+        process_record_id: Option<ProcessId>,
         clock: Arc<dyn Clock>,
         runtime: Handle,
     ) -> Arc<Self> {
@@ -154,7 +154,7 @@ impl SessionEngine {
             ensemble,
             clock,
             runtime,
-            recorded_process,
+            process_record_id,
             config: config.clone(),
             pool: Mutex::default(),
             lost_sessions: watch::Sender::new(0),
@@ -179,7 +179,7 @@ impl SessionEngine {
         Moment::of(&*self.clock)
     }
 
-    /// Records that the store has just replied on behalf of a caller.
+    /// Notes that the store has just replied on behalf of a caller.
     fn note_reply(&self) {
         self.last_reply.fetch_max(self.now().as_nanos(), Ordering::Relaxed);
     }
@@ -241,7 +241,7 @@ impl SessionEngine {
         );
         let result = reply_of(reply).await;
         // An error is *final* if the request cannot still run later: the server has replied, or the request certainly
-        // had no effect. After any other error, `request` is only dropped, which records it as unanswered.
+        // had no effect. After any other error, `request` is only dropped, so it counts as unanswered.
         match &result {
             Ok(_) => request.answered(),
             Err(error) if error.is_final() => request.ended_with_error(error.effect),
@@ -431,8 +431,8 @@ impl Engine for SessionEngine {
         // There are three kinds of `ProcessRequest`, and only `Read` goes to the store. The other two get an empty list
         // at once:
         //
-        // - `Record` asks to store this keeper's process record. There is nothing to do, because each session stores
-        //   that record by itself.
+        // - `Write` asks to store this keeper's process record. There is nothing to do, because each session stores it
+        //   by itself.
         // - `ListConnected` asks for all connected processes, which this engine cannot list.
         let ProcessRequest::Read(id) = request else {
             return Box::pin(async { Ok(ProcessList::default()) });

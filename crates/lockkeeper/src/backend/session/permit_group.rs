@@ -67,8 +67,8 @@ struct MergedTransaction {
 }
 
 impl SessionEngine {
-    /// Commits `change` together with those of other local callers. The change must not write the record, and the only
-    /// entries that it may add are permits.
+    /// Commits `change` together with those of other local callers. The change must not write the name's record, and
+    /// the only entries that it may add are permits.
     ///
     /// `free` is how many permits the caller has seen available. In two cases the reply says that the change was not
     /// applied, and only brings the caller a new snapshot:

@@ -49,14 +49,14 @@ pub(super) struct SessionSlot {
     opened: SetOnce<Result<Arc<dyn Session>, StepError>>,
     /// Is set once the keeper has tried to store its process record (host, program and pid) in the session, with or
     /// without success. `SessionEngine::session` returns the session only after that.
-    has_record: OnceCell<()>,
+    has_process_record: OnceCell<()>,
     /// The value that all current uses share. Its strong count is 0 while the session is not in use.
     users: Mutex<Weak<SlotUsers>>,
     /// When the last use ended.
     idle_since: AtomicMoment,
 }
 
-/// Shared by all uses of a slot. It is dropped with the last use, and then records when the slot became idle.
+/// Shared by all uses of a slot. It is dropped with the last use, and then notes when the slot became idle.
 #[derive(Debug)]
 struct SlotUsers {
     slot: Arc<SessionSlot>,
@@ -150,8 +150,10 @@ impl SessionEngine {
         if timeout > timeouts::rounded(lease) && !replace(&mut lock(&self.pool).has_warned, true) {
             tracing::warn!(?lease, ?timeout, "the session is longer than the lease");
         }
-        let has_record = &session.users.slot.has_record;
-        has_record.get_or_init(|| self.record_process(&*session)).await;
+        let has_process_record = &session.users.slot.has_process_record;
+        has_process_record
+            .get_or_init(|| self.write_process_record(&*session))
+            .await;
         Ok(session)
     }
 
@@ -196,7 +198,10 @@ impl SessionEngine {
     /// extra time would only delay the caller's error.
     pub(super) fn expects_opening(&self, lease: Duration) -> bool {
         let pool = self.live_pool();
-        !pool.is_failing && !pool.choose(lease).is_ok_and(|slot| slot.has_record.initialized())
+        !pool.is_failing
+            && !pool
+                .choose(lease)
+                .is_ok_and(|slot| slot.has_process_record.initialized())
     }
 
     /// Locks the pool, and takes the lost sessions out of it: those that have ended, or whose heartbeats have not
@@ -234,7 +239,7 @@ impl SessionEngine {
         let slot = Arc::new(SessionSlot {
             timeout,
             opened: SetOnce::new(),
-            has_record: OnceCell::new(),
+            has_process_record: OnceCell::new(),
             users: Mutex::default(),
             idle_since: AtomicMoment::new(self.now()),
         });
@@ -282,7 +287,8 @@ impl SessionEngine {
     /// themselves.
     pub(super) async fn end_sessions(&self) {
         let end = || async {
-            // A short-lived process may never reach a background sweep, so delete some expired records here.
+            // A short-lived process may never reach a background sweep, so delete the expired records of some names
+            // here.
             self.sweep_before_exit().await;
             let _ = self.closed.set(());
             let slots = take(&mut lock(&self.pool).slots);

@@ -1,7 +1,7 @@
 //! Serves the read-only operations on a semaphore, a latch or a barrier, such as reading a latch's count.
 //!
 //! Such an operation is a *query*. The task that performs a keeper's operations on one name (`operation/`) calls this
-//! module. Every operation is applied to a *draft*, a copy of the object's record in memory. A query runs the same code
+//! module. Every operation is applied to a *draft*, a copy of the name's record in memory. A query runs the same code
 //! as any other operation, but its draft is never stored.
 
 use super::draft::{DraftOutcome, LocalWaiters, RecordDraft};

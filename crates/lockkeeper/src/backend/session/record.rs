@@ -1,4 +1,4 @@
-//! Parses, writes and expires the *record*: the text that stores the state of a semaphore, a latch or a barrier.
+//! Parses, writes and expires a name's *record*: the text that stores the state of a semaphore, a latch or a barrier.
 //!
 //! A record has the object's kind and a list of fields, as in `latch count=3, created=17`. Beside that text, the store
 //! keeps the record's *version*, a number that rises with every write. The field `created` is the version of the first

@@ -8,8 +8,8 @@
 //! of task own entries:
 //!
 //! - A *contender* owns the entries of one owner id.
-//! - A *record writer* runs the keeper's operations on one name. It owns the entries of that name's participants, the
-//!   callers that wait at a latch or barrier.
+//! - A *record writer* runs the keeper's operations on one name's record. It owns the entries of that name's
+//!   participants, the callers that wait at a latch or barrier.
 //!
 //! Such a task starts before the first request for an entry, and ends only after the entry's removal. So an entry
 //! without a task can safely be removed.

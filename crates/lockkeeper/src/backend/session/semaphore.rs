@@ -1,7 +1,7 @@
 //! The semaphore on a store with sessions.
 //!
-//! A semaphore is stored as a record with the total number of permits, and one entry for each held permit. A caller
-//! that waits is an *applicant*, with one entry in a queue.
+//! The name's record stores the semaphore's total number of permits. There is also one entry for each held permit. A
+//! caller that waits is an *applicant*, with one entry in a queue.
 //!
 //! The first half of this file acquires permits. It runs in the `Contender`, the task that owns the entries of one
 //! owner id. The second half has the operations, such as setting the total. Another task (`operation/`) applies those

@@ -5,7 +5,7 @@
 //! - The *entries* form a queue, with one entry for each holder and each waiter. An entry is removed when its session
 //!   ends, at the latest. Process records, receipts and the marks of jobs are stored as entries too (see `Role`). Only
 //!   a mark belongs to no session.
-//! - The *record* is a short text with the state of a semaphore, a latch or a barrier. Locks have no record.
+//! - The name's *record* is a short text with the state of a semaphore, a latch or a barrier. Locks have no record.
 //!
 //! An entry is *foreign* if another library has written it, such as Curator or etcd's Go client. An *upgrade* turns a
 //! read hold into a write hold, and a *downgrade* does the reverse.
@@ -44,7 +44,7 @@ pub(crate) struct Snapshot {
     pub(crate) record: Option<ObjectRecord>,
 }
 
-/// The lasting state of a semaphore, a latch or a barrier.
+/// A name's record: the lasting state of a semaphore, a latch or a barrier.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ObjectRecord {
     /// Starts with the name of the object's kind, followed by a space.

@@ -3,7 +3,7 @@
 //! There are three kinds of such *leftovers*:
 //!
 //! - the expired mark of a scheduled job;
-//! - the expired record of an object, such as a latch's count;
+//! - a name's expired record, which held the state of an object, such as a latch's count;
 //! - on ZooKeeper, the empty parent nodes that were created to hold a name's entries.
 //!
 //! They belong to no session, so the servers never delete them. The next caller of their name normally does. But if a

@@ -15,7 +15,7 @@ use crate::backend::recipes::script::Script;
 use crate::backend::redis::RedisConfig;
 use crate::backend::redis::connection::sharding::PROBE_PREFIX;
 use crate::backend::redis::inspect::INSPECT;
-use crate::backend::redis::process::RECORD_PREFIX;
+use crate::backend::redis::process::PROCESS_RECORD_PREFIX;
 use crate::backend::redis::slot::clock_key_with;
 use crate::engine::{Target, all_specs};
 
@@ -118,7 +118,7 @@ pub(crate) fn confining_rule(nodes: &[RedisConfig], is_sharded: bool) -> Option<
     // client probes for a sharding proxy, and the process records. `????` matches the hash tag of a clock key, which
     // has four letters.
     let any_clock_key = clock_key_with("????", node.prefix.as_str());
-    keys.extend([&any_clock_key, PROBE_PREFIX, RECORD_PREFIX].map(|start| format!("{start}*")));
+    keys.extend([&any_clock_key, PROBE_PREFIX, PROCESS_RECORD_PREFIX].map(|start| format!("{start}*")));
     let commands = service_commands(nodes, is_sharded);
     // In an ACL rule, `~` allows a key pattern, `&` a channel pattern, and `+` a command.
     let [keys, channels, commands] = [('~', keys), ('&', channels), ('+', commands)]

@@ -74,7 +74,7 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<Settin
 /// The servers should grant a session timeout that equals the lease. They should also have stored the *process record*,
 /// from which other clients learn a holder's host, pid and program.
 async fn check_session(engine: &Arc<SessionEngine>) -> Result<SessionFacts, StepError> {
-    // The session's proof records how long the session is certain to last, and has the timeout that was granted.
+    // The session's proof says how long the session is certain to last, and has the timeout that was granted.
     let granted = engine.session(DEFAULT_LEASE).await?.proof().timeout;
     let mut out = Findings::default();
     if granted != DEFAULT_LEASE {
@@ -84,9 +84,10 @@ async fn check_session(engine: &Arc<SessionEngine>) -> Result<SessionFacts, Step
             .remedy("If that matters, change etcd's --election-timeout, or ZooKeeper's tickTime or session limits.");
     }
     let read = |id| engine.processes(ProcessRequest::Read(id), engine.config.options.response_timeout);
-    // `recorded_process` is `None` if the keeper is set to store no record. A failed read counts as a missing record.
-    if let Some(id) = engine.recorded_process
-        && read(id).await.unwrap_or_default().records.is_empty()
+    // `process_record_id` is `None` if the keeper is set to store no process record. If the read fails, the process
+    // record counts as missing.
+    if let Some(id) = engine.process_record_id
+        && read(id).await.unwrap_or_default().processes.is_empty()
     {
         out.add(Note, "no-process-record", "the record of this process was not stored")
             .why("Locks work, but their holders are shown without program, host and pid.")

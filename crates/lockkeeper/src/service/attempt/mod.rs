@@ -360,7 +360,7 @@ impl Attempt {
                     let terms = match Lease::renewed(session.timeout).terms(self.spec.terms.margin) {
                         Ok(terms) => terms,
                         Err(error) => {
-                            // Record that the grant is unusable, so that its owner id gets revoked.
+                            // Note that the grant is unusable, so that its owner id gets revoked.
                             self.step.requests.undo();
                             let error = StepError::none(Cause::Invalid(Box::new(error)));
                             return AttemptOutcome::Failed(FailureStreak::of(error, answer.sent, answer.sent));

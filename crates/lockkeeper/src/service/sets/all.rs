@@ -80,12 +80,15 @@ pub(crate) async fn acquire_all(
             let releases = join_all(guards.into_iter().map(GuardInner::unlock));
             timeout.core.timeout_at(until, releases).await;
         }
-        // `record` counts the call in the metrics and the log: once for a failure, and for each member after a success.
-        members[0].queue.record(wait_timeout, timeout.waited(), Err(&error));
+        // `report_call` counts the call in the metrics and the log: once for a failure, and for each member after a
+        // success.
+        members[0]
+            .queue
+            .report_call(wait_timeout, timeout.waited(), Err(&error));
         return Err(error);
     }
     for guard in &guards {
-        guard.queue.record(wait_timeout, timeout.waited(), Ok(guard));
+        guard.queue.report_call(wait_timeout, timeout.waited(), Ok(guard));
     }
     Ok(guards)
 }

@@ -63,9 +63,9 @@ pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) ->
     if let (Err(Error::TimedOut { held_by, .. }), 2..) = (&mut result, queues.len()) {
         *held_by = None;
     }
-    // The single acquires above record nothing. Record the whole call once in the metrics and the log.
+    // The single acquires above are not counted. Report the whole call once in the metrics and the log.
     let queue = result.as_ref().map_or(first, |guard| &guard.queue);
-    queue.record(request.wait_timeout, timeout.waited(), result.as_deref());
+    queue.report_call(request.wait_timeout, timeout.waited(), result.as_deref());
     result
 }
 

@@ -84,8 +84,8 @@ impl<'a> SetTimeout<'a> {
         self.acquire(queue, request, WaitTimeout::Try).await
     }
 
-    /// Acquires one object with this `wait_timeout`, but never past the call's deadline. It records no metrics, because
-    /// the set does that once for the whole call.
+    /// Acquires one object with this `wait_timeout`, but never past the call's deadline. It counts nothing in the
+    /// metrics, because the set does that once for the whole call.
     async fn acquire(&self, queue: &Arc<WaitQueue>, request: &Request, wait_timeout: WaitTimeout) -> GuardResult {
         let request = Request {
             wait_timeout,

@@ -43,7 +43,7 @@ impl WaitQueue {
         // guard.
         let tokens = 1;
         let mut attempt = Attempt::new(core, &self.target, request, tokens);
-        // If the object turns out to be busy, should this request also record the caller as a waiter on the server?
+        // If the object turns out to be busy, should this request also store the caller as a waiter on the server?
         // Usually yes, with one exception: a mutex on Redis whose local callers share one hold (`hands_off_locally`).
         // Its entry stands for the whole process, and a release drops that entry unless the process is subscribed. So
         // the dispatcher asks for the entry later, once it has subscribed.

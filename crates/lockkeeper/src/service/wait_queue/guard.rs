@@ -75,9 +75,9 @@ impl GuardInner {
     /// Extends the lease to at least `terms` from now. Transient failures are retried until the hold's deadline.
     pub(crate) async fn extend(&self, terms: Terms) -> Result<(), Error> {
         let (hold, core) = (&self.hold, self.core());
-        // If this process crashes, an inspection names the holder from its process record. So make that record last
-        // longer than the new lease.
-        core.own_record.cover(terms.milliseconds);
+        // If this process crashes, an inspection names the holder from its process record. So make the process record
+        // last longer than the new lease.
+        core.process_record_task.cover(terms.milliseconds);
         let renewal = || hold.renew_step(terms.milliseconds);
         let retry_deadline = RetryDeadline::until(hold.deadline(), core.clock_now());
         let answer = core
@@ -127,7 +127,7 @@ impl GuardInner {
             // This is a forked child, which must not release its parent's lock.
             return Err(LossReason::Forked);
         }
-        let now = self.record_end();
+        let now = self.report_end();
         if queue.target.hands_off_locally() && hold.state(now) == HoldState::Held && queue.hand_off(hold, now) {
             queue.core.meters.count(Counted::LocalHandoff);
             return Ok(Some(Unlocked::HandedOff));
@@ -143,7 +143,7 @@ impl GuardInner {
     pub(crate) fn forget(&self) -> Result<(), LossReason> {
         self.mark_ended();
         let will_release = false;
-        self.queue.end_hold(&self.hold, will_release, self.record_end())
+        self.queue.end_hold(&self.hold, will_release, self.report_end())
     }
 
     /// Makes dropping the guard a no-op. Returns true the first time.
@@ -151,8 +151,8 @@ impl GuardInner {
         !self.ended.swap(true, Ordering::AcqRel)
     }
 
-    /// Records the guard's lifetime in the metrics and the log. Returns the current time.
-    fn record_end(&self) -> Moment {
+    /// Reports the guard's lifetime in the metrics and the log. Returns the current time.
+    fn report_end(&self) -> Moment {
         let now = self.core().now();
         let name = &self.queue.target.name;
         let held = now.since(self.started);

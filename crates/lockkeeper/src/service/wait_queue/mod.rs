@@ -98,7 +98,7 @@ impl WaitQueue {
         self.core.check(&self.target)?;
         let started = retry_deadline.since;
         let result = self.acquire_uncounted(request, retry_deadline).await;
-        self.record(
+        self.report_call(
             request.wait_timeout,
             self.core.clock_now().since(started),
             result.as_deref(),
@@ -106,7 +106,7 @@ impl WaitQueue {
         result
     }
 
-    /// Like [`acquire`](Self::acquire), but without checking the target and without recording metrics.
+    /// Like [`acquire`](Self::acquire), but without checking the target and without counting the call in the metrics.
     ///
     /// A set of locks acquires many times in one call, and does both itself.
     pub(super) async fn acquire_uncounted(
@@ -297,8 +297,8 @@ impl WaitQueue {
         lock(&self.state).users()
     }
 
-    /// Records the result of a call in the metrics and the log.
-    pub(super) fn record(&self, wait_timeout: WaitTimeout, waited: Duration, result: Result<&GuardInner, &Error>) {
+    /// Reports the result of a call in the metrics and the log.
+    pub(super) fn report_call(&self, wait_timeout: WaitTimeout, waited: Duration, result: Result<&GuardInner, &Error>) {
         let name = &self.target.name;
         self.core.meters.count_call(result.err(), waited);
         match result {
@@ -326,7 +326,7 @@ impl WaitQueue {
         self.core.renewal.add(&hold);
         // Make this keeper's process record outlive the lease, so that an inspection can name the holder even after a
         // crash.
-        self.core.own_record.cover(hold.longest_lease_ms());
+        self.core.process_record_task.cover(hold.longest_lease_ms());
         Some(hold)
     }
 
@@ -415,7 +415,7 @@ impl WaitQueue {
         result
     }
 
-    /// Unlocks the state, and then runs the commands that the last event has recorded.
+    /// Unlocks the state, and then runs the commands that the last event has produced.
     ///
     /// The commands wake tasks, and a waker can run any code. It may even drop a guard of this queue, which would
     /// deadlock if the state were still locked.

@@ -57,9 +57,9 @@ impl KubernetesModel {
     /// Creates a keeper in the process of `link`. The keeper has sent nothing yet.
     pub fn keeper(&self, link: &Link, builder: KeeperBuilder) -> Keeper {
         let config = KubernetesConfig::from_url("kubernetes+http://model/default").expect("the URL is valid");
-        let (records_process, timeout) = (builder.records_process(), config.options.response_timeout);
+        let (writes_process_record, timeout) = (builder.writes_process_record(), config.options.response_timeout);
         link.keeper(builder, "the model", timeout, |clock, _, runtime| {
-            KubernetesEngine::new(self.transport(link), &config, records_process, clock, runtime)
+            KubernetesEngine::new(self.transport(link), &config, writes_process_record, clock, runtime)
         })
     }
 

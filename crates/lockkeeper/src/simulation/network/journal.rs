@@ -1,4 +1,4 @@
-//! Records the traffic of the simulated network, for the assertions of tests and for debugging.
+//! Keeps a journal of the traffic of the simulated network, for the assertions of tests and for debugging.
 //!
 //! The *log* lists the calls that were sent. The *trace* lists what happened to each call and when: for example that it
 //! was sent, met a fault, ran on the server, or was lost.
@@ -25,7 +25,7 @@ pub(super) enum Event {
 }
 
 pub(super) struct Journal {
-    /// Whether calls and events are recorded. Calls are counted in either case.
+    /// Whether calls and events are kept. Calls are counted in either case.
     pub(super) is_kept: bool,
     sent: u64,
     calls: Vec<Arc<Call>>,

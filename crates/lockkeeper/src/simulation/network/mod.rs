@@ -74,7 +74,7 @@ struct State {
 /// Why a node does not reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outage {
-    /// The node runs no requests until it thaws. A [`Fault::Freeze`] records here when it ends.
+    /// The node runs no requests until it thaws. For a [`Fault::Freeze`], the value is the time at which it ends.
     Frozen(Option<Duration>),
     /// The node's port is closed, so clients get an error at once.
     Stopped,

@@ -169,7 +169,7 @@ impl ModelServer {
         let mut state = self.state();
         state.keyspace = Keyspace::default();
         for client in &mut state.clients {
-            client.recorded_until = Duration::ZERO;
+            client.process_record_expires = Duration::ZERO;
         }
     }
 

@@ -97,7 +97,7 @@ impl ModelEngine {
         })
     }
 
-    /// Opens a connection. With a quarantine, the engine also records the server's uptime.
+    /// Opens a connection. With a quarantine, the engine also notes the server's uptime.
     ///
     /// Connecting changes nothing on the server, so an error is reported as having had no effect.
     async fn connect(&self, timeout: Duration) -> Result<(), StepError> {
@@ -166,18 +166,18 @@ impl ModelEngine {
             timeout = until.saturating_duration_since(Instant::now());
         }
         let (sent, use_by) = (self.now(), self.link.network().now().saturating_add(timeout));
-        let records = detach(&mut step);
+        let trackers = detach(&mut step);
         // The use-by as a time on the server's clock. A quorum compares it with the timestamps in the server's replies.
         let last = micros(EPOCH.saturating_add(use_by));
         let in_flight = match &step {
-            Step::Acquire(_) => vec![records[0].acquiring(sent, last)?],
-            _ => Vec::from_iter(records.iter().map(|record| record.sending_until(sent, last))),
+            Step::Acquire(_) => vec![trackers[0].acquiring(sent, last)?],
+            _ => Vec::from_iter(trackers.iter().map(|tracker| tracker.sending_until(sent, last))),
         };
         let unanswered = match &step {
             Step::Release(release) => release.unanswered.clone(),
             _ => None,
         };
-        let (call, use_by) = (describe(&step, self.server.node()), records.first().map(|_| use_by));
+        let (call, use_by) = (describe(&step, self.server.node()), trackers.first().map(|_| use_by));
         self.round_trips.fetch_add(1, Ordering::Relaxed);
         let result = self.send(call, timeout, move |server| server.serve(step.clone(), use_by));
         let result = result.await;
@@ -239,7 +239,7 @@ impl Engine for ModelEngine {
 
     fn processes(&self, request: ProcessRequest, timeout: Duration) -> ProcessFuture<'_> {
         let detail = match request {
-            ProcessRequest::Record(_) => "record",
+            ProcessRequest::Write(_) => "record",
             ProcessRequest::Read(_) => "read",
             ProcessRequest::ListConnected => "list",
         };

@@ -16,7 +16,7 @@ use crate::backend::recipes::store::{Now, Store};
 use crate::base::clock::Moment;
 use crate::base::lock;
 use crate::base::process::{Process, ProcessId};
-use crate::engine::{ProcessList, ProcessRecord, ProcessRequest, SignalTable, Subscription};
+use crate::engine::{KnownProcess, ProcessList, ProcessRequest, SignalTable, Subscription};
 use crate::simulation::network::{Link, Network};
 
 /// The server's time when the network is created. Tokens come from this clock, so a fixed start makes them
@@ -59,7 +59,7 @@ pub(super) struct Client {
     id: ProcessId,
     link: Link,
     /// When the keeper's process record expires, on the network's clock.
-    pub(super) recorded_until: Duration,
+    pub(super) process_record_expires: Duration,
     /// Counts the failovers that were announced to the keeper.
     ///
     /// Each keeper has its own channel, because a shared one would wake its receivers in random order.
@@ -173,7 +173,7 @@ impl ModelServer {
         self.state().clients.push(Client {
             id,
             link: link.clone(),
-            recorded_until: Duration::ZERO,
+            process_record_expires: Duration::ZERO,
             failovers,
             disconnections,
         });
@@ -186,17 +186,17 @@ impl ModelServer {
         let mut list = ProcessList::default();
         for client in &mut self.state().clients {
             let is_listed = match request {
-                ProcessRequest::Record(ttl) if client.id == sender => {
-                    client.recorded_until = now + ttl;
+                ProcessRequest::Write(ttl) if client.id == sender => {
+                    client.process_record_expires = now + ttl;
                     false
                 }
-                ProcessRequest::Record(_) => false,
-                ProcessRequest::Read(id) => client.id == id && now < client.recorded_until,
+                ProcessRequest::Write(_) => false,
+                ProcessRequest::Read(id) => client.id == id && now < client.process_record_expires,
                 ProcessRequest::ListConnected => !client.link.is_crashed() && !client.failovers.is_closed(),
             };
             if is_listed {
                 let (process, is_listable) = (client.process(), true);
-                list.records.insert(client.id, ProcessRecord { process, is_listable });
+                list.processes.insert(client.id, KnownProcess { process, is_listable });
             }
         }
         list.is_complete = matches!(request, ProcessRequest::ListConnected);

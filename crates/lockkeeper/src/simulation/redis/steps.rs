@@ -82,10 +82,10 @@ pub(super) fn describe(step: &Step, node: usize) -> Call {
     }
 }
 
-/// Takes the client's records of in-flight requests out of a step, and leaves empty records in their place.
+/// Takes the client's `InFlightRequests` out of a step, and leaves empty ones in their place.
 ///
-/// The model passes the step itself to the server. Without this, the server's code could update the client's records,
-/// and the client would learn the outcome of a request whose reply was lost.
+/// The model passes the step itself to the server. Without this, the server's code could update the client's own
+/// `InFlightRequests`, and the client would learn the outcome of a request whose reply was lost.
 pub(super) fn detach(step: &mut Step) -> Vec<Arc<InFlightRequests>> {
     let take = |requests: &mut Arc<InFlightRequests>| std::mem::replace(requests, Arc::new(InFlightRequests::new()));
     match step {

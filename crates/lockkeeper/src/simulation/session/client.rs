@@ -200,7 +200,7 @@ impl ModelSession {
         reply.map(|result| self.checked(result)).boxed()
     }
 
-    /// Passes a result through, and records in the session's proof if the result says that the session has expired.
+    /// Passes a result through, and notes in the session's proof if the result says that the session has expired.
     pub(super) fn checked<T>(&self, result: Result<T, StepError>) -> Result<T, StepError> {
         if result.as_ref().is_err_and(|error| *error == session_gone()) {
             self.proof.mark_gone();

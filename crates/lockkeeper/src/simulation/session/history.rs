@@ -93,7 +93,7 @@ impl NameHistory {
         }
     }
 
-    /// Records a change at `revision`, and discards the history before `oldest`.
+    /// Notes a change at `revision`, and discards the history before `oldest`.
     ///
     /// `oldest` is the earliest revision that a read or a crash can still go back to.
     pub(super) fn note_change(&mut self, revision: u64, oldest: u64) {

@@ -141,14 +141,20 @@ impl SessionModel {
     pub fn keeper_with(&self, link: &Link, builder: KeeperBuilder, options: SessionOptions) -> Keeper {
         let mut config = default_config();
         config.options.response_timeout = options.response_timeout;
-        let records_process = builder.records_process();
+        let writes_process_record = builder.writes_process_record();
         link.keeper(
             builder,
             "the model",
             options.response_timeout,
             |clock, process, runtime| {
                 let ensemble = self.ensemble(link, options, Arc::clone(&clock));
-                SessionEngine::new(ensemble, &config, records_process.then_some(process), clock, runtime)
+                SessionEngine::new(
+                    ensemble,
+                    &config,
+                    writes_process_record.then_some(process),
+                    clock,
+                    runtime,
+                )
             },
         )
     }
@@ -233,7 +239,7 @@ impl SessionModel {
         self.restart();
     }
 
-    /// Moves the wall clock of all keepers back. Only the TTLs of records follow it.
+    /// Moves the wall clock of all keepers back. Only the TTL of a name's record follows it.
     pub fn step_clock_back(&self, step: Duration) {
         *lock(&self.shared.epoch) -= step;
     }

@@ -17,7 +17,7 @@ use crate::engine::{Cursor, Page};
 const NAMES_PER_PAGE: usize = 16;
 
 impl ServerState {
-    /// Records that a session has seen `revision`, so that its later lagging reads return nothing older.
+    /// Notes that a session has seen `revision`, so that its later lagging reads return nothing older.
     pub(super) fn note_seen(&mut self, session: Option<u64>, revision: u64) {
         if let Some(session) = session.and_then(|session| self.sessions.get_mut(&session)) {
             session.seen = session.seen.max(revision);

@@ -141,7 +141,7 @@ impl ServerState {
         self.flushed = self.revision;
     }
 
-    /// Records that the current transaction has changed a name.
+    /// Notes that the current transaction has changed a name.
     pub(super) fn note_change(&mut self, name: &str) {
         let lagging = self.recent.front().map_or(LATEST, |(revision, _)| *revision);
         let oldest = lagging.min(self.flushed).min(self.deposed_at.unwrap_or(LATEST));
@@ -209,7 +209,7 @@ impl ServerState {
         }
     }
 
-    /// Removes the entries and the records of an ended session, in one transaction.
+    /// Removes an ended session's entries, and each name's record that is tied to that session, in one transaction.
     fn remove_all_of(&mut self, session: u64) {
         self.begin_write(true);
         let mut changed = Vec::new();
@@ -256,7 +256,7 @@ impl ServerState {
         }
     }
 
-    /// Records that a crash or a restored backup has changed these names, and breaks all watches.
+    /// Notes that a crash or a restored backup has changed these names, and breaks all watches.
     ///
     /// No later read sees the state before this change.
     pub(super) fn note_rewrite(&mut self, names: Vec<String>) {

@@ -179,13 +179,13 @@ impl BarrierContext<'_, '_> {
         ParticipantState::Left
     }
 
-    /// Starts a new round. The current one is recorded as broken if it has participants.
+    /// Starts a new round. The current one is listed as broken if it has participants.
     fn reset(&mut self, parties: u64) -> Outcome {
         let mut barrier = match self.barrier.take() {
             None => BarrierRecord::new(parties, self.store.now.server_time),
             Some(mut barrier) => {
                 if !barrier.broken && self.waiting() > 0 {
-                    barrier.record_broken();
+                    barrier.list_as_broken();
                 }
                 self.start_next_round(&mut barrier);
                 barrier
@@ -202,7 +202,7 @@ impl BarrierContext<'_, '_> {
         let Some(barrier) = self.barrier.take() else {
             return BarrierState::default();
         };
-        // A query writes nothing. So it reports a round with an expired lease as broken, but does not record that.
+        // A query writes nothing. So it reports a round with an expired lease as broken, but does not store the break.
         let broken = barrier.broken || self.time_left() == Some(0);
         BarrierState::new(barrier.parties, if broken { 0 } else { self.waiting() }, broken)
     }
@@ -243,7 +243,7 @@ impl BarrierContext<'_, '_> {
     }
 
     fn break_round(&mut self, barrier: &mut BarrierRecord) {
-        barrier.record_broken();
+        barrier.list_as_broken();
         let is_broken = true;
         self.dismiss(barrier, is_broken);
     }

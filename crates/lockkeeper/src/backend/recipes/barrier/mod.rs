@@ -6,8 +6,8 @@
 //! Each waiting participant renews a lease, which reveals a crash. A round *breaks* if a participant leaves early or
 //! its lease expires. The barrier then stays broken until it is reset, or until its keys expire.
 //!
-//! `embedded` explains what is stored, and has the steps in Rust. `record` is the barrier's hash, and `redis` builds
-//! the calls of the Lua scripts.
+//! `embedded` explains what is stored, and has the steps in Rust. The module `record` has the barrier's hash as a
+//! struct, and `redis` builds the calls of the Lua scripts.
 
 mod embedded;
 pub(crate) mod record;
@@ -44,7 +44,7 @@ pub(super) struct BarrierSteps;
 /// Describes a barrier for an inspection: its state and its participants. `None` if the hash is malformed.
 pub(super) fn inspect(fields: &BTreeMap<String, String>, stored: &StoredKeys) -> Option<Inspection> {
     let parties = fields.get("parties")?.parse().ok()?;
-    // An expired lease has broken the round, even if no step has recorded that yet.
+    // An expired lease has broken the round, even if no step has stored the break yet.
     let has_expired_lease = stored
         .parties
         .iter()

@@ -37,9 +37,9 @@ pub(crate) fn read(store: &mut Store<'_>, target: &Target) -> Result<Option<Barr
     store.check_kind(&target.barrier_parties_key(), "zset")?;
     // Other objects are hashes too, so this check compares the hash's field `mode` as well as the Redis type.
     store.check_kind(target.key(), &format!("hash {BARRIER_MODE}"))?;
-    let record = store.hash(target.key()).map(|fields| parse(fields));
-    record
-        .map(|record| record.ok_or_else(|| wrong_kind("hash")))
+    let barrier = store.hash(target.key()).map(|fields| parse(fields));
+    barrier
+        .map(|barrier| barrier.ok_or_else(|| wrong_kind("hash")))
         .transpose()
 }
 
@@ -104,11 +104,11 @@ impl BarrierRecord {
         })
     }
 
-    /// Adds the current round to `broken_rounds`.
+    /// Adds the current round to `broken_rounds`, as `record_broken` does in Lua.
     ///
     /// If that list is full, its oldest round is dropped. A past round that is not in the list counts as opened, which
     /// would be wrong for the dropped one. So `since` moves past it, and it still counts as broken.
-    pub(crate) fn record_broken(&mut self) {
+    pub(crate) fn list_as_broken(&mut self) {
         self.broken_rounds.push_back(self.round);
         if self.broken_rounds.len() > MAX_BROKEN_ROUNDS
             && let Some(oldest) = self.broken_rounds.pop_front()

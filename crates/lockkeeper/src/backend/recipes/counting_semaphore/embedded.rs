@@ -1,9 +1,9 @@
 //! The embedded steps of the counting semaphore. They do the same as the Lua scripts in this folder.
 //!
-//! Its permits have no owner, so the counter cannot show whether an acquire has already run. Each grant is therefore
-//! recorded in a key with the acquire's owner id, for as long as a retry may arrive. That key has the number of permits
-//! granted. With it, a retry takes no further permits, and a cancelled acquire can be undone. The value 0 marks an
-//! owner id as revoked.
+//! Its permits have no owner, so the counter cannot show whether an acquire has already run. Each grant therefore
+//! writes a key with the acquire's owner id, which lasts for as long as a retry may arrive. That key has the number of
+//! permits granted. With it, a retry takes no further permits, and a cancelled acquire can be undone. The value 0 marks
+//! an owner id as revoked.
 
 use super::CountingSemaphoreSteps;
 use crate::backend::recipes::number::read_counter;

@@ -20,8 +20,8 @@ impl Calls for CountingSemaphoreSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        // The result key records the grant, so that a retry takes no further permits. The yield key says which process
-        // has the priority, and `terms` whether this caller ignores, respects or claims it.
+        // The result key stores how many permits were granted, so that a retry takes no further permits. The yield key
+        // says which process has the priority, and `terms` whether this caller ignores, respects or claims it.
         let keys = [&*step.target.result_key(&step.owner), step.target.yield_key()];
         let terms = priority_terms(step);
         Ok(counter_call(
@@ -32,7 +32,7 @@ impl Calls for CountingSemaphoreSteps {
         ))
     }
 
-    /// Undoes a cancelled acquire, by returning the permits that its result key records.
+    /// Undoes a cancelled acquire, by returning as many permits as its result key says.
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
         let keys = [step.target.channel(), &step.target.result_key(&step.owner)];
         Ok(counter_call(&RELEASE, &step.target, &keys, &[]))

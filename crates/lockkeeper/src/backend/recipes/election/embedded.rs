@@ -25,19 +25,19 @@ impl Steps for ElectionSteps {
             return Ok(Acquired::Busy(busy));
         }
         // The fencing token is the number of the term. A retry by the leader gets its existing grant record.
-        let record = token::grant(store, step, leader == HeldBy::Caller)?;
+        let grant_record = token::grant(store, step, leader == HeldBy::Caller)?;
         if leader == HeldBy::Nobody {
             let candidate = step.candidate.as_deref().unwrap_or_default();
             let fields = [
                 ("mode", ELECTION_MODE),
-                (&grant_field(owner), &record.to_string()),
+                (&grant_field(owner), &grant_record.to_string()),
                 (owner, candidate),
             ];
             store.update(target.key(), Value::hash(&fields));
             store.publish(target.channel(), TERM_STARTED);
         }
         store.extend(target.key(), step.lease);
-        Ok(record.into())
+        Ok(grant_record.into())
     }
 
     fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {

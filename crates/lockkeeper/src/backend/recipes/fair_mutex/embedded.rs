@@ -45,7 +45,7 @@ impl Steps for FairMutexSteps {
         queue.check_kinds()?;
         if queue.len() > 0 {
             // This request shows that the caller's process is alive, so its wake-up record is deleted.
-            queue.record_reply(owner);
+            queue.note_alive(owner);
         }
         // `prune` removes dead waiters from the front, and returns the remaining head.
         let other_head = queue.prune().filter(|head| head != owner);
@@ -84,7 +84,7 @@ impl Steps for FairMutexSteps {
     fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
         let (target, owner) = (&*step.target, step.owner.as_str());
         let mut queue = FairQueue::new(store, target);
-        queue.record_reply(owner);
+        queue.note_alive(owner);
         let was_held = mutex::end_hold(queue.store, target, &step.owner)?;
         if !was_held {
             queue.check_kinds()?;

@@ -291,8 +291,8 @@ impl<'a, 'b> FairQueue<'a, 'b> {
 
     /// The key of the wake-up record of a waiter's process, or `None` for a Redisson waiter.
     ///
-    /// The record holds the server time by which the process must send a request. A record that a hand-off has written
-    /// is empty, and so sets no deadline.
+    /// The key holds the server time by which the process must send a request. If a hand-off has written it, it is
+    /// empty, and so sets no deadline.
     pub(super) fn woken_key(&self, waiter: &str) -> Option<String> {
         Some(format!("{}:woken:{}", self.target.queue_key(), process_of(waiter)?))
     }
@@ -307,7 +307,7 @@ impl<'a, 'b> FairQueue<'a, 'b> {
     }
 
     /// Deletes the wake-up record of the caller's process, whose request shows that it is alive.
-    pub(super) fn record_reply(&mut self, owner: &str) {
+    pub(super) fn note_alive(&mut self, owner: &str) {
         if let Some(key) = self.woken_key(owner) {
             self.store.remove(&key);
         }

@@ -22,7 +22,7 @@ impl Calls for FairMutexSteps {
         let target = &*step.target;
         let (queue, timeouts) = (target.fair_queue_key(), target.timeout_key());
         // `timeouts` says when each waiter counts as dead. `queue_key` is the queue of an ordinary mutex of this name,
-        // and here only the prefix of the keys that record which processes were woken.
+        // and here only the prefix of the wake-up records, which say which processes were woken.
         let keys = [queue, &timeouts, target.channel(), target.queue_key()];
         // How long the waiter may stay silent before it loses its position. 0 says that the caller will not wait.
         let grace = step.waiting.map_or(0, |waiting| waiting.grace.max(1));

@@ -1,4 +1,4 @@
-//! The mark of a scheduled job, which records the latest period whose run has succeeded.
+//! The mark of a scheduled job, which stores the latest period whose run has succeeded.
 //!
 //! The mark is a string with the start of that period, as a Unix time in milliseconds. A write never lowers it. The
 //! steps here read, raise and clear the mark, and `service/job.rs` decides from it whether the job must run.

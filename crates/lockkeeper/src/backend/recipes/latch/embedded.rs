@@ -7,7 +7,7 @@
 //! and when the latch last ended.
 
 use super::{CLOSED_MESSAGE, LATCH_END_TTL, LatchSteps, OPEN_MESSAGE};
-use crate::backend::recipes::number::{read_counter, record_kind, refresh_kind};
+use crate::backend::recipes::number::{read_counter, refresh_kind, write_kind_record};
 use crate::backend::recipes::steps::Steps;
 use crate::backend::recipes::store::{Store, Value, signed, wrong_kind};
 use crate::engine::{Action, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Operation, Outcome, StepError, Target};
@@ -24,7 +24,7 @@ impl Steps for LatchSteps {
         Ok(Outcome::Number(match step.action {
             Action::SetCount(wanted) if count == 0 && wanted > 0 => {
                 store.put(key, Value::Text(signed(wanted).to_string()), None);
-                record_kind(store, target);
+                write_kind_record(store, target);
                 store.publish(target.channel(), CLOSED_MESSAGE);
                 1
             }
@@ -71,7 +71,7 @@ impl Steps for LatchSteps {
 
 /// Reads the end record: how and when a Lockkeeper step last ended the latch. The latch may have been set again since.
 fn last_end(store: &mut Store<'_>, target: &Target) -> Option<(i64, u64)> {
-    let (how, at) = store.text(&target.latch_record_key())?.split_once(' ')?;
+    let (how, at) = store.text(&target.end_record_key())?.split_once(' ')?;
     let how = match how {
         "open" => LATCH_OPENED,
         "removed" => LATCH_REMOVED,
@@ -89,7 +89,7 @@ fn end_latch(store: &mut Store<'_>, target: &Target, how: &str, message: i64) {
     let previous = last_end(store, target).map_or(0, |(_, at)| at);
     store.remove(target.key());
     store.remove(&target.kind_record_key());
-    let record = format!("{how} {}", previous.max(store.now.server_time).saturating_add(1));
-    store.put_text(&target.latch_record_key(), &record, LATCH_END_TTL);
+    let end_record = format!("{how} {}", previous.max(store.now.server_time).saturating_add(1));
+    store.put_text(&target.end_record_key(), &end_record, LATCH_END_TTL);
     store.publish(target.channel(), message);
 }

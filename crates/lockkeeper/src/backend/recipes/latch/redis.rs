@@ -22,9 +22,9 @@ impl Calls for LatchSteps {
 
     fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
         let (target, channel) = (&*step.target, step.target.channel());
-        // `result` stores the reply for a retry. `end` records how and when the latch was last opened or removed.
-        // `window` is the request's use-by and its timeout.
-        let (result, end) = (&target.result_key(&step.idempotency_key), &target.latch_record_key());
+        // `result` stores the reply for a retry. `end` is the end record, which says how and when the latch was last
+        // opened or removed. `window` is the request's use-by and its timeout.
+        let (result, end) = (&target.result_key(&step.idempotency_key), &target.end_record_key());
         Ok(match step.action {
             Action::SetCount(count) => counter_call(&SET_COUNT, target, &[channel, result], &[&window, &count]),
             Action::CountDown => counter_call(&COUNT_DOWN, target, &[channel, result, end], &[&window]),

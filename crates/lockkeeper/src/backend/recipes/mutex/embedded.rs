@@ -28,10 +28,11 @@ impl Steps for MutexSteps {
         let busy_reply = match holder {
             HeldBy::Other => {
                 let busy_reply = busy(store, target)?;
-                // Some callers *poll*: they retry on a timer, and can only acquire a free lock. Record such a caller,
-                // so that releases now and then leave the lock free for it (the yield). Only this branch does so, where
-                // another owner holds the lock. Otherwise a single process would keep yielding to itself.
-                yielding::record_poll(store, step);
+                // Some callers *poll*: they retry on a timer, and can only acquire a free lock. If this caller does,
+                // store that in the yield record, so that releases now and then leave the lock free for it (the yield).
+                // Do so only here, where another owner holds the lock. Otherwise a single process would keep yielding
+                // to itself.
+                yielding::store_poll(store, step);
                 // The reply stays busy. But a caller that has been losing for long claims the priority here.
                 check_priority(store, step, Some(busy_reply))
             }
@@ -49,14 +50,14 @@ impl Steps for MutexSteps {
             return Ok(Acquired::Busy(busy_reply));
         }
         // Reserve the fencing tokens. A retry by the holder gets its existing grant record.
-        let record = token::grant(store, step, holder == HeldBy::Caller)?;
-        write_hold(store, target, &step.owner, step.lease, record);
+        let grant_record = token::grant(store, step, holder == HeldBy::Caller)?;
+        write_hold(store, target, &step.owner, step.lease, grant_record);
         // A waiter that has acquired the free lock leaves the queue. If it held the lock already, the hand-off or its
         // earlier request has removed the entry.
         if let Some(entry) = entry.filter(|_| holder == HeldBy::Nobody) {
             store.remove_score(target.queue_key(), &entry);
         }
-        Ok(record.into())
+        Ok(grant_record.into())
     }
 
     /// Ends this owner's hold and removes its queue entry. The mutex is handed off to the queue, or becomes free.
@@ -97,9 +98,9 @@ impl Steps for MutexSteps {
             // semaphore or latch, which a forced release must not destroy.
             busy(store, target)?;
             store.remove(target.key());
-            // A grant record in the hash is gone with the hash. But a plain mutex has its record in a helper key. The
-            // owner id only selects a field of the hash, so it can be empty here.
-            token::remove_record(store, target, "");
+            // A grant record in the hash is gone with the hash. But a plain mutex has its grant record in a helper key.
+            // The owner id only selects a field of the hash, so it can be empty here.
+            token::remove_grant_record(store, target, "");
             signal(store, target, Message::Number(0));
         }
         Ok(is_held)

@@ -119,8 +119,8 @@ pub(crate) fn grant_remotely(
     ttl: u64,
     block: FreeBlock,
 ) -> Notice {
-    let record = token::take_block(store, target, block);
-    write_hold(store, target, owner, ttl, record);
+    let grant_record = token::take_block(store, target, block);
+    write_hold(store, target, owner, ttl, grant_record);
     // When the lock expires, in milliseconds of server time. `server_time` is in microseconds.
     let ends = store.now.server_time / 1_000 + ttl;
     let grant = remote_grant(block.first, block.size, ends, Duration::from_millis(ttl));

@@ -28,14 +28,14 @@ pub(crate) fn busy(store: &mut Store<'_>, target: &Target) -> Result<Busy, StepE
     // or a number that has a kind record.
     let other = match store.get(target.key()).map(|entry| &entry.value) {
         Some(Value::Hash(fields)) if left.is_none() && is_data(fields) => Some("hash".to_owned()),
-        Some(Value::Text(text)) if is_number(text) => number::kind_on_record(store, target),
+        Some(Value::Text(text)) if is_number(text) => number::read_kind_record(store, target),
         _ => None,
     };
     other.map_or(Ok(Busy::until(left)), |kind| Err(wrong_kind(&kind)))
 }
 
 /// Writes a new hold, or extends the existing one. The caller has checked that no other owner holds the mutex.
-pub(crate) fn write_hold(store: &mut Store<'_>, target: &Target, owner: &Owner, lease: u64, record: GrantRecord) {
+pub(crate) fn write_hold(store: &mut Store<'_>, target: &Target, owner: &Owner, lease: u64, grant_record: GrantRecord) {
     if store.get(target.key()).is_some() {
         return store.extend(target.key(), lease);
     }
@@ -43,7 +43,7 @@ pub(crate) fn write_hold(store: &mut Store<'_>, target: &Target, owner: &Owner, 
         // The 1 is Redisson's count of re-entrant holds.
         Layout::Redisson => Value::hash(&[
             (owner.as_str(), "1"),
-            (&grant_field(owner.as_str()), &record.to_string()),
+            (&grant_field(owner.as_str()), &grant_record.to_string()),
         ]),
         Layout::Plain => Value::Text(owner.as_str().to_owned()),
     };
@@ -54,7 +54,7 @@ pub(crate) fn write_hold(store: &mut Store<'_>, target: &Target, owner: &Owner, 
 pub(crate) fn end_hold(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result<bool, StepError> {
     let is_holder = held_by(store, target, owner.as_str())? == HeldBy::Caller;
     if is_holder {
-        token::remove_record(store, target, owner.as_str());
+        token::remove_grant_record(store, target, owner.as_str());
         // A plain mutex is a string and has no field, so its whole key is removed.
         if !store.remove_field(target.key(), owner.as_str()) {
             store.remove(target.key());

@@ -29,8 +29,8 @@ pub(crate) fn release(store: &mut Store<'_>, step: &Release) -> Option<NativeRep
     let was_held = end_hold(store, target, &step.owner) == Ok(true);
     // A pipeline has no conditions, so the message for a release (0) is published even if no hold has ended.
     let receivers = store.publish(target.channel(), 0);
-    // The keys that `EXISTS` checks: what is left of the hash, the queue of waiting processes, the record of yields and
-    // priorities, and the queue of a fair mutex of the same name.
+    // The keys that `EXISTS` checks: what is left of the hash, the queue of waiting processes, the yield record, and
+    // the queue of a fair mutex of the same name.
     let keys = [
         target.key(),
         target.queue_key(),

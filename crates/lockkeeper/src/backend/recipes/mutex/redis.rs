@@ -35,8 +35,8 @@ impl Calls for MutexSteps {
             // The caller waits for a remote hand-off, so the script enqueues it if the lock is busy.
             Some(entry) => grant_call(&WAIT, step, window, &[queue_key, yield_key], &entry.entry(&step.owner)),
             // The caller does not join the queue. During a yield or a priority, the server keeps a free lock for
-            // certain callers, and the yield key records that. `yield_terms` and `priority_terms` encode whether this
-            // caller must respect that, and whether it asks for a yield or a priority itself.
+            // certain callers, and the yield record says for which. `yield_terms` and `priority_terms` encode whether
+            // this caller must respect that, and whether it asks for a yield or a priority itself.
             None => grant_call(
                 &ACQUIRE,
                 step,

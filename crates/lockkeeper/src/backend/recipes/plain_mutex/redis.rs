@@ -27,7 +27,7 @@ impl Calls for PlainMutexSteps {
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let kind_record = step.target.kind_record_key();
-        // The token key has the grant record. The yield key records yields and priorities, and the two `terms` say how
+        // The token key has the grant record. The yield key stores yields and priorities, and the two `terms` say how
         // this caller takes part in them.
         let keys = [&*kind_record, step.target.yield_key(), step.target.grant_key()];
         Ok(grant_call(

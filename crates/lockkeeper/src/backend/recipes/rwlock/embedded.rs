@@ -42,9 +42,9 @@ impl Steps for RwLockSteps {
             // A retry by the writer gets the same tokens.
             (false, _) if lock.is_some_and(|lock| lock.writes && lock.holds(&step.owner)) => {
                 let is_holder = true;
-                let record = token::grant(store, step, is_holder)?;
+                let grant_record = token::grant(store, step, is_holder)?;
                 store.extend(step.target.key(), step.lease);
-                Ok(record.into())
+                Ok(grant_record.into())
             }
             (false, None) => write(store, step, lock),
             (false, Some(from)) => upgrade(store, step, from, lock.ok_or_else(not_held)?),
@@ -150,7 +150,7 @@ fn new_hash(step: &Acquire) -> Value {
 
 /// Acquires the write hold. The new hash replaces the old one, with any fields of expired readers.
 ///
-/// If the lock is busy and the writer will wait, it records a write intent.
+/// If the lock is busy and the writer will wait, it stores a write intent.
 fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Result<Acquired, StepError> {
     let target = &*step.target;
     // Three things block this writer:
@@ -171,7 +171,7 @@ fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Re
     // others get a busy reply even for a free lock.
     if let Some(mut busy) = check_priority(store, step, busy_for.map(Busy::until)) {
         if step.waiting.is_some() {
-            fairness::record_intent(store, target, &step.owner);
+            fairness::store_intent(store, target, &step.owner);
             busy.retry_after = Some(WRITER_POLL_INTERVAL);
         }
         return Ok(Acquired::Busy(busy));

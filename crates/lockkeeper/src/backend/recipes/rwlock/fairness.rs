@@ -3,8 +3,8 @@
 //! Redisson admits a reader whenever no writer holds the lock, so a steady stream of readers can block writers forever.
 //! Lockkeeper adds two keys, with which its own callers take turns:
 //!
-//! - A waiting writer records a *write intent*. While there is one, new readers get a busy reply. The intent expires
-//!   two seconds after the writer's last request.
+//! - A waiting writer stores a *write intent*. While there is one, new readers get a busy reply. The intent expires two
+//!   seconds after the writer's last request.
 //! - A stream of writers could then block the readers. So a reader that has waited for more than a second is *overdue*,
 //!   and can set a flag, the *reader priority*.
 //!
@@ -73,10 +73,10 @@ pub(super) fn intent_left(store: &mut Store<'_>, target: &Target) -> Option<u64>
     Some(store.now.until(last)).filter(|left| *left > 0)
 }
 
-/// Records or renews a write intent. If the key of the intents holds another Redis type, nothing is recorded.
+/// Stores or renews a write intent. If the key of the intents holds another Redis type, nothing is stored.
 ///
 /// The intents are a sorted set of the writers' owner ids, each scored by its expiry.
-pub(super) fn record_intent(store: &mut Store<'_>, target: &Target, owner: &Owner) {
+pub(super) fn store_intent(store: &mut Store<'_>, target: &Target, owner: &Owner) {
     let (key, now) = (target.writers_key(), store.now.milliseconds());
     if store.check_kind(&key, "zset").is_ok() {
         let mut intents = store.scores(&key).cloned().unwrap_or_default();

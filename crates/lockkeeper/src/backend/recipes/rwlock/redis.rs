@@ -73,7 +73,7 @@ impl Calls for RwLockSteps {
                     target.yield_key(),
                 ];
                 // The script's last two arguments:
-                // - Whether the writer will wait, and so records an intent.
+                // - Whether the writer will wait, and so stores an intent.
                 // - Whether it ignores, respects or claims the priority among the writers.
                 let terms = (step.waiting.is_some(), priority_terms(step));
                 grant_call(&ACQUIRE_WRITE, step, window, &keys, &terms)

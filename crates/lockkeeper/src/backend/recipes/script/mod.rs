@@ -37,7 +37,7 @@ use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::store::token::{MAX_HIGH_WATER_MARK_STEP, MAX_NAMES_AHEAD, MAX_PRUNED_BLOCKS, MIN_BLOCK};
 use crate::backend::recipes::stored::{GRANT_SUFFIX, MAX_MODE_LEN, NUMBER_LIMIT, TOKENS_EXHAUSTED};
 use crate::backend::recipes::turns::priority::PRIORITY_LUA;
-use crate::backend::recipes::turns::record::RECORD_LUA;
+use crate::backend::recipes::turns::record::YIELD_RECORD_LUA;
 use crate::backend::recipes::turns::yielding::YIELD_LUA;
 use crate::base::owner::Owner;
 use crate::engine::IDEMPOTENCY_TTL;
@@ -73,7 +73,7 @@ const COMMON: &[LuaLibrary] = &[
     library!("renewal.lua"),
     library!("uncontended.lua"),
     // The yield and the priority, and the key in which both are stored.
-    RECORD_LUA,
+    YIELD_RECORD_LUA,
     YIELD_LUA,
     PRIORITY_LUA,
 ];

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::backend::recipes::number::{read_counter, record_kind, refresh_kind};
+use crate::backend::recipes::number::{read_counter, refresh_kind, write_kind_record};
 use crate::backend::recipes::store::{Now, Store, Value, signed};
 use crate::backend::recipes::stored::{LeasedPermits, NEVER, NUMBER_LIMIT};
 use crate::engine::{Action, Holder, Operation, Outcome, StepError, Target};
@@ -81,7 +81,7 @@ pub(super) fn declare(store: &mut Store<'_>, target: &Target, total: u32) -> Res
     let before = read_counter(store, target)?;
     let available = i64::from(total) - count_leased(store, target);
     store.update(target.key(), Value::Text(available.to_string()));
-    record_kind(store, target);
+    write_kind_record(store, target);
     Ok(before.is_none_or(|before| available > before))
 }
 
@@ -103,7 +103,7 @@ pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome
         }
         Action::TrySetPermits { .. } => {
             // The semaphore exists already, so its permits stay as they are. But its kind record expires after a day.
-            // Clients typically make this call when they start, so it is a good time to renew that record.
+            // Clients typically make this call when they start, so it is a good time to renew the kind record.
             refresh_kind(store, target);
             return Ok(Outcome::Number(0));
         }
@@ -136,7 +136,7 @@ pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome
         _ => return Ok(Outcome::Number(0)),
     };
     add(store, target, more);
-    record_kind(store, target);
+    write_kind_record(store, target);
     Ok(Outcome::Number(1))
 }
 

@@ -69,29 +69,33 @@ pub(crate) struct FreeBlock {
 
 /// Grants a block of tokens for an acquire, and returns the grant record.
 ///
-/// If the record has a key of its own, this function stores it. Otherwise the caller must write it into the lock's
-/// hash.
+/// If the grant record has a key of its own, this function stores it. Otherwise the caller must write it into the
+/// lock's hash.
 ///
 /// `is_holder` means that the acquire is a retry by the current holder, which gets the block in its grant record again.
-/// If that record was lost, the holder gets a new block. The new block counts as used, but no grant record is written
-/// for it.
+/// If the grant record was lost, the holder gets a new block. The new block counts as used, but no grant record is
+/// written for it.
 pub(crate) fn grant(store: &mut Store<'_>, step: &Acquire, is_holder: bool) -> Result<GrantRecord, StepError> {
     let target = &*step.target;
     if is_holder && let Some(known) = known_grant(store, target, &step.owner) {
-        extend_record(store, target, step.lease);
+        extend_grant_record(store, target, step.lease);
         return Ok(known);
     }
     let block = next_block(store, target, step.block)?;
-    let record = take_block(store, target, block);
+    let grant_record = take_block(store, target, block);
     if is_holder {
-        extend_record(store, target, step.lease);
+        extend_grant_record(store, target, step.lease);
     } else if let Some(key) = target.grant_key_if_used() {
-        store.put_text(key, &record.to_string(), step.lease);
+        store.put_text(key, &grant_record.to_string(), step.lease);
     } else if target.spec == &FENCED_MUTEX {
         // This mutex shares its tokens with Redisson's fenced lock, so it creates the key of Redisson's token.
-        store.put(target.peer_token_key(), Value::Text(record.last().to_string()), None);
+        store.put(
+            target.peer_token_key(),
+            Value::Text(grant_record.last().to_string()),
+            None,
+        );
     }
-    Ok(record)
+    Ok(grant_record)
 }
 
 /// Finds the next block of up to `size` tokens, without writing anything.
@@ -117,23 +121,24 @@ pub(crate) fn next_block(store: &mut Store<'_>, target: &Target, size: u32) -> R
     })
 }
 
-/// Records a block as used, so that all later tokens of its name are higher. Redisson's token is raised if it exists.
+/// Stores in the clock key that a block is used, so that all later tokens of its name are higher. Redisson's token is
+/// raised if it exists.
 pub(crate) fn take_block(store: &mut Store<'_>, target: &Target, block: FreeBlock) -> GrantRecord {
     let (clock, high_water_mark) = (target.clock_key(), signed(block.high_water_mark));
-    let record = GrantRecord {
+    let grant_record = GrantRecord {
         first: block.first,
         size: block.size,
         since: store.now.server_time,
     };
     store.add_score(clock, HIGH_WATER_MARK_MEMBER.to_owned(), high_water_mark, i64::max);
-    if record.last() > block.high_water_mark {
-        store.add_score(clock, target.key().to_owned(), signed(record.last()), i64::max);
+    if grant_record.last() > block.high_water_mark {
+        store.add_score(clock, target.key().to_owned(), signed(grant_record.last()), i64::max);
         prune_clock(store, clock);
     }
     if let Some(token) = store.text(target.peer_token_key()) {
-        *token = record.last().to_string();
+        *token = grant_record.last().to_string();
     }
-    record
+    grant_record
 }
 
 /// Removes the names from the clock key whose last token is below the high-water mark.
@@ -151,12 +156,12 @@ fn prune_clock(store: &mut Store<'_>, clock: &str) {
     }
 }
 
-/// The record of the grant to `owner`, which must be the holder.
+/// The grant record of `owner`, which must be the holder.
 pub(crate) fn known_grant(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Option<GrantRecord> {
-    GrantRecord::parse(stored_record(store, target, owner)?)
+    GrantRecord::parse(grant_record_text(store, target, owner)?)
 }
 
-fn stored_record<'a>(store: &'a mut Store<'_>, target: &Target, owner: &Owner) -> Option<&'a mut String> {
+fn grant_record_text<'a>(store: &'a mut Store<'_>, target: &Target, owner: &Owner) -> Option<&'a mut String> {
     match target.grant_key_if_used() {
         Some(key) => store.text(key),
         None => store.hash(target.key())?.get_mut(&grant_field(owner.as_str())),
@@ -164,14 +169,14 @@ fn stored_record<'a>(store: &'a mut Store<'_>, target: &Target, owner: &Owner) -
 }
 
 /// Raises the TTL of a grant record that has a key of its own.
-pub(crate) fn extend_record(store: &mut Store<'_>, target: &Target, ttl: u64) {
+pub(crate) fn extend_grant_record(store: &mut Store<'_>, target: &Target, ttl: u64) {
     if let Some(key) = target.grant_key_if_used() {
         store.extend(key, ttl);
     }
 }
 
 /// Removes the grant record of a hold that ends.
-pub(crate) fn remove_record(store: &mut Store<'_>, target: &Target, owner: &str) {
+pub(crate) fn remove_grant_record(store: &mut Store<'_>, target: &Target, owner: &str) {
     match target.grant_key_if_used() {
         Some(key) => store.remove(key),
         None => _ = store.remove_field(target.key(), &grant_field(owner)),
@@ -214,7 +219,7 @@ pub(crate) fn raise(
         prune_clock(store, clock);
     }
     // The grant record gets the chosen token too, so that a retry of the acquire finds it.
-    if let Some(text) = stored_record(store, target, owner)
+    if let Some(text) = grant_record_text(store, target, owner)
         && let Some(GrantRecord { first, since, .. }) = GrantRecord::parse(text)
         && first < token
     {
@@ -250,7 +255,7 @@ fn exhausted() -> StepError {
 }
 
 impl From<GrantRecord> for Acquired {
-    fn from(record: GrantRecord) -> Self {
-        Self::granted(record.first, record.size)
+    fn from(grant_record: GrantRecord) -> Self {
+        Self::granted(grant_record.first, grant_record.size)
     }
 }

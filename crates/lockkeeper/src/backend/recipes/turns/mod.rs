@@ -6,7 +6,8 @@
 //! - [`yielding`] keeps a contended mutex free for clients that are not in its queue, such as Redisson.
 //! - [`priority`] keeps an object free for one process that has long been losing the race after each release.
 //!
-//! Both store their state in one key, which [`record`] reads and writes. Each module has a Lua file that does the same.
+//! Both store their state in one key, the *yield record*, which the module [`record`] reads and writes. Each module has
+//! a Lua file that does the same.
 
 pub(super) mod priority;
 pub(super) mod record;

@@ -11,8 +11,8 @@
 //! 3. The starving process's request arrives and acquires the object, which ends its priority.
 //!
 //! If the starving process has died or given up, the object stays free and unused for the whole turn. To limit that
-//! waste, an unused priority stays in the record until two seconds after its turn began, and blocks new claims. So
-//! unused turns take at most an eighth of the time.
+//! waste, an unused priority stays in the yield record until two seconds after its turn began, and blocks new claims.
+//! So unused turns take at most an eighth of the time.
 //!
 //! This file is the Rust model for the embedded engine. On Redis, `priority.lua` applies the same rules.
 
@@ -90,23 +90,23 @@ pub(crate) fn check_priority(store: &mut Store<'_>, step: &Acquire, busy_reply: 
     }
 }
 
-/// Records or renews the priority of a starving process. Returns whether that process now has the priority.
+/// Stores or renews the priority of a starving process. Returns whether that process now has the priority.
 fn claim(store: &mut Store<'_>, step: &Acquire, starving: Starving) -> bool {
     // Server times are in microseconds, while `waited` and `PRIORITY_TTL` are in milliseconds.
-    let (now, mut record) = (store.now.server_time, YieldRecord::read(store, &step.target));
+    let (now, mut yield_record) = (store.now.server_time, YieldRecord::read(store, &step.target));
     let (id, since) = (u64::from(starving.id), now.saturating_sub(starving.waited * 1_000));
     // `turn_ends` is 0 until the turn has started. Until then, the same process may renew its priority, and one that
     // has waited longer may take it.
     let may_replace = |other: Priority| other.turn_ends == 0 && (other.id == id || since < other.since);
-    let is_first = record.priority.is_none_or(may_replace);
+    let is_first = yield_record.priority.is_none_or(may_replace);
     if is_first {
-        record.priority = Some(Priority {
+        yield_record.priority = Some(Priority {
             id,
             since,
             expires: now + PRIORITY_TTL * 1_000,
             turn_ends: 0,
         });
-        record.extend(store, &step.target, PRIORITY_TTL);
+        yield_record.extend(store, &step.target, PRIORITY_TTL);
     }
     is_first
 }
@@ -115,19 +115,19 @@ fn claim(store: &mut Store<'_>, step: &Acquire, starving: Starving) -> bool {
 ///
 /// If the caller has the priority itself, the priority ends, and the result is `None`.
 fn turn_left(store: &mut Store<'_>, step: &Acquire, starving: Option<Starving>) -> Option<u64> {
-    let (now, mut record) = (store.now.server_time, YieldRecord::read(store, &step.target));
-    let mut priority = record.priority.take()?;
+    let (now, mut yield_record) = (store.now.server_time, YieldRecord::read(store, &step.target));
+    let mut priority = yield_record.priority.take()?;
     if starving.is_some_and(|starving| u64::from(starving.id) == priority.id) {
-        // `take` has removed the priority from `record`, so writing the record back ends the priority. The key keeps
+        // `take` has removed the priority from `yield_record`, so writing that back ends the priority. The key keeps
         // its TTL, because `extend` uses the longer of that TTL and the 1 ms given here.
-        record.extend(store, &step.target, 1);
+        yield_record.extend(store, &step.target, 1);
         return None;
     }
     // This caller is the first to find the object free, so the turn starts now.
     if priority.turn_ends == 0 {
         (priority.expires, priority.turn_ends) = (now + PRIORITY_TTL * 1_000, now + TURN_US);
-        record.priority = Some(priority);
-        record.extend(store, &step.target, PRIORITY_TTL);
+        yield_record.priority = Some(priority);
+        yield_record.extend(store, &step.target, PRIORITY_TTL);
     }
     (priority.turn_ends > now).then(|| (priority.turn_ends - now).div_ceil(1_000))
 }

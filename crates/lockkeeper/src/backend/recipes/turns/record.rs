@@ -17,8 +17,9 @@ use crate::engine::{MAX_YIELD_US, Target};
 
 /// The longest time for which a polling client counts as waiting after one request, in milliseconds.
 ///
-/// A client *polls* if it retries on a timer because no signal wakes it. It has no queue entry, so its acquire notes in
-/// the record that it is waiting. Releases yield now and then during that time, so that it can find the lock free.
+/// A client *polls* if it retries on a timer because no signal wakes it. It has no queue entry, so its acquire stores
+/// in the yield record that it is waiting. Releases yield now and then during that time, so that it can find the lock
+/// free.
 pub(super) const MAX_POLLS_FOR: u64 = 60_000;
 
 /// The length of a turn: how long a free object is kept for the process with the priority, in microseconds.
@@ -35,7 +36,8 @@ pub(super) const PRIORITY_TTL: u64 = 2_000;
 /// The Lua version of this file. Each listed constant replaces the placeholder `${NAME}` there.
 ///
 /// `MAX_YIELD_US` is the length of the longest yield, and the others are defined above.
-pub(crate) const RECORD_LUA: LuaLibrary = library!("record.lua", MAX_YIELD_US, MAX_POLLS_FOR, TURN_US, PRIORITY_TTL);
+pub(crate) const YIELD_RECORD_LUA: LuaLibrary =
+    library!("record.lua", MAX_YIELD_US, MAX_POLLS_FOR, TURN_US, PRIORITY_TTL);
 
 /// The yield record. All times are microseconds of server time.
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,11 +50,11 @@ pub(super) struct YieldRecord {
 }
 
 impl YieldRecord {
-    /// Reads the record. The result is empty if the key is missing or invalid.
+    /// Reads the yield record. The result is empty if the key is missing or invalid.
     ///
     /// Each stored time is at most a known duration ahead when it is written. A time further ahead shows that the
-    /// server's clock has stepped back since. Such a record counts as empty too. Otherwise, after a step of one hour, a
-    /// yield of a few milliseconds would block the waiters for that hour.
+    /// server's clock has stepped back since. Such a yield record counts as empty too. Otherwise, after a step of one
+    /// hour, a yield of a few milliseconds would block the waiters for that hour.
     pub(super) fn read(store: &mut Store<'_>, target: &Target) -> Self {
         let now = store.now.server_time;
         let text = store.text(target.yield_key()).map_or("", |text| text);
@@ -75,7 +77,7 @@ impl YieldRecord {
         Self { ends, polled, priority }
     }
 
-    /// Writes the record with a TTL of `ttl` milliseconds, or until its priority expires if that is later.
+    /// Writes the yield record with a TTL of `ttl` milliseconds, or until its priority expires if that is later.
     pub(super) fn write(&self, store: &mut Store<'_>, target: &Target, mut ttl: u64) {
         let mut text = format!("{} {}", self.ends, self.polled);
         if let Some(Priority {

@@ -68,12 +68,13 @@ pub(crate) fn blocks_for(store: &mut Store<'_>, step: &Acquire) -> Option<u64> {
     time_left(store, &step.target).filter(|_| yield_terms(step).0)
 }
 
-/// Records that a caller which has found the lock held will poll for it. Does nothing for other callers.
-pub(crate) fn record_poll(store: &mut Store<'_>, step: &Acquire) {
+/// Stores in the yield record that a caller polls for the lock, which it has found held. Does nothing if the caller
+/// does not poll.
+pub(crate) fn store_poll(store: &mut Store<'_>, step: &Acquire) {
     if let (_, ttl @ 1..) = yield_terms(step) {
-        let mut record = YieldRecord::read(store, &step.target);
-        record.polled = record.polled.max(store.now.server_time + ttl * 1_000);
-        record.extend(store, &step.target, ttl);
+        let mut yield_record = YieldRecord::read(store, &step.target);
+        yield_record.polled = yield_record.polled.max(store.now.server_time + ttl * 1_000);
+        yield_record.extend(store, &step.target, ttl);
     }
 }
 
@@ -81,15 +82,15 @@ pub(crate) fn record_poll(store: &mut Store<'_>, step: &Acquire) {
 ///
 /// `head_since` is the arrival time of the first entry in the queue, if there is one.
 ///
-/// If no client is known to wait, the yield record is deleted. The exception is a record that also stores the priority
-/// of a process (`priority.rs`), which shares this key.
+/// If no client is known to wait, the yield record is deleted. It stays if it also stores the priority of a process
+/// (`priority.rs`).
 pub(crate) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u64>) -> Option<u64> {
-    let (now, mut record) = (store.now.server_time, YieldRecord::read(store, target));
-    let YieldRecord { ends, polled, .. } = record;
-    // The record must last as long as the queue, or else as long as a client polls. 0 means that no client waits.
+    let (now, mut yield_record) = (store.now.server_time, YieldRecord::read(store, target));
+    let YieldRecord { ends, polled, .. } = yield_record;
+    // The yield record must last as long as the queue, or else as long as a client polls. 0 means that no client waits.
     let ttl = head_since.map_or(polled.saturating_sub(now).div_ceil(1_000), |_| QUEUE_TTL);
     if ttl == 0 {
-        if record.priority.is_none() {
+        if yield_record.priority.is_none() {
             store.remove(target.yield_key());
         }
         return None;
@@ -107,7 +108,7 @@ pub(crate) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u
             return None;
         }
     }
-    record.ends = now + length;
-    record.write(store, target, ttl);
+    yield_record.ends = now + length;
+    yield_record.write(store, target, ttl);
     (length > 0).then(|| length.div_ceil(1_000))
 }

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use self::shards::{MAP_TIMEOUT, Shards};
 use super::hedging::after_unanswered;
 use super::listing::{ScanPosition, master_replaced};
-use super::process::record_key;
+use super::process::process_record_key;
 use super::slot::{slot_of, slot_of_step};
 use super::{RedisConfig, connecting_error};
 use crate::backend::{on_any_runtime, request_on};
@@ -118,16 +118,16 @@ fn not_ready(detail: String) -> StepError {
 
 /// Performs a request about process records.
 ///
-/// Each record is one key, so it is written and read on the master of that key's slot. The list of connected processes
-/// is merged from all masters, because a process may be connected to any of them.
+/// Each process record is one key, so it is written and read on the master of that key's slot. The list of connected
+/// processes is merged from all masters, because a process may be connected to any of them.
 async fn processes(shards: Arc<Shards>, request: ProcessRequest, timeout: Duration) -> Result<ProcessList, StepError> {
     let shards = &*shards;
     let until = Instant::now() + timeout;
     let left = || until.saturating_duration_since(Instant::now());
     let id = match request {
-        // A keeper writes only its own record. Its process id is in `template`, the configuration from which that of
-        // each node is made.
-        ProcessRequest::Record(_) => shards.template.process,
+        // A keeper writes only its own process record. Its process id is in `template`, the configuration from which
+        // that of each node is made.
+        ProcessRequest::Write(_) => shards.template.process,
         ProcessRequest::Read(id) => id,
         ProcessRequest::ListConnected => {
             shards.discover(until).await?;
@@ -136,7 +136,7 @@ async fn processes(shards: Arc<Shards>, request: ProcessRequest, timeout: Durati
             return Ok(ProcessList::merged(lists));
         }
     };
-    let engine = shards.master_of(slot_of(&record_key(id)), until).await?;
+    let engine = shards.master_of(slot_of(&process_record_key(id)), until).await?;
     let result = engine.processes(request, left()).await;
     let error = result.as_ref().err();
     match error.and_then(|error| shards.redirect(&engine, &error.cause)) {

@@ -178,7 +178,7 @@ impl Sentinels {
         options.connect_timeout.min(options.response_timeout) / 2
     }
 
-    /// Records the result of a lookup. If the master has changed, retires the old endpoint.
+    /// Remembers the result of a lookup. If the master has changed, retires the old endpoint.
     ///
     /// Returns the endpoint to use. That stays the current one if the lookup is stale (see `MasterState::stale_below`).
     fn adopt(&self, address: HostAndPort, lookup: u64) -> Arc<Endpoint> {

@@ -82,7 +82,7 @@ impl Sentinels {
         }
     }
 
-    /// Subscribes to one sentinel, and records its announcements for as long as the connection lasts.
+    /// Subscribes to one sentinel, and notes its announcements for as long as the connection lasts.
     ///
     /// Returns `None` if subscribing failed, and `Some(())` when a working subscription has lost its connection.
     async fn subscribe(self: &Arc<Self>, sentinel: &RedisConfig) -> Option<()> {

@@ -134,7 +134,7 @@ fn texts(target: &Target) -> Vec<String> {
         target.peer_token_key().to_owned(),
         target.yield_key().to_owned(),
         target.kind_record_key(),
-        target.latch_record_key(),
+        target.end_record_key(),
         target.result_key(&samples::owner(target.spec)),
     ]
 }

@@ -40,9 +40,9 @@ pub(super) struct SessionFence {
     unanswered: AtomicI64,
 }
 
-/// Records a transaction in `SessionFence::unanswered` when it is dropped, so that a cancelled call is recorded too.
+/// Notes a transaction in `SessionFence::unanswered` when it is dropped, so that a cancelled call is noted too.
 ///
-/// It records nothing if `finish` has seen a reply, or an error after which the transaction cannot run any more.
+/// It notes nothing if `finish` has seen a reply, or an error after which the transaction cannot run any more.
 struct FencedRequest<'a> {
     fence: &'a SessionFence,
     /// The revision in the transaction's condition on the fence key.
@@ -158,8 +158,8 @@ impl SessionFence {
         RequestOp::read(RangeRequest::key(&self.key))
     }
 
-    /// Removes the read of the fence key from the end of a response. Records and returns the revision of the key's last
-    /// write.
+    /// Removes the read of the fence key from the end of a response. Remembers and returns the revision of the key's
+    /// last write.
     fn learn(&self, response: &mut TxnResponse) -> i64 {
         let stored = response.responses.pop().and_then(|last| last.range?.kvs.pop());
         let written = stored.map_or(0, |stored| stored.mod_revision);

@@ -12,7 +12,7 @@
 //! | most entries | `NAME/KEEPER-SLOT` | the description | the session |
 //! | a candidate or a process | `NAME/DESCRIPTION` | its text | the session |
 //! | a job's mark | `NAME:lockkeeper_mark/0-0-mark-` | the mark | the mark itself |
-//! | a record | `NAME/lockkeeper_record` | its text | none; the session for a vacant barrier |
+//! | the name's record | `NAME/lockkeeper_record` | its text | none; the session for a vacant barrier |
 //! | a session's fence (`fence.rs`) | `lockkeeper_session:LEASE` | empty | the session |
 //!
 //! - A *process* is a keeper's process record, and its text is the host, pid and program.

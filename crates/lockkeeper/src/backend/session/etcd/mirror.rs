@@ -158,7 +158,7 @@ impl KeyMirror {
         lock(&self.state).keys.len() > SHORT_QUEUE
     }
 
-    /// Records that this client has changed the name at `revision`.
+    /// Notes that this client has changed the name at `revision`.
     pub(super) fn note_write(&self, revision: i64) {
         let mut state = lock(&self.state);
         state.written = state.written.max(revision);
@@ -268,7 +268,7 @@ impl MirroredKeys {
 
     /// Copies the keys, or only the excerpt for the owner id `excerpt_for`.
     ///
-    /// An excerpt consists of entries. So if the name also has another key, such as a record, all keys are copied.
+    /// An excerpt consists of entries. So if there is any other key, such as the name's record, all keys are copied.
     fn copy(&self, excerpt_for: Option<&Owner>) -> Vec<KeyValue> {
         match excerpt_for.filter(|_| self.entries().count() == self.keys.len()) {
             Some(owner) => {

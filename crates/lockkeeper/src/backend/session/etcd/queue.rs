@@ -99,7 +99,7 @@ impl EtcdClient {
             return Err(incomplete_reply());
         }
         let has_changed = |change: &NameChange| {
-            // `Some(Some(_))` writes the record, whereas `Some(None)` deletes it.
+            // `Some(Some(_))` writes the name's record, whereas `Some(None)` deletes it.
             let writes_record = matches!(change.record, Some(Some(_)));
             is_applied && (writes_record || !change.add.is_empty() || !change.remove.is_empty())
         };

@@ -78,9 +78,9 @@ impl EtcdClient {
                     entries.push((Entry { session, ..entry }, lease));
                 }
                 ParsedKey::Record(found) => record = Some(found),
-                // Another application has stored a key under this name's prefix. A record's first word is its kind, so
-                // report a made-up record of the kind `string`. No object has that kind. Callers therefore get an error
-                // about the wrong kind, instead of using the name.
+                // Another application has stored a key under this name's prefix, so callers must not use the name. They
+                // learn its kind from the first word of the name's record. So make up a record of the kind `string`,
+                // which no object has. Every caller then gets an error about the wrong kind.
                 ParsedKey::Unrelated => {
                     record.get_or_insert_with(|| ObjectRecord {
                         text: "string ".to_owned(),

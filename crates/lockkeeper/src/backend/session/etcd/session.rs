@@ -7,7 +7,7 @@
 //! - `fence.rs`: A transaction that got no reply could still run much later. So the session's *fence* adds a condition
 //!   to each transaction that writes, and `settle` makes that condition false for all that were sent before.
 //! - `slots.rs`: etcd keeps deleted keys in its index, so a new key for each entry would make a name ever slower to
-//!   read. Most entries therefore use a *slot*, one of a few keys that the keeper reuses. A table in memory records
+//!   read. Most entries therefore use a *slot*, one of a few keys that the keeper reuses. A table in memory tracks
 //!   which slots are in use.
 //!
 //! Each entry has a unique *description*, which consists of its session, a number, its role and its owner id. An entry
@@ -165,7 +165,7 @@ impl EtcdSession {
         }
         writes.extend(change.record.as_ref().map(|record| match record {
             Some(text) if change.is_record_ephemeral => RequestOp::put(keys::record_key(prefix), text, self.id),
-            // 0 means no lease, so this record outlives the session.
+            // 0 means no lease, so the name's record outlives the session.
             Some(text) => RequestOp::put(keys::record_key(prefix), text, 0),
             None => RequestOp::delete(&keys::record_key(prefix)),
         }));

@@ -1,7 +1,7 @@
 //! The *record writer*: a task that performs one keeper's operations on one semaphore, latch or barrier.
 //!
 //! Operations are steps such as counting down, arriving at a barrier or setting the number of permits. They read or
-//! change the object's *record*, a short text with its state (`record.rs`). The stores cannot run that logic
+//! change the name's *record*, a short text with the object's state (`record.rs`). The stores cannot run that logic
 //! themselves, so the task repeats this cycle:
 //!
 //! 1. It reads a snapshot of the name: its record and its entries.

@@ -1,4 +1,4 @@
-//! Finds out whether a write to a record took effect, after its reply was lost.
+//! Finds out whether a write to a name's record took effect, after its reply was lost.
 //!
 //! Suppose that a count-down gets no reply. Retrying it blindly could count down twice. The record cannot tell either,
 //! because other clients may have changed or deleted it since.

@@ -3,7 +3,7 @@
 //! This file uses these terms:
 //!
 //! - A *call* is what one caller asks for (`QueuedCall`). It is a transaction, a step or a copy of the tables.
-//! - A *transaction* reads or changes entries and records.
+//! - A *transaction* reads or changes the entries and records of names.
 //! - A *step* is a task for the general stored procedure `perform_v1`, such as a heartbeat or a listing. The term is
 //!   that of `steps.sql`.
 //! - A [*group*](crate::backend::session::grouping) is the calls that are sent together. A *batch* is the transactions

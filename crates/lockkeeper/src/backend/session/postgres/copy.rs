@@ -61,7 +61,8 @@ pub(super) fn is_pgpool_refusal(error: &StepError) -> bool {
     matches!(&error.cause, Cause::Refused(_, detail) if detail.ends_with(PGPOOL_ADVICE))
 }
 
-/// Copies the sessions, records and entries in one transaction. The copy is empty if the schema is not installed.
+/// Copies the sessions, and each name's record and entries, in one transaction. The copy is empty if the schema is not
+/// installed.
 ///
 /// After an error, the connection may still be in that transaction, so it must not be used again.
 pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<TableCopy, StepError> {

@@ -81,7 +81,8 @@ pub(super) struct EntryRow {
     ///
     /// `None` if the entry belongs to the session that has sent the request.
     pub(super) ms_left: Option<u64>,
-    /// The milliseconds since the entry was granted. If the server has not recorded a grant, since it was added.
+    /// The milliseconds since the entry was granted. If the server has stored no time of a grant, they count from when
+    /// the entry was added.
     ///
     /// `None` unless the request was sent without a session, as an inspection is.
     pub(super) age_ms: Option<u64>,
@@ -110,7 +111,7 @@ impl EntryRow {
             text: self.text.as_deref().map(unescape),
             session: self.ms_left.map(|_| format!("session {}", self.session)),
             time_left: self.ms_left.map(Duration::from_millis),
-            // The schema does not record when a waiting reader of a read-write lock gets the lock. The age of its entry
+            // The schema does not store when a waiting reader of a read-write lock gets the lock. The age of its entry
             // would include the wait, so it is not reported.
             held_for: self
                 .age_ms
@@ -124,7 +125,7 @@ impl EntryRow {
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(super) struct SnapshotRow {
     pub(super) revision: Option<u64>,
-    /// The record's version and its escaped text.
+    /// The version and the escaped text of the name's record.
     pub(super) record: Option<(u64, String)>,
     pub(super) entries: Vec<EntryRow>,
     /// How many permits of a semaphore the server has left out of `entries`. A caller that acquires permits needs only

@@ -153,7 +153,7 @@ pub(super) struct MemberTerms {
     pub(super) silence_timeout: Duration,
     /// Until when the session is certain to last. The connection's heartbeats extend that time.
     pub(super) proof: Arc<SessionProof>,
-    /// Where the connection records that a slow member still replies. The services read it through
+    /// Where the connection notes that a slow member still replies. The services read it through
     /// `Ensemble::last_progress`, so that they do not give up on that member.
     pub(super) progress: Arc<AtomicMoment>,
     pub(super) clock: Arc<dyn Clock>,
@@ -319,7 +319,7 @@ impl ZooKeeperConnection {
         result
     }
 
-    /// Probes the member during a slow call, and records each reply as progress.
+    /// Probes the member during a slow call, and counts each reply as progress.
     ///
     /// A call may take several round trips, but this connection sees only its final result. So a slow member would look
     /// silent until then. A *probe* is a `sync` request that is sent only to get a reply in the meantime.

@@ -36,7 +36,7 @@ impl NodeTree {
         unused.map(|(path, _)| path).collect()
     }
 
-    /// Records that the node at `path` is about to be deleted, so that its parent may become empty.
+    /// Notes that the node at `path` is about to be deleted, so that its parent may become empty.
     pub(super) fn note_deletion(&self, path: &str) {
         if parent_of(path) != self.root {
             lock(&self.emptied).insert(parent_of(path).to_owned(), Instant::now());

@@ -75,7 +75,7 @@ impl ChildMirrors {
         }
     }
 
-    /// Records that the session has a new connection, which later mirrors will use.
+    /// Notes that the session has a new connection, which later mirrors will use.
     pub(super) fn move_to(&self, closed: ClosedFlag) {
         *lock(&self.closed) = closed;
     }
@@ -85,7 +85,7 @@ impl ChildMirrors {
         lock(&self.lists).contains_key(path)
     }
 
-    /// Records how many children a listing has returned. If they are many, the next read of `path` makes a mirror.
+    /// Notes how many children a listing has returned. If they are many, the next read of `path` makes a mirror.
     pub(super) fn note_listing(&self, path: &str, children: usize) {
         if children > SHORT_QUEUE && !self.is_long(path) {
             let mirror = Arc::default();

@@ -26,7 +26,7 @@ pub(super) const APPLICANTS: &str = "locks";
 /// The parent of a semaphore's permits.
 pub(super) const PERMITS: &str = "leases";
 
-/// The child of an object's node that stores its record.
+/// The child of a name's node that stores the name's record.
 pub(super) const RECORD: &str = "lockkeeper_record";
 
 /// The start of the name of the *version node*, an empty sibling of the record. Each write of the record replaces it

@@ -125,8 +125,8 @@ impl NodeTree {
                 (&NEW_PARENT, DriverError::NodeExists) | (NodeWrite::Create(..), DriverError::NoNode) => {}
                 // A wrong guess too. The user may not create the parent, but need not: the listing has found it.
                 (&NEW_PARENT, DriverError::NoAuth) if self.is_known(path) => {}
-                // An entry or the record was not as expected. So a condition has failed, and the commit ends as not
-                // applied.
+                // An entry or the name's record was not as expected. So a condition has failed, and the commit ends as
+                // not applied.
                 (_, DriverError::NoNode | DriverError::NodeExists | DriverError::BadVersion) => {
                     return self.committed(client, snapshots, &[]).await;
                 }

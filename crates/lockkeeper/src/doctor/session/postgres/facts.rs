@@ -1,7 +1,8 @@
 //! The facts about one PostgreSQL server, from which the doctor's checks derive their findings.
 //!
 //! The query in `facts.sql` reads them from the system catalog, and returns them as one JSON object. The *lock tables*
-//! are the tables in Lockkeeper's schema that store sessions, entries, records and counters.
+//! are the tables in Lockkeeper's schema that store sessions, entries, counters, and the state of semaphores, latches
+//! and barriers.
 
 use serde::Deserialize;
 

@@ -69,7 +69,7 @@ impl QueueState {
         }
     }
 
-    /// Records that the object was busy for `waiter`, and sets the pause before the next attempt.
+    /// Notes that the object was busy for `waiter`, and sets the pause before the next attempt.
     ///
     /// `seen` is the count of signals from before the request, or `None` if the dispatcher had not subscribed by then.
     /// The pause depends on the case:
@@ -120,7 +120,7 @@ impl QueueState {
         }
     }
 
-    /// Records that an attempt was not granted.
+    /// Notes that an attempt was not granted.
     ///
     /// The dispatcher of a semaphore sends several attempts at once, and more of them the more grants it has had in a
     /// row. This resets that count.
@@ -133,7 +133,7 @@ impl QueueState {
         self.dispatcher.last_busy_reply.map(|busy| busy.since)
     }
 
-    /// Records that an attempt got an error or no reply. Fails the waiters that must give up, and pauses for a backoff.
+    /// Handles an attempt that got an error or no reply. Fails the waiters that must give up, and pauses for a backoff.
     pub(crate) fn failed(
         &mut self,
         waiter: &Arc<LocalWaiter>,

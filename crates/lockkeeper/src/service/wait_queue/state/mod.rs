@@ -1,7 +1,7 @@
 //! The rules of the wait queue, as a state machine.
 //!
 //! Each event is a method of [`QueueState`], and gets the current time as an argument if it needs it. The method
-//! returns its decision, and records side effects as [`QueueCommands`], which the queue runs afterwards. Nothing here
+//! returns its decision, and lists its side effects as [`QueueCommands`], which the queue runs afterwards. Nothing here
 //! reads a clock, sends a request or wakes a task, so tests can try every short sequence of events.
 //!
 //! - This file handles callers that arrive and leave, holds, local hand-offs and releases.
@@ -416,7 +416,7 @@ impl QueueState {
         self.yielding.begin_release(self.dispatcher.signals());
     }
 
-    /// Records the reply to a release, or `None` if the client stopped trying.
+    /// Handles the reply to a release, or `None` if the client stopped trying.
     pub(super) fn released(&mut self, reply: Option<Released>, settings: &Settings, now: Moment) {
         self.releasing = self.releasing.saturating_sub(1);
         // `NotThere` is also the reply when a release only removes a waiter's entry from the server's queue. It must

@@ -279,7 +279,7 @@ impl QueueState {
         DispatcherStep::Stop(entry)
     }
 
-    /// Records that the dispatcher has subscribed to `topic`.
+    /// Notes that the dispatcher has subscribed to `topic`.
     pub(crate) fn subscribed(&mut self, topic: Topic, channel: &Arc<Channel>) {
         self.dispatcher.subscription = Some((topic, Arc::clone(channel)));
     }

@@ -230,7 +230,7 @@ impl PolledWatches {
         }
     }
 
-    /// Records whether notifications arrive. At each change it polls all waiters, because a notification may have been
+    /// Notes whether notifications arrive. At each change it polls all waiters, because a notification may have been
     /// missed.
     pub(super) fn set_listening(&self, is_listening: bool) {
         let mut table = lock(&self.table);
