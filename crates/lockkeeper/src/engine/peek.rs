@@ -26,16 +26,20 @@ pub(crate) type Peeks<'a> = BoxStream<'a, (usize, Result<Option<Occupied>, StepE
 pub(crate) struct Occupied {
     /// When the mutex may be free, in the form of a busy reply to an acquire.
     pub(crate) busy: Busy,
-    /// A number that changes whenever the mutex gets a new holder. By comparing two peeks, the caller can tell one long
-    /// hold from a series of short ones.
+    /// A number that changes whenever the mutex gets a new holder.
     ///
-    /// `None` if the engine's signals for a mutex are all releases. The caller then counts those signals to detect a
-    /// new holder.
+    /// A contended mutex may pass straight from one holder to the next, so that no peek finds it free. By comparing
+    /// this number between two peeks, the caller can tell such a series of holds from one long hold. A waiter for any
+    /// of several mutexes can then leave a queue that is stuck for one that advances.
+    ///
+    /// Only the stores with sessions set it. They signal every change under a name, such as a new waiter, so a signal
+    /// there does not imply a new holder. The other engines, such as Redis, leave it `None`. Their signals announce
+    /// releases, so the caller counts those instead.
     pub(crate) turn: Option<u64>,
 }
 
 impl Occupied {
-    /// A mutex whose hold has `time_left` milliseconds left. `None` if no expiry is known.
+    /// A mutex whose hold expires in `time_left` milliseconds. Pass `None` if no expiry is known.
     pub(crate) fn until(time_left: Option<u64>) -> Self {
         let busy = Busy::until(time_left);
         Self { busy, turn: None }

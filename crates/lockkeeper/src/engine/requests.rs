@@ -8,7 +8,18 @@
 //! time on the server's clock. On Kubernetes, it is a version of the Lease.
 //!
 //! The engines note each request in [`InFlightRequests`] before they send it. `service/wait_queue/revocation.rs` reads
-//! from there which requests may still run. [`RenewalStatus`], at the end of this file, serves only error messages.
+//! from there which requests may still run. A noted request is in one of three states:
+//!
+//! - It is *in flight* while the client waits for its reply.
+//! - It has *ended* once it cannot run any more. Either its reply has arrived, which may be an error, or it has failed
+//!   in a way that shows that it will never run.
+//! - It is *abandoned* if the client stopped waiting before it ended, as after a timeout or a cancellation. It then
+//!   stays abandoned, because the client never learns its result.
+//!
+//! A request is *unanswered* if it is in flight or abandoned, and so may still run. The summary of an owner id's
+//! requests is *open* if one of them is unanswered, or has made a grant that the client cannot use.
+//!
+//! [`RenewalStatus`], at the end of this file, serves only error messages.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex};
@@ -21,22 +32,26 @@ use crate::error::Effect;
 
 /// A summary of the requests that were sent under one owner id, or for one operation.
 ///
-/// A release is *final* if no earlier request can run after it. The engine compares this summary with the time at which
-/// the release ran, and reports the result in [`Answer::open_for`](super::Answer::open_for).
+/// A release is *final* if no earlier request can run after it. To decide that, the Redis engine compares the latest
+/// use-by (`open_until`) with the server's time at which the release ran. If the use-by is still ahead, the engine
+/// reports the time until then in [`Answer::open_for`](super::Answer::open_for), and the client must release again
+/// after that time. `None` in that field means that the release is final.
 #[derive(Debug)]
 pub(crate) struct InFlightRequests {
     /// When the oldest request was sent, in nanoseconds. `u64::MAX` if there is none.
     first_sent: AtomicU64,
     /// The latest use-by of any request. `u64::MAX` if some request has no use-by, and so could run at any time.
     latest_use_by: AtomicU64,
-    /// The number of requests whose replies the client is waiting for.
+    /// The number of requests in flight.
     in_flight: AtomicU32,
-    /// Whether the client has stopped waiting for the reply to some request. This is never reset.
+    /// Whether some request was abandoned. This is never reset.
     abandoned: AtomicBool,
     /// The server granted some request, but the client cannot use the grant and must release it.
     to_undo: AtomicBool,
-    /// Whether some request may have changed something on the server. Every ended request counts, even one with a busy
-    /// reply, unless it failed with `Effect::None`.
+    /// Whether some ended or abandoned request may have changed something on the server.
+    ///
+    /// Only a request that failed with `Effect::None` does not count. Even a busy reply counts, because the acquire may
+    /// have added an entry to the server's queue, which a release has to remove.
     touched: AtomicBool,
     /// The owner id is being released, so it must not be granted again.
     is_retired: AtomicBool,
@@ -70,7 +85,8 @@ impl InFlightRequests {
 
     /// Notes a request that is about to be sent, and that has no use-by.
     ///
-    /// Call [`InFlightRequest::answered`] when its reply arrives. Otherwise it counts as a request that may still run.
+    /// Call [`InFlightRequest::answered`] when its reply arrives. A request that is dropped before it has ended is
+    /// abandoned.
     pub(crate) fn sending(&self, now: Moment) -> InFlightRequest<'_> {
         self.sending_until(now, u64::MAX)
     }
@@ -101,7 +117,7 @@ impl InFlightRequests {
         Ok(request)
     }
 
-    /// Resets [`first_sent`](Self::first_sent) if all requests were answered.
+    /// Resets [`first_sent`](Self::first_sent) if all requests have ended.
     ///
     /// A hold's deadline counts from `first_sent`, because any request may be the one that was granted. But suppose
     /// that a waiter has got only busy replies for 20 seconds, and is then granted a lease of 30. Without this reset,
@@ -139,12 +155,12 @@ impl InFlightRequests {
 
     /// Whether the server may have, or may still make, a grant that no caller knows of.
     ///
-    /// That is the case if some request is unanswered, or after [`undo`](Self::undo).
+    /// That is the case if some request is unanswered (in flight or abandoned), or after [`undo`](Self::undo).
     pub(crate) fn is_open(&self) -> bool {
         self.open_until() > 0 || self.to_undo.load(Ordering::Acquire)
     }
 
-    /// Whether the client has stopped waiting for some reply.
+    /// Whether some request was abandoned. Despite the name, a request in flight does not count.
     pub(crate) fn has_unanswered(&self) -> bool {
         self.abandoned.load(Ordering::Acquire)
     }
@@ -160,7 +176,9 @@ impl InFlightRequests {
         self.in_flight.load(Ordering::Acquire) == 0 && !self.touched.load(Ordering::Acquire)
     }
 
-    /// The latest use-by, after which no request can run. 0 if every request was answered.
+    /// The use-by after which no unanswered request can run. 0 if all requests have ended.
+    ///
+    /// The summary keeps only the latest use-by of all requests, so the result may be that of one that has ended.
     pub(crate) fn open_until(&self) -> u64 {
         if self.in_flight.load(Ordering::Acquire) > 0 || self.has_unanswered() {
             self.latest_use_by.load(Ordering::Acquire)
@@ -170,7 +188,7 @@ impl InFlightRequests {
     }
 }
 
-/// One request in flight. If it is dropped before a reply or an error has been noted, it counts as unanswered for good.
+/// One request in flight. If it is dropped before it has been noted as ended, it is abandoned.
 #[derive(Debug)]
 #[must_use = "a dropped request counts as never answered"]
 pub(crate) struct InFlightRequest<'a> {
@@ -179,7 +197,7 @@ pub(crate) struct InFlightRequest<'a> {
 }
 
 impl InFlightRequest<'_> {
-    /// Notes the reply. The request can have no further effect.
+    /// Notes that the request has ended with a reply. It can have no further effect.
     pub(crate) fn answered(mut self) {
         self.answered = true;
         self.requests.touched.store(true, Ordering::Release);

@@ -6,7 +6,14 @@
 //! A recurring question here is whether the server is down or only slow. If it has replied to other requests of the
 //! keeper, it is only slow. So a *silence*, the time without a reply, always counts from the last reply to any request.
 //!
-//! A call's *retry deadline* says when it gives up: at a fixed time, or after a silence of a given length.
+//! A call's *retry deadline* (`RetryDeadline`) says when it gives up. It combines two limits:
+//!
+//! - `deadline` is a fixed time, or `Moment::MAX` if the call has none. `at_most` can move it earlier, but never later.
+//! - `silence` is the longest silence that the call tolerates. It counts from `since`, which `note_answer` moves
+//!   forward when the server has replied.
+//!
+//! `end()` returns the limit that comes first: `deadline`, or `since` plus `silence`. So a reply can postpone `end()`,
+//! but never beyond `deadline`.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -24,10 +31,11 @@ use crate::error::{Effect, Error};
 pub(crate) struct FailureStreak {
     /// When the first failed request was sent.
     pub(super) sent: Moment,
-    /// The latest time at which the server is known to have been only slow, and not down. `Moment::ZERO` if no such
-    /// time is known.
+    /// The moment from which the server's silence counts, if that is later than `sent`.
     ///
-    /// When a request of the streak times out, this is set to the time of the server's last reply to any request.
+    /// A timeout does not show that the server is down, because it may still reply to other requests. So when a request
+    /// of the streak times out, this is set to the time of the server's last reply to any request. If this process was
+    /// paused during a request, it is set to when that request ended. Otherwise it is `Moment::ZERO`.
     answered: Moment,
     /// The latest error that explains the failure.
     pub(crate) error: StepError,
@@ -89,8 +97,9 @@ impl Core {
             // retry.
             let must_be_recognised = step.must_be_recognised();
             // `pace` lengthens the timeout after a slow request, so that a slow server still gets the time to reply.
-            // Most steps bring their own pace, in their `InFlightRequests`. That one outlives this call, so later
-            // steps of the same owner id start with the longer timeout too.
+            // Acquires, renewals and operations have a pace in their `InFlightRequests`, which outlives this call.
+            // Later steps of the same owner id therefore start with the longer timeout too. Any other step uses
+            // `own_pace`, which lasts only for this call.
             let requests = step.requests().map(Arc::clone);
             let pace = requests.as_ref().map_or(&own_pace, |requests| &requests.pace);
             let left = retry_deadline.end().since(sent).max(Duration::from_millis(1));
@@ -120,9 +129,9 @@ impl Core {
                 // would run the step a second time.
                 retry_deadline = retry_deadline.at_most(sent.plus(RETRY_WINDOW));
             } else if retry_deadline.deadline == Moment::MAX && streak.answered > sent {
-                // This call has no wait timeout (`Moment::MAX`), so only a long silence ends it. But the server replies
-                // to other requests, which restarts the silence each time. If this one step kept failing, the call
-                // would retry forever, so give it a fixed end.
+                // This call has no fixed `deadline`, so only a long silence ends it. But since this request was sent,
+                // the server has replied to another one, and each such reply postpones `end()`. If only this step kept
+                // timing out, the call would retry forever. So give it a fixed `deadline`.
                 retry_deadline = retry_deadline.at_most(now.plus(RETRY_WINDOW));
             }
             // `Revoked` means that the owner id is being released, so the engine will send no further acquire for it.
@@ -178,8 +187,10 @@ impl Core {
         step: Step,
         timeout: Duration,
     ) -> Result<Answer<S::Reply>, StepError> {
-        // `of` converts the reply to the type for this step. It can fail too: renewals are sent in batches, and the
-        // reply to a batch can contain an error for this one. Such an error is not noted as a reply.
+        // `of` converts the reply to the type for this step, and can fail too. That happens when a holder extends its
+        // lease, which is sent as a batch of one renewal. The engine returns `Ok` for the batch, with a separate result
+        // for each renewal, and `of` unpacks that result. It may be a timeout, so the `Ok` of the batch does not show
+        // that the server has replied. The reply is therefore noted only after `of` has succeeded.
         let answer = self.engine.perform(connection_kind, step, timeout).await?.of::<S>()?;
         self.server_of(name).note_answer(self.clock_now());
         Ok(answer)

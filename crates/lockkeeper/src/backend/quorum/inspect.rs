@@ -16,7 +16,8 @@ use crate::engine::{Holder, Inspect, Inspection, NodeInspection, ProcessList, Pr
 /// Inspects the name on all nodes, and merges their views. A majority must reply.
 pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspection, StepError> {
     let majority = call.quorum.majority;
-    // Once a majority has replied, the other nodes get at least `NO_REPLY_AFTER`, which is enough for a healthy one.
+    // Once a majority has replied, the other nodes get `NO_REPLY_AFTER`, which is enough for a healthy one. On a slow
+    // network they get twice as long as the majority took, if that is more (`Broadcast::limit_wait`).
     let replies = call.on_all_nodes(step.into(), NO_REPLY_AFTER).await?;
     let mut merged = Inspection::default();
     let mut views = Vec::new();
@@ -57,7 +58,7 @@ pub(super) async fn processes(
     for (index, node) in quorum.nodes.iter().cloned().enumerate() {
         broadcast.send(index, async move { node.engine.processes(request, timeout).await });
     }
-    // The shortest wait for the remaining nodes, once a majority has replied.
+    // Once a majority has replied, the other nodes get `grace`, or twice as long as the majority took if that is more.
     let grace = match request {
         ProcessRequest::Write(_) => CONNECT_GRACE,
         // The process record was written to a majority, so any majority of replies includes it.

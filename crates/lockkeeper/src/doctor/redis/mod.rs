@@ -57,7 +57,11 @@ const CHECKS: &[fn(&ServerFacts, &mut Findings)] = &[
 /// The diagnoses of a deployment, and the masters that replied.
 type Diagnosed = (Vec<Diagnosis>, Masters);
 
-/// Checks which guarantee a deployment gives, and what weakens it. This only reads.
+/// Checks which guarantee a deployment gives, and what weakens it.
+///
+/// This changes no lock and no setting. Its only write is the probe for a sharding proxy, which stores a key with a
+/// random name and removes it again (`backend/redis/connection/sharding.rs`). If the probe is interrupted, that key
+/// expires after five seconds.
 ///
 /// For a quorum or a cluster, the first diagnosis covers the whole deployment. A diagnosis of each master follows,
 /// including cluster masters that the URL does not name. An unreachable master is then a finding, not an error.

@@ -132,8 +132,9 @@ pub(super) struct Attempt {
     handoff_time: Duration,
     /// The stamp of the reply to the last request, or 0 if there is none.
     ///
-    /// `handed_off` uses it to compute the deadline of a remote hand-off, and to recognise a stale notice. A hand-off
-    /// from before that request must have ended, or the reply would have been a grant.
+    /// While the attempt waits in the server's queue, that reply was a busy one. `handed_off` uses its stamp to compute
+    /// the deadline of a remote hand-off, and to recognise a stale notice. The busy reply shows that this owner id did
+    /// not hold the lock at that time. So a notice of an earlier hand-off is about a hold that has already ended.
     replied_at: AtomicU64,
 }
 
@@ -158,8 +159,11 @@ pub(super) struct Grant {
     /// Whether an unanswered request of this attempt may still arrive, and add an entry to the server's queue. The
     /// release of the hold must then remove that entry too.
     pub(super) may_enqueue_late: bool,
-    /// On a store with sessions: the session with which the hold ends, and the terms of a lease that is as long as the
-    /// session's timeout.
+    /// On a store with sessions: the session that the hold belongs to, and the terms for that session's timeout.
+    ///
+    /// Such a hold ends when its lease or its session expires, whichever is first. The session's timeout can differ
+    /// from the lease, so it needs a drift allowance and a margin of its own. These second `Terms` provide them, by
+    /// treating the timeout as a lease. `Hold::deadline` takes the earlier of the two deadlines.
     pub(super) session: Option<(Arc<SessionProof>, Terms)>,
     /// Reports the removal of the hold, if the engine watches for that.
     pub(super) removal: Option<Arc<RemovalNotice>>,
@@ -311,9 +315,12 @@ impl Attempt {
             if self.step.from.is_none() {
                 window = window.min((self.spec.terms.trusted() / 3).max(settings.response_timeout));
             }
-            // A waiter retries here only if the failed request may have been granted. After other failures it ends the
-            // attempt, and the dispatcher makes a new one. A try gets no new attempt, so it retries after every
-            // transient failure.
+            // Choose which failures are retried here, under the same owner id:
+            //
+            // - A waiter retries only if the request may have been granted and its reply lost, because a retry under
+            //   the same owner id finds that grant. Any other failure ends the attempt, so that the wait queue can
+            //   handle the error for all its waiters. The dispatcher then decides when to try again.
+            // - A try has only this one attempt, so it retries after every transient failure.
             let is_retried = if self.has_successor {
                 may_find_own_grant
             } else {
@@ -328,9 +335,12 @@ impl Attempt {
                 }
                 step
             };
-            // Forget the stamp of the previous reply. `handed_off` computes a deadline from when a request was sent and
-            // when the server ran it, and both must belong to the same request. If the new request fails, its later
-            // send time with the old stamp would make the lease seem longer than it is.
+            // Forget the stamp of the previous reply. `handed_off` computes a deadline from that stamp and from
+            // `first_sent`, which is safe only if `first_sent` is no later than the request that got the stamp.
+            //
+            // But before the dispatcher runs an attempt again, it calls `forget_answered`. `first_sent` then usually
+            // becomes the send time of the request below. If that request fails, it brings no new stamp. With the old
+            // stamp, the deadline would be too late by the time between the two requests.
             self.replied_at.store(0, Ordering::Release);
             let answer = match core
                 .ask_until(connection_kind, &target.name, retry_deadline, is_retried, step)
@@ -427,23 +437,29 @@ impl Attempt {
         if needs_full_lease || remote.block > self.step.block {
             return None;
         }
-        // `certain_life` is the provisional lease less 1% for clock drift.
+        // The rest of this function computes `trusted`. For example, take a margin of 1 s and a provisional lease
+        // (`life`) of 10 s. Less 1% for clock drift, that lease is certain to last 9.9 s (`certain_life`).
         //
-        // If the caller has waited for longer than that, do not rely on the notice. It could be this one:
+        // 1. At 0 s, the waiter sends an acquire, and gets a busy reply.
+        // 2. At 3 s, the server hands the lock off. The provisional lease ends 13 s after the stamp of the busy reply,
+        //    so `outlasts` returns 13 s. That is the first `left`.
+        // 3. At 3.5 s (`now`), the notice arrives. On the local clock, the lease `expires` at 12.87 s, which is 13 s
+        //    less 1%. So 9.37 s remain, the second `left`. Less the margin, about 8.37 s are `trusted`.
         //
-        // 1. The lock is handed off to this waiter, but the notice is delayed.
-        // 2. The provisional lease expires unnoticed.
-        // 3. The notice arrives, for a lock that the waiter has already lost.
-        //
-        // `outlasts` below normally detects that from the server's times, but not if the server's clock has stepped
-        // back.
+        // First, do not rely on the notice if the caller has waited for `certain_life` or longer. In that time, the
+        // lock could have been handed off to this waiter and have expired again, while the notice was delayed.
+        // `outlasts` normally detects that from the server's times, but not if the server's clock has stepped back.
         let certain_life = life - life / 100;
         if self.waits_since.is_some_and(|since| now.since(since) >= certain_life) {
             return None;
         }
-        // `outlasts` says how long the grant lasts after the server ran the last request. To convert that to the local
-        // clock, assume the earliest possible expiry: the server ran the request the moment it was sent, and its clock
-        // is 1% fast. `first_sent` stands in for that moment. It is the same or earlier, which is safe.
+        // `outlasts` returns the time from the stamp of the busy reply to the end of the provisional lease. It returns
+        // `None` if the notice looks stale or forged. There is no stamp at all if the last request failed.
+        //
+        // To convert that time to the local clock, assume the earliest possible expiry: the server ran the request the
+        // moment it was sent, and its clock is 1% fast. `first_sent` is normally that moment, because the dispatcher
+        // resets it before each run (`forget_answered`). After a retry or an unanswered request it is earlier, which
+        // only makes `expires` earlier too.
         let left = (remote.outlasts)(&remote, self.replied_at()?)?;
         let expires = self.step.requests.first_sent()?.plus(left - left / 100);
         // A jump of the server's clock between that request and the hand-off can make `expires` too late. In any case,

@@ -7,7 +7,8 @@
 //! - `key` reads and writes the hold, and `hand_off` manages the queue of waiting processes.
 //! - `native` models the release that needs no script.
 //!
-//! The plain, the fenced and the fair mutex reuse much of this code.
+//! The plain mutex, the fair mutex and the Redisson fenced mutex (`Keeper::redisson_fenced_mutex`, in the folder
+//! `fenced_mutex/`) reuse much of this code.
 
 mod embedded;
 mod hand_off;

@@ -1,10 +1,14 @@
 //! Finds out whether one address stands for several servers, as it does behind a sharding proxy.
 //!
-//! Such proxies differ. Some refuse a script whose keys are in different slots. Others silently send it to the server
-//! of its first key. Neither the handshake nor the absence of an error tells the second kind from a single server.
+//! Such proxies differ in how they treat a script whose keys are in different slots. `Sharding` names the two kinds:
 //!
-//! The *probe* detects it. The client writes a key with a random name, and then looks for that key with many scripts
-//! that each have a different random first key. If one of them does not find it, that script has run on another server.
+//! - A `BySlot` proxy refuses the script, as a cluster does.
+//! - A `ByProxy` proxy silently sends it to the server of its first key. Neither the handshake nor the absence of an
+//!   error tells such a proxy from a single server.
+//!
+//! The *probe* detects a `ByProxy` proxy. The client writes a key with a random name, and then looks for that key with
+//! many scripts that each have a different random first key. If one of them does not find it, that script has run on
+//! another server.
 //!
 //! Ordinary locks work behind such a proxy, because each acquire is one script for one name. So most keepers never run
 //! the probe. It runs in only two cases:
@@ -13,18 +17,21 @@
 //! - A keeper has `replicas=` in its URL. It has its grants confirmed with `WAIT`, a command without a key, which a
 //!   proxy might send to another server than the grant.
 //!
-//! This file also has `checks_slots`, which decides which clock key a script gets. The clock key keeps fencing tokens
-//! rising (`recipes/store/token.rs`). There are two cases:
+//! # Sharding and the clock key
 //!
-//! - Normally all names with one prefix share one clock key. A script then uses keys in two slots: the lock's, and the
-//!   clock key's.
-//! - A cluster, or a proxy of the first kind, refuses such a script. Each slot then has a clock key of its own. A
-//!   connection to a cluster uses these from the start. Any other connection switches to them when the server first
-//!   refuses a script, such as the probe, because of its slots.
+//! Sharding also matters for fencing tokens. A script that grants a lock updates the *clock key*, which remembers the
+//! tokens that are used, so that they keep rising even if the server's clock steps back (`recipes/store/token.rs`).
+//! That key is usually in another slot than the lock, and not every server accepts such a script. So `checks_slots`
+//! decides which clock key a script gets:
 //!
-//! Finding a proxy of the second kind does not cause that switch. Only the few keepers that run the probe would switch,
-//! so two keepers could use different clock keys for one name, and its tokens could fall. A refusal is a safe trigger,
-//! because every keeper gets it.
+//! - Normally all names with one prefix share one clock key.
+//! - A cluster or a `BySlot` proxy would refuse the script, so there each slot has a clock key of its own. A connection
+//!   to a cluster uses these from the start. Any other connection switches to them when the server first refuses a
+//!   script, such as the probe, because of its slots.
+//!
+//! Finding a `ByProxy` proxy does not cause that switch. If it did, only the few keepers that run the probe would
+//! switch. Two keepers could then use different clock keys for one name, and its tokens could fall. A refusal is a safe
+//! trigger, because every keeper gets it.
 
 use std::sync::atomic::Ordering;
 
@@ -116,9 +123,10 @@ impl Connection {
             self.has_refused_slots.store(true, Ordering::Relaxed);
             return Ok(Sharding::BySlot);
         }
-        // A lookup may have found no key (reply 0), or a server that lacks the script (`NOSCRIPT`). That alone could
-        // also mean that the key has expired, or that the script cache was flushed. But if the final removal found
-        // both, they existed throughout on the key's server. The lookup must then have run on another one.
+        // A lookup may have found no key (reply 0), or a server that lacks the script (`NOSCRIPT`). That alone does not
+        // prove a second server, because the key could have expired, or the script cache could have been flushed. The
+        // final removal rules that out. If it has run and found the key, then the key's server still had the script and
+        // the key after all lookups. So the failed lookup has run on another server.
         if replies.last() == Some(&FOUND) && (replies.contains(&Value::Int(0)) || errors.iter().any(is_script_missing))
         {
             self.server.note_spread();

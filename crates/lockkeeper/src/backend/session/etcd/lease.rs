@@ -7,10 +7,14 @@
 //! A holder's deadline depends on the proof that its session is alive. A successful keep-alive is not enough for that,
 //! for two reasons.
 //!
-//! First, a leader renews a lease without asking the other members, even after they have replaced it. So each
-//! keep-alive is sent together with a read that needs a majority, and counts only if both report the same term. Any
-//! later leader is then elected after the keep-alive was sent. A new leader restarts the timeouts of all leases, so
-//! under that leader too, the lease lasts for a full timeout after the keep-alive.
+//! First, a leader renews a lease without asking the other members, even after they have replaced it. Its successor
+//! would not know of that renewal, and could expire the lease earlier than the client expects. So each keep-alive is
+//! sent together with a read that needs a majority, and counts only if both report the same term. That is enough:
+//!
+//! 1. The read shows that a majority still followed this leader after the keep-alive was sent.
+//! 2. A successor needs the votes of a majority too, so it can only have been elected after that.
+//! 3. A new leader restarts the timeouts of all leases. So under a successor too, the lease lasts for a full timeout
+//!    from when the keep-alive was sent.
 //!
 //! Second, a leader that was frozen has missed the renewals that went to its successor. When it wakes up, it may revoke
 //! the lease as expired, and the other members accept that (seen in etcd 3.4.23 and 3.7.4). So a renewal counts only in
@@ -131,8 +135,11 @@ impl SessionLease {
         }
         self.require_alive(found.granted_ttl > 0)?;
         // Each key is moved by a nested transaction, whose condition skips the key if it has left the old lease since
-        // the listing, as by a deletion. etcd limits the operations of a transaction, and counts the nested write as
-        // one more. So a chunk has one key less than that limit.
+        // the listing, as by a deletion.
+        //
+        // etcd limits the operations of the outer transaction plus those of its largest nested one. Each nested
+        // transaction here has one write, so together they add only one to the count, however many they are. A chunk
+        // therefore has one key less than the limit.
         for keys in found.keys.chunks(MAX_OPERATIONS - 1) {
             let move_key = |key: &String| {
                 let put = RequestOp::change_lease(key.clone(), self.fence.lease());
@@ -143,10 +150,15 @@ impl SessionLease {
         }
         // If the old lease has expired during the move, etcd has deleted the keys that were not moved yet, and the
         // session has lost entries. So check that the old lease still exists, by attaching a key to it. That write
-        // fails if the lease is gone. The key is otherwise unused, and is named after the new lease.
+        // fails if the lease is gone.
         //
-        // Revoking the old lease would also show whether it existed. But after a lost reply, the retry would find it
-        // gone in either case.
+        // The key is named like a fence key, but it must not be the session's real one. Writing that would invalidate
+        // the transactions in flight, and revoking the old lease would then delete it. The real fence key keeps the
+        // name of the session's first lease, so a key that is named after the new lease has no other use. It is deleted
+        // together with the old lease.
+        //
+        // A rejected alternative is to revoke the old lease here, because the reply says whether it existed. But if
+        // that reply were lost, the retry would find the lease gone in either case.
         let check = RequestOp::put(client.root.fence(self.fence.lease()), "", old);
         client.write(TxnRequest::of(vec![check])).await.map(drop)
     }

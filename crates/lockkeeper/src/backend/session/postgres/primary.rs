@@ -12,9 +12,10 @@
 //! The old primary can become current again, simply by accepting a new connection. Two rules limit the harm:
 //!
 //! - If a flush fails on the current server, the next search for the primary tries that server last.
-//! - The pool keeps a connection on which a heartbeat has succeeded, even if its server is not current. Heartbeats are
-//!   flushed, so they would fail on the old primary, and the session would expire. On the kept connection they still
-//!   reach the real primary, and their next success makes that server current again.
+//! - The pool keeps a connection on which a heartbeat has succeeded, even if its server is not current. Without this
+//!   rule, heartbeats would go to the old primary too. They are flushed, so they would fail there, and the session
+//!   would expire. On the kept connection they still reach the real primary, and their next success makes that server
+//!   current again.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
