@@ -98,7 +98,7 @@ impl InFlightRequests {
         self.in_flight.fetch_add(1, Ordering::SeqCst);
         InFlightRequest {
             requests: self,
-            answered: false,
+            has_ended: false,
         }
     }
 
@@ -160,8 +160,8 @@ impl InFlightRequests {
         self.open_until() > 0 || self.to_undo.load(Ordering::Acquire)
     }
 
-    /// Whether some request was abandoned. Despite the name, a request in flight does not count.
-    pub(crate) fn has_unanswered(&self) -> bool {
+    /// Whether some request was abandoned.
+    pub(crate) fn has_abandoned(&self) -> bool {
         self.abandoned.load(Ordering::Acquire)
     }
 
@@ -180,7 +180,7 @@ impl InFlightRequests {
     ///
     /// The summary keeps only the latest use-by of all requests, so the result may be that of one that has ended.
     pub(crate) fn open_until(&self) -> u64 {
-        if self.in_flight.load(Ordering::Acquire) > 0 || self.has_unanswered() {
+        if self.in_flight.load(Ordering::Acquire) > 0 || self.has_abandoned() {
             self.latest_use_by.load(Ordering::Acquire)
         } else {
             0
@@ -193,13 +193,13 @@ impl InFlightRequests {
 #[must_use = "a dropped request counts as never answered"]
 pub(crate) struct InFlightRequest<'a> {
     requests: &'a InFlightRequests,
-    answered: bool,
+    has_ended: bool,
 }
 
 impl InFlightRequest<'_> {
     /// Notes that the request has ended with a reply. It can have no further effect.
     pub(crate) fn answered(mut self) {
-        self.answered = true;
+        self.has_ended = true;
         self.requests.touched.store(true, Ordering::Release);
     }
 
@@ -207,7 +207,7 @@ impl InFlightRequest<'_> {
     /// something.
     pub(crate) fn ended_with_error(mut self, effect: Effect) {
         match effect {
-            Effect::None => self.answered = true,
+            Effect::None => self.has_ended = true,
             Effect::Possible => self.answered(),
         }
     }
@@ -215,7 +215,7 @@ impl InFlightRequest<'_> {
 
 impl Drop for InFlightRequest<'_> {
     fn drop(&mut self) {
-        if !self.answered {
+        if !self.has_ended {
             self.requests.abandoned.store(true, Ordering::Release);
             self.requests.touched.store(true, Ordering::Release);
         }

@@ -442,9 +442,9 @@ impl Attempt {
         //
         // 1. At 0 s, the waiter sends an acquire, and gets a busy reply.
         // 2. At 3 s, the server hands the lock off. The provisional lease ends 13 s after the stamp of the busy reply,
-        //    so `outlasts` returns 13 s. That is the first `left`.
+        //    so `outlasts` returns 13 s. That is `after_reply`.
         // 3. At 3.5 s (`now`), the notice arrives. On the local clock, the lease `expires` at 12.87 s, which is 13 s
-        //    less 1%. So 9.37 s remain, the second `left`. Less the margin, about 8.37 s are `trusted`.
+        //    less 1%. So 9.37 s are `left`. Less the margin, about 8.37 s are `trusted`.
         //
         // First, do not rely on the notice if the caller has waited for `certain_life` or longer. In that time, the
         // lock could have been handed off to this waiter and have expired again, while the notice was delayed.
@@ -460,8 +460,8 @@ impl Attempt {
         // moment it was sent, and its clock is 1% fast. `first_sent` is normally that moment, because the dispatcher
         // resets it before each run (`forget_answered`). After a retry or an unanswered request it is earlier, which
         // only makes `expires` earlier too.
-        let left = (remote.outlasts)(&remote, self.replied_at()?)?;
-        let expires = self.step.requests.first_sent()?.plus(left - left / 100);
+        let after_reply = (remote.outlasts)(&remote, self.replied_at()?)?;
+        let expires = self.step.requests.first_sent()?.plus(after_reply - after_reply / 100);
         // A jump of the server's clock between that request and the hand-off can make `expires` too late. In any case,
         // the grant cannot have more than one provisional lease left.
         let left = expires.since(now).min(certain_life);
