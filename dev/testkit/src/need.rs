@@ -21,7 +21,7 @@ pub enum Need {
     Tls,
     /// Linux and the compiler for [a server's own clock](crate::ServerBuilder::own_clock).
     CCompiler,
-    /// A Redis server whose clock [can be stopped](crate::RedisServer::stop_clock). Valkey 9.1 also reads the processor's.
+    /// A Redis server whose clock [can be stopped](crate::RedisServer::stop_clock).
     StoppedClock,
     /// The program `openssl`.
     OpenSsl,

@@ -1,10 +1,14 @@
 /* Shifts or stops one process's wall clock, as a shared file says. Other clocks are unchanged.
  *
- * To be preloaded. It calls nothing that allocates, since an allocator may ask for the time before it is ready. */
+ * To be preloaded. The clocks call nothing that allocates, since an allocator may ask for the time before it is
+ * ready. */
 #define _GNU_SOURCE
+#include <dlfcn.h>
 #include <fcntl.h>
 #include <stdint.h>
+#include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
@@ -59,4 +63,12 @@ time_t time(time_t *now) {
     if (now)
         *now = precise.tv_sec;
     return precise.tv_sec;
+}
+
+/* Valkey 9.1 reads the wall clock only now and then, and counts the time between with the processor's counter. It
+ * would therefore notice a shift late, and its time would never stand still. On x86 it uses that counter only if
+ * /proc/cpuinfo says that its rate is constant, so the server gets an empty file instead. */
+FILE *fopen64(const char *restrict path, const char *restrict mode) {
+    __typeof__(fopen64) *real = dlsym(RTLD_NEXT, "fopen64");
+    return real(strcmp(path, "/proc/cpuinfo") == 0 ? "/dev/null" : path, mode);
 }
