@@ -99,7 +99,7 @@ pub struct LockReport {
     /// Counters specific to the kind, such as `available` permits.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub counts: BTreeMap<&'static str, i64>,
-    /// The mark of a job: the start of the latest period whose run is recorded, as an RFC 3339 time in UTC.
+    /// The mark of a job: the latest scheduled time whose run is recorded, as an RFC 3339 time in UTC.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mark: Option<String>,
     /// The last fencing token given out, if it is still known.

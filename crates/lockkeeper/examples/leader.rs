@@ -10,22 +10,19 @@ use lockkeeper::{Error, Keeper};
 const ROUNDS: u32 = 3;
 
 async fn instance(keeper: &Keeper, host: &str) -> Result<(), Error> {
-    // The candidacy campaigns in the background, and does so again after a lost term or an outage.
-    let candidacy = keeper.election("lock:scheduler").candidate(host).stand()?;
-
-    let mut rounds = 0;
-    while rounds < ROUNDS {
-        tokio::time::sleep(Duration::from_millis(150)).await;
-        // Ask before each piece of work, and send the term with each write, as a fencing token.
-        if let Some(term) = candidacy.term() {
-            println!("{host} schedules the jobs in term {term}");
-            rounds += 1;
-        } else {
-            println!("{host} stands by");
-        }
-    }
-    println!("{host} stops");
-    candidacy.resign().await
+    let election = keeper.election("lock:scheduler").candidate(host);
+    // A lost term would cancel this work, and the next term would start it again.
+    election
+        .lead(async |hold| {
+            for _ in 0..ROUNDS {
+                // Send the term with each write, as a fencing token.
+                println!("{host} schedules the jobs in term {}", hold.token());
+                tokio::time::sleep(Duration::from_millis(150)).await;
+            }
+            println!("{host} stops");
+            Ok(())
+        })
+        .await
 }
 
 #[tokio::main]

@@ -34,6 +34,25 @@
 //! would drop the guard and release the lock, perhaps while the database is still committing. `carry` runs the work in
 //! a task of its own, which keeps the lock until the work ends.
 //!
+//! # A leader and a scheduled job
+//!
+//! Every replica makes the same calls. One of them [leads](Election::lead) at a time, and each scheduled time gets
+//! [one run](Job::repeat). Both calls outlast outages, and return when the keeper is [closed](Keeper::close).
+//!
+//! ```
+//! # async fn clean_forever(_: lockkeeper::HoldHandle) -> anyhow::Result<()> { Ok(()) }
+//! # async fn write_report(_: std::time::SystemTime) -> anyhow::Result<()> { Ok(()) }
+//! async fn serve(keeper: &lockkeeper::Keeper) -> anyhow::Result<()> {
+//!     let janitor = keeper.election("lock:janitor");
+//!     let report = keeper.job("lock:report").cron("0 3 * * *", "Europe/Berlin");
+//!     tokio::try_join!(
+//!         janitor.lead(async |hold| clean_forever(hold).await),
+//!         report.repeat(async |run| write_report(run.due()).await),
+//!     )?;
+//!     Ok(())
+//! }
+//! ```
+//!
 //! # Where to start
 //!
 //! The [guide] begins with a [tutorial](guide::tutorial), and defines the terms used here.
@@ -86,6 +105,7 @@
 //! - `redis`, the only default, enables every deployment of Redis and Valkey.
 //! - `postgres`, `etcd` and `zookeeper` enable the URLs of these stores.
 //! - `kubernetes` enables elections on Kubernetes. In a pod it also needs `tls` or `tls-ring`.
+//! - `cron` adds `JobBuilder::cron`, which schedules a job by a cron expression in a time zone.
 //! - `doctor` adds `KeeperBuilder::diagnose`, which checks a deployment as `lockkeeper doctor` does.
 //! - `serde` implements `Serialize` and `Deserialize` for [`Token`], and `Serialize` for [`Stats`].
 //! - `tls` enables `rediss://`, `etcds://`, `zookeepers://` and PostgreSQL's `sslmode`. See

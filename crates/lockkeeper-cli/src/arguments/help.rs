@@ -24,7 +24,7 @@ const COMMON: [(&str, &str); 12] = [
     ("command", "The command and its arguments"),
     ("url", "The server's URL"),
     ("wait", "Give up after this time; 0 tries once"),
-    ("once_per", "Run a job once in each such period"),
+    ("once_per", "Run once per duration or cron time"),
     ("busy_code", "The exit code for a busy lock [default: 75]"),
     ("kind", "The kind of lock"),
     ("lease", "How long a crash blocks others"),
@@ -32,8 +32,9 @@ const COMMON: [(&str, &str); 12] = [
 ];
 
 /// The ids and texts of the arguments that only `--help` shows.
-const OTHERS: [(&str, &str); 10] = [
+const OTHERS: [(&str, &str); 11] = [
     ("password_file", "The server's password (or LOCKKEEPER_PASSWORD)"),
+    ("time_zone", "The zone of a cron expression"),
     ("at_most_once", "With --once-per: never retry a failed run"),
     ("permits", "With --as permit: how many may run at once"),
     ("layout", "The format on Redis"),

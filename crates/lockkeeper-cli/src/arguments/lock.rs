@@ -31,9 +31,13 @@ pub struct UnlockArguments {
     #[command(flatten)]
     pub server: ServerArguments,
 
-    /// Required: the holder loses the lock, although it may still be working
-    #[arg(long, required = true)]
+    /// Required to end a hold: the holder loses the lock, although it may still be working
+    #[arg(long, required_unless_present = "mark")]
     pub force: bool,
+
+    /// Only clear the mark of a job, so that its next call runs; a running job keeps its lock
+    #[arg(long, conflicts_with_all = ["force", "reason"])]
+    pub mark: bool,
 
     /// The reason, which is repeated in the output
     #[arg(long, value_name = "TEXT")]

@@ -1,6 +1,7 @@
 //! `lockkeeper run`.
 
 use super::duration::parse_duration;
+use super::schedule::{Schedule, parse_schedule};
 use super::server::ServerArguments;
 use super::work::WorkArguments;
 use clap::{Args, ValueEnum};
@@ -88,10 +89,11 @@ COMMAND exits with 0 before any stop signal or loss of the lock, the run is reco
 with 0. Otherwise the next machine runs COMMAND. So a run that was cut short starts again, and a COMMAND that always \
 fails runs once on every machine. With --at-most-once, the run is recorded before COMMAND starts instead.
 
-Periods follow the clock, counted from 1970 in UTC, and a start up to a second early counts for the coming period. The \
-period must not exceed the shortest gap in the schedule: use 23h for a daily job in local time, and 27d for a monthly \
-one. Without --wait, lockkeeper waits for a running job for at most one period, and for a failing server for 10s. \
-show NAME prints the latest recorded period, and unlock --force NAME clears it while nobody holds the lock.
+Give --once-per the cron expression that starts lockkeeper, and --time-zone the zone in which cron reads it. A \
+duration such as 1h stands for its multiples, counted from 1970 in UTC. lockkeeper makes one call, which belongs to the \
+latest scheduled time that has passed, or is at most a second away. If a later time is already recorded, it exits with 1. \
+Without --wait, lockkeeper waits for a running job for at most one gap of the schedule, and for a failing server for \
+10s. show NAME prints the latest recorded time, and unlock --mark NAME clears it.
 
 On PostgreSQL, etcd and ZooKeeper, a killed lockkeeper keeps its lock, or its position in the queue, until its \
 session expires. The session timeout is --lease but at least 2s. It counts from \
@@ -114,10 +116,14 @@ pub struct RunArguments {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub wait: Option<Duration>,
 
-    /// Run COMMAND as a job that succeeds once in each period across all machines, from 1s to 400d; later calls exit
-    /// with 0. The period must not exceed the schedule's shortest gap: 23h for a daily job, 27d for a monthly one
-    #[arg(long, value_name = "PERIOD", value_parser = parse_duration)]
-    pub once_per: Option<Duration>,
+    /// Run COMMAND as a job that succeeds once for each scheduled time across all machines; later calls exit with 0.
+    /// SCHEDULE is a cron expression such as '0 3 * * *', or a duration from 1s to 400d
+    #[arg(long, value_name = "SCHEDULE", value_parser = parse_schedule)]
+    pub once_per: Option<Schedule>,
+
+    /// The time zone of the cron expression, such as Europe/Berlin or UTC
+    #[arg(long, value_name = "ZONE", requires = "once_per")]
+    pub time_zone: Option<String>,
 
     /// With --once-per: record the run before COMMAND starts, so that it is not retried even if it fails
     #[arg(long, requires = "once_per")]

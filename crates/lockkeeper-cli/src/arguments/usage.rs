@@ -2,6 +2,7 @@
 
 use super::examples::with_examples;
 use super::help::{HelpSize, shortened};
+use super::schedule::Schedule;
 use super::tips::with_tips;
 use super::{Arguments, Command, Kind, Layout, RunArguments};
 use crate::exit::Exit;
@@ -118,7 +119,15 @@ fn check_run(run: &RunArguments) -> Result<(), &'static str> {
     if run.permits.is_some() && run.kind != Kind::Permit {
         return Err("--permits requires --as permit");
     }
-    Ok(())
+    match (&run.once_per, &run.time_zone) {
+        (Some(Schedule::Cron(_)), None) => Err(
+            "a cron expression needs --time-zone with the zone that your scheduler uses, such as Europe/Berlin or UTC",
+        ),
+        (Some(Schedule::Period(_)), Some(_)) => {
+            Err("a duration counts in UTC; with --time-zone, give --once-per a cron expression such as '0 3 * * *'")
+        }
+        _ => Ok(()),
+    }
 }
 
 fn check(arguments: &Arguments) -> Result<(), UsageError> {
@@ -165,7 +174,7 @@ mod tests {
         assert_eq!(run.work.command, ["tar", "-c", "--wait", "x"]);
         assert_eq!(run.wait, Some(Duration::from_millis(250)));
         assert_eq!(run.work.lease, Duration::from_secs(5_400));
-        assert_eq!(run.once_per, Some(Duration::from_secs(300)));
+        assert_eq!(run.once_per, Some(super::Schedule::Period(Duration::from_secs(300))));
         assert_eq!(
             (run.layout, run.work.fixed, run.work.shell, run.work.max_hold),
             (Layout::Plain, false, false, None)

@@ -19,7 +19,7 @@ use super::login::Refusals;
 use super::print_error;
 use super::request::{LockRequest, LockType};
 use super::timeouts::{Retries, no_reply, with_deadline};
-use crate::arguments::Server;
+use crate::arguments::{Schedule, Server};
 use crate::supervisor::HeldName;
 
 /// The locks that were acquired for a request, whatever their kind.
@@ -44,7 +44,7 @@ impl Acquired {
         }
     }
 
-    /// Starts a job, and returns once the job's work may begin. Returns `None` if this period's run is already
+    /// Starts a job, and returns once the job's work may begin. Returns `None` if this time's run is already
     /// recorded.
     ///
     /// `Job::run` expects the work as a closure, but the real work is the command, which the main thread runs. So the
@@ -169,7 +169,7 @@ async fn acquire_with_retries(
     loop {
         let error = match with_reports(keeper, request, Box::pin(acquire_locks(keeper, &rest))).await {
             // A job is not retried. It connects lazily, so its login may never have worked, and a second call could
-            // fall into another period.
+            // belong to another scheduled time.
             Err(error) if !request.is_single_attempt() && !request.is_job() => error,
             outcome => return outcome,
         };
@@ -211,10 +211,17 @@ async fn acquire_locks(keeper: &Keeper, request: &LockRequest) -> Result<Option<
         }
         LockType::Job {
             layout,
-            period,
+            schedule,
+            time_zone,
             is_at_most_once,
         } => {
-            let job = with_settings!(keeper.job(first).once_per(*period), request).layout(*layout);
+            let job = match schedule {
+                Schedule::Period(period) => keeper.job(first).once_per(*period),
+                Schedule::Cron(expression) => keeper
+                    .job(first)
+                    .cron(expression, time_zone.as_deref().unwrap_or_default()),
+            };
+            let job = with_settings!(job, request).layout(*layout);
             return Acquired::of_job(if *is_at_most_once { job.at_most_once() } else { job }).await;
         }
         LockType::Leadership { candidate, .. } => {

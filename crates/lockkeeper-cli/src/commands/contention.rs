@@ -48,7 +48,7 @@ impl AcquireError {
     /// The outcome for a job whose run is already recorded. No other `AcquireError` has [`Exit::Success`].
     pub(super) fn skipped(name: &str) -> Self {
         Self {
-            message: format!("skipping \"{name}\": the run of this period is already recorded"),
+            message: format!("skipping \"{name}\": the run of this scheduled time is already recorded"),
             exit: Exit::Success,
             is_busy: false,
         }

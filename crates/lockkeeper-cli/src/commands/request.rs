@@ -6,7 +6,7 @@ use lockkeeper::Lease;
 use tokio::time::Instant;
 
 use super::server::REPLY_TIMEOUT;
-use crate::arguments::Verbosity;
+use crate::arguments::{Schedule, Verbosity};
 
 /// The locks to acquire, and their options.
 #[derive(Clone, Debug)]
@@ -33,7 +33,8 @@ pub(super) enum LockType {
     Permit(Option<u32>),
     Job {
         layout: lockkeeper::Layout,
-        period: Duration,
+        schedule: Schedule,
+        time_zone: Option<String>,
         is_at_most_once: bool,
     },
     Leadership {

@@ -111,12 +111,13 @@ fn request(arguments: &RunArguments) -> LockRequest {
     let layout = arguments.layout.into();
     LockRequest {
         names: arguments.all_names(),
-        lock_type: match (arguments.kind, arguments.once_per) {
+        lock_type: match (arguments.kind, &arguments.once_per) {
             _ if arguments.any => LockType::AnyMutex(layout),
             (Kind::Mutex, None) => LockType::Mutex(layout),
-            (Kind::Mutex, Some(period)) => LockType::Job {
+            (Kind::Mutex, Some(schedule)) => LockType::Job {
                 layout,
-                period,
+                schedule: schedule.clone(),
+                time_zone: arguments.time_zone.clone(),
                 is_at_most_once: arguments.at_most_once,
             },
             (Kind::Fair, _) => LockType::Fair,

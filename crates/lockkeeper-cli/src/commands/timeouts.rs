@@ -64,7 +64,7 @@ fn no_reply_to_connecting(server: &Server) -> Error {
 
 /// Connects, with retries until the request's deadline. Subtracts the elapsed time from its `wait`.
 pub(super) async fn connect_within(server: &Server, request: &mut LockRequest) -> Result<Keeper, Error> {
-    // In two cases the acquisition connects and retries by itself. A job's period depends on when its call starts, so
+    // In two cases the acquisition connects and retries by itself. A job's time depends on when its call starts, so
     // the call must not wait for a connection. A former leader has already connected successfully.
     if let LockType::Job { .. } | LockType::Leadership { has_led: true, .. } = request.lock_type {
         return connect_lazily(server);

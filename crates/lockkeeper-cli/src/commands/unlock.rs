@@ -1,4 +1,5 @@
-//! `lockkeeper unlock --force`: releases a lock regardless of its holder, and prints who held it.
+//! `lockkeeper unlock --force`: releases a lock regardless of its holder, and prints who held it. With `--mark`, it
+//! clears the mark of a job instead.
 
 use std::io;
 
@@ -7,9 +8,9 @@ use lockkeeper::{Error, Inspection, Keeper, ObjectKind};
 use super::server::{resolve, run_request, with_keeper};
 use super::show::inspect;
 use super::{exit_for_output, print_error};
-use crate::arguments::UnlockArguments;
+use crate::arguments::{Server, UnlockArguments};
 use crate::exit::Exit;
-use crate::output::{Paint, UnlockReport, write_unlock};
+use crate::output::{Paint, UnlockReport, write_cleared_mark, write_unlock};
 use crate::report::{LockState, report};
 
 pub(super) fn unlock(arguments: &UnlockArguments) -> Exit {
@@ -17,6 +18,9 @@ pub(super) fn unlock(arguments: &UnlockArguments) -> Exit {
         Ok(server) => server,
         Err(exit) => return exit,
     };
+    if arguments.mark {
+        return clear_mark(&server, arguments);
+    }
     let outcome = run_request(with_keeper(&server, async |keeper| {
         let found = inspect(keeper, &arguments.name, arguments.foreign).await?;
         let freed = match advice_for(&found) {
@@ -45,6 +49,19 @@ pub(super) fn unlock(arguments: &UnlockArguments) -> Exit {
                 Paint::for_output(),
             ))
         }
+        Err(exit) => exit,
+    }
+}
+
+fn clear_mark(server: &Server, arguments: &UnlockArguments) -> Exit {
+    let name = &arguments.name;
+    match run_request(with_keeper(server, async |keeper| keeper.clear_mark(name).await)) {
+        Ok(cleared) => exit_for_output(write_cleared_mark(
+            &mut io::stdout().lock(),
+            name,
+            cleared,
+            arguments.json,
+        )),
         Err(exit) => exit,
     }
 }

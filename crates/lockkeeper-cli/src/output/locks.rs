@@ -43,7 +43,7 @@ pub fn write_lock(out: &mut dyn Write, lock: &LockReport, json: bool, paint: Pai
         write_holder(out, holder, "holder")?;
     }
     if let Some(mark) = &lock.mark {
-        writeln!(out, "  mark    has run in the period from {mark}")?;
+        writeln!(out, "  mark    has run for {mark}")?;
     }
     for waiter in &lock.waiters {
         let left = waiter.ttl_ms.map(|left| format!(": expires in {}", seconds(left)));
@@ -91,6 +91,23 @@ pub fn write_unlock(out: &mut dyn Write, unlock: &UnlockReport, json: bool, pain
         Some(reason) => writeln!(out, "  reason  {}", sanitized(reason)),
         None => Ok(()),
     }
+}
+
+/// Prints whether a job had a mark to clear, as one JSON object or as text.
+///
+/// # Errors
+///
+/// Writing to `out` failed.
+pub fn write_cleared_mark(out: &mut dyn Write, name: &str, cleared: bool, json: bool) -> io::Result<()> {
+    if json {
+        return write_json(out, &serde_json::json!({ "name": name, "cleared": cleared }));
+    }
+    let outcome = if cleared {
+        "will run again: its mark is cleared"
+    } else {
+        "has no mark"
+    };
+    writeln!(out, "{} {outcome}", sanitized(name))
 }
 
 fn write_holder(out: &mut dyn Write, holder: &HolderReport, label: &str) -> io::Result<()> {
@@ -192,7 +209,7 @@ mod tests {
             "order:1001 held\n  kind    fair mutex (redisson layout)\n  \
              holder  a client\n  \
              owner   a\\u{1b}[2J:7 [5d41402a]: 2 holds, writes, 29.004 s left\n  leader  node\\r7\n  \
-             mark    has run in the period from 2026-03-01T09:00:00Z\n  \
+             mark    has run for 2026-03-01T09:00:00Z\n  \
              waiter  b:8: expires in 5.000 s\n  acquired  2\n  available  -1\n  token   1790000000000001\n"
         );
         let json = printed(|out| write_lock(out, &lock, true, Paint::new(false)));

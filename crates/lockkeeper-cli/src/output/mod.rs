@@ -11,7 +11,7 @@ mod text;
 pub use colour::{Paint, colour_wanted};
 pub use diagnosis::{DiagnosisReport, FindingReport, GuaranteeReport, TrialReport, write_diagnoses};
 pub use listing::{with_abbreviated_owners, write_changes, write_list};
-pub use locks::{UnlockReport, write_lock, write_unlock};
+pub use locks::{UnlockReport, write_cleared_mark, write_lock, write_unlock};
 pub use messages::flush_messages;
 pub(crate) use messages::print_error;
 #[cfg(target_os = "linux")]

@@ -32,6 +32,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub trait Clock: Any + fmt::Debug + Send + Sync {
     /// The time elapsed since an arbitrary, fixed origin.
     fn now(&self) -> Duration;
+
+    /// The wall clock, as the time since 1970.
+    ///
+    /// **Unstable:** public only for the simulation, which gives each process its own.
+    #[doc(hidden)]
+    fn unix_time(&self) -> Duration {
+        unix_time()
+    }
 }
 
 /// A moment on the deadline clock, in nanoseconds since its origin.

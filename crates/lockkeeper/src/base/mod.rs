@@ -9,6 +9,7 @@ pub(crate) mod pattern;
 pub(crate) mod per_server;
 pub(crate) mod process;
 pub(crate) mod random;
+pub(crate) mod schedule;
 pub(crate) mod task;
 pub(crate) mod timeouts;
 pub(crate) mod token;

@@ -36,7 +36,7 @@ pub struct Inspection {
     pub layout: Option<Layout>,
     /// The holders. A semaphore with leased permits has one entry per permit, with the permit id as the owner.
     pub holders: Vec<Holder>,
-    /// The mark of a [`Job`](crate::Job): the start of the latest period whose run has succeeded.
+    /// The mark of a [`Job`](crate::Job): the latest scheduled time whose run has succeeded.
     pub mark: Option<SystemTime>,
     /// The waiters that the server knows of.
     ///

@@ -40,7 +40,7 @@ pub(crate) static FAIR_MUTEX: ObjectSpec = ObjectSpec {
     server_queue: ServerQueue::InOrder,
     ..ObjectSpec::new(ObjectKind::FairMutex)
 };
-/// The mark of a job: the start of its last successful period. The job's lock is an ordinary mutex of the same name.
+/// The mark of a job: the time of its last successful run. The job's lock is an ordinary mutex of the same name.
 pub(crate) static JOB: ObjectSpec = ObjectSpec::new(ObjectKind::Job);
 /// The read side of a read-write lock.
 pub(crate) static READER: ObjectSpec = ObjectSpec {

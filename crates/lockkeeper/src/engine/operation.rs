@@ -31,7 +31,7 @@ pub(crate) const LATCH_GONE: i64 = -2;
 
 /// The reply to [`Action::ReadMark`] if the job has no mark. It is lower than every mark.
 ///
-/// A job's *mark* is the start of the latest period whose run has succeeded.
+/// A job's *mark* is the latest scheduled time whose run has succeeded.
 pub(crate) const NO_MARK: i64 = -1;
 
 /// The upper bound of a job's mark, which is a Unix time in milliseconds. The bound is in the year 5138.
@@ -88,7 +88,7 @@ pub(crate) enum Action {
     RemovePermits,
     /// Returns the mark of a job, or [`NO_MARK`].
     ///
-    /// `holds_lock` says that the caller holds the job's mutex, and will run the job if the mark is before its period.
+    /// `holds_lock` says that the caller holds the job's mutex, and will run the job if the mark is before its time.
     /// The read must then include every confirmed write, because a stale mark would make the job run twice.
     ReadMark { holds_lock: bool },
     /// Raises the mark of a job to `start`, and lets it expire after `ttl_ms`. A higher mark stays. Returns 0.

@@ -331,6 +331,12 @@ impl SignalTable {
         lock(&self.channels).get(name).map_or(0, |(_, users)| *users as u64)
     }
 
+    /// Wakes the subscribers of every channel.
+    pub(crate) fn signal_all(&self) {
+        let channels = Vec::from_iter(lock(&self.channels).values().map(|(channel, _)| Arc::clone(channel)));
+        channels.iter().for_each(|channel| channel.signal());
+    }
+
     fn unsubscribe(&self, name: &Arc<str>) {
         let mut channels = lock(&self.channels);
         if let Some((_, users)) = channels.get_mut(name) {

@@ -1,6 +1,6 @@
 //! Helpers that build the parts of the messages of `Error`. Its `#[error]` attributes call them.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use super::Effect;
 use crate::base::kind::ObjectKind;
@@ -14,6 +14,11 @@ pub(crate) fn rounded(time: Duration) -> Duration {
         return time;
     }
     Duration::new(time.as_secs(), time.subsec_millis() * 1_000_000).saturating_add(Duration::from_millis(1))
+}
+
+/// Formats a scheduled time, as in `2027-01-10T02:00:00Z`.
+pub(crate) fn in_utc(time: SystemTime) -> impl std::fmt::Display {
+    humantime::format_rfc3339(time)
 }
 
 /// The end of a timeout's message, which says why the call had to wait.
@@ -87,7 +92,7 @@ pub(super) fn found_kind(found: ObjectKind, wanted: ObjectKind) -> String {
 ///
 /// That key may be a lock that another library holds. So the advice for a lock is about sharing the key. A caller that
 /// moved to a different name would no longer exclude that library's holders. A job is the exception: there the wrong
-/// data is in the helper key that stores its last successful period, the *mark*.
+/// data is in the helper key that stores the time of its last successful run, the *mark*.
 pub(super) fn kind_advice(found: ObjectKind, wanted: ObjectKind) -> &'static str {
     match (found, wanted) {
         (_, ObjectKind::Job) => {

@@ -12,8 +12,8 @@ pub enum InvalidInput {
     Prefix,
     /// A lease, or its margin: the time that the holder's work gets to stop after the deadline.
     Lease,
-    /// The period of a job, or the time at which it is due.
-    Period,
+    /// The period, cron expression or time zone of a job, or the time at which it is due.
+    Schedule,
     /// A layout that the object does not support.
     Layout,
     /// The string that identifies a candidate in an election.
@@ -37,7 +37,7 @@ impl fmt::Display for InvalidInput {
             Self::Name => "name",
             Self::Prefix => "prefix",
             Self::Lease => "lease",
-            Self::Period => "period",
+            Self::Schedule => "schedule",
             Self::Layout => "layout",
             Self::Candidate => "candidate",
             Self::Parties => "number of parties",

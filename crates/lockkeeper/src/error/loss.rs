@@ -2,7 +2,7 @@
 
 use super::Error;
 
-/// Why a hold ended although its holder did not release it.
+/// Why a hold has ended.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LossReason {
@@ -24,9 +24,12 @@ pub enum LossReason {
     /// The keeper was closed.
     #[error("the keeper was closed")]
     KeeperClosed,
-    /// The hold was the leadership of an election, and its [`Candidacy`](crate::Candidacy) has resigned.
+    /// The hold was the leadership of an election, and its candidate has resigned.
     #[error("the candidate has resigned")]
     Resigned,
+    /// The guard was unlocked or dropped. Only a [view](crate::HoldHandle) that outlives its guard reports this.
+    #[error("it was released")]
+    Released,
 }
 
 /// Defines each reason's label and the list of all labels from one table, so that the two cannot disagree.
@@ -55,4 +58,5 @@ labels! {
     Forked => "forked",
     KeeperClosed => "closed",
     Resigned => "resigned",
+    Released => "released",
 }

@@ -11,10 +11,10 @@ mod node;
 mod refusal;
 mod tls;
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-pub(crate) use format::rounded;
 use format::{UNSET, for_name, found_kind, kind_advice, object_of, outcome_note, quoted, timeout_cause, with_article};
+pub(crate) use format::{in_utc, rounded};
 pub use input::InvalidInput;
 pub use loss::LossReason;
 pub use node::NodeOutcome;
@@ -234,7 +234,7 @@ pub enum Error {
 
     /// The work of a [`Job`](crate::Job) has succeeded, but the server did not confirm its mark while the lock lasted.
     ///
-    /// Other calls learn of that success only from the mark. So one of them may run the job again in the same period.
+    /// Other calls learn of that success only from the mark. So one of them may run the job again for the same time.
     #[error("the job \"{name}\" has finished, but may run again, because its success could not be recorded: {detail}")]
     #[non_exhaustive]
     Unrecorded {
@@ -242,6 +242,40 @@ pub enum Error {
         name: String,
         /// Why the mark was not confirmed.
         detail: String,
+    },
+
+    /// A call of a [`Job`](crate::Job) came too late: the job has already run for a later time. The work has not run.
+    ///
+    /// The store remembers only that latest time, so it is unknown whether the call's own time ever had a run.
+    #[error("the job \"{name}\" was not run for {}, because it has already run for {}", in_utc(*due), in_utc(*mark))]
+    #[non_exhaustive]
+    Superseded {
+        /// The job's name, with control characters escaped.
+        name: String,
+        /// The scheduled time of the call.
+        due: SystemTime,
+        /// The scheduled time of the latest recorded run.
+        mark: SystemTime,
+    },
+
+    /// The mark of a [`Job`](crate::Job) is in the future by this machine's clock. The work has not run.
+    ///
+    /// Either this clock is behind, or the one that wrote the mark was ahead. In the second case, no replica runs the
+    /// job until the mark has passed, has expired or is [cleared](crate::Keeper::clear_mark).
+    #[error(
+        "the job \"{name}\" was not run for {}, because its mark {} is in the future; check the clocks, and if this \
+         machine's is right, clear the mark with Keeper::clear_mark or `lockkeeper unlock --mark`",
+        in_utc(*due),
+        in_utc(*mark)
+    )]
+    #[non_exhaustive]
+    MarkInFuture {
+        /// The job's name, with control characters escaped.
+        name: String,
+        /// The scheduled time of the call.
+        due: SystemTime,
+        /// The scheduled time of the latest recorded run.
+        mark: SystemTime,
     },
 
     /// The barrier is broken, and stays so until it is reset.

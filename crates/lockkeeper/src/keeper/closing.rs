@@ -1,11 +1,10 @@
 //! The orderly shutdown of a keeper, which releases its holds and removes its waiters from the server.
 //!
-//! Closing has four phases, and each starts when the one before it is done:
+//! Closing has three phases, and each starts when the one before it is done:
 //!
 //! 1. Reject new calls.
-//! 2. Wait for finished jobs to write their *marks*, which show that they have run.
-//! 3. Release all holds, and leave all queues and barriers.
-//! 4. End the sessions, or remove the keeper's process record.
+//! 2. Wind all holds down (`service/wait_queue/wind_down.rs`), and leave all queues and barriers.
+//! 3. End the sessions, or remove the keeper's process record.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,8 +14,11 @@ use futures_util::future::{BoxFuture, OptionFuture};
 
 use super::Keeper;
 use crate::base::task;
+use crate::service::Core;
 use crate::service::wait_queue::{ClosingQueue, ReleaseOutcome};
-use crate::service::{Core, OnDrop};
+
+/// How long [`Keeper::close`] waits for the server, beyond the margin of its holds.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of [`Keeper::close`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,36 +57,48 @@ impl Keeper {
         self.core.carried.wait_until_idle().await;
     }
 
-    /// Releases all holds, waits for confirmation, and rejects further calls.
+    /// Tells all holders to stop, releases their holds once they have, and rejects further calls.
     ///
-    /// Waiting calls fail with [`Error::Closed`](crate::Error::Closed). Live guards become lost with
-    /// [`LossReason::KeeperClosed`](crate::LossReason::KeeperClosed). If the server does not reply, this waits for up
-    /// to ten seconds, even if only a queue entry is left to remove. Use [`close_within`](Self::close_within) for
-    /// another timeout.
+    /// Waiting calls fail with [`Error::Closed`](crate::Error::Closed). Guards and their [views](crate::HoldHandle)
+    /// become lost with [`LossReason::KeeperClosed`](crate::LossReason::KeeperClosed), which cancels the work of `run`,
+    /// [`lead`](crate::Election::lead) and [`repeat`](crate::Job::repeat). Each hold is released when its guard and all
+    /// its views are dropped, or when its [margin](crate::Mutex::margin) has passed. The margins of all holds run side
+    /// by side. The guide shows a [whole shutdown](crate::guide::fleets#shutting-down).
     ///
-    /// If the work of a [job](crate::Job) has just succeeded, its mark is written before its lock is released. That may
-    /// take up to half of the timeout. At the end, the keeper removes its process record and ends any sessions.
-    /// Latches, semaphores and the marks of jobs stay on the server.
+    /// If the server does not reply, this waits for up to ten seconds beyond the longest margin, even if only a queue
+    /// entry is left to remove. Use [`close_within`](Self::close_within) for another timeout.
+    ///
+    /// If the work of a [job](crate::Job) has just succeeded, its mark gets up to five seconds to be written before its
+    /// lock is released. At the end, the keeper removes its process record and ends any sessions. Latches, semaphores
+    /// and the marks of jobs stay on the server.
     ///
     /// Work that was started by [`carry`](crate::Mutex::carry) loses its lock, and is cancelled. To let it finish, call
     /// [`wait_for_carried`](Self::wait_for_carried) first.
     ///
     /// # Cancelling
-    /// The keeper is closed anyway, and the releases continue in the background.
+    /// The keeper is closed anyway, and the releases follow in the background. The holders still get their margin.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();
     /// let guard = keeper.mutex("lock:job").lock().await?;
-    /// let report = keeper.close().await;
-    /// assert_eq!((report.freed.len(), report.unconfirmed.len()), (1, 0));
-    /// # drop(guard); Ok::<(), lockkeeper::Error>(()) }).unwrap();
+    /// tokio::spawn(async move {
+    ///     guard.lost().await;
+    ///     // ... stop the work ...
+    ///     drop(guard);
+    /// });
+    /// assert_eq!(keeper.close().await.freed, ["lock:job"]);
+    /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub async fn close(&self) -> CloseReport {
-        self.close_within(Duration::from_secs(10)).await
+        self.close_within(ClosingQueue::longest_margin(&self.core) + CLOSE_TIMEOUT)
+            .await
     }
 
     /// Like [`close`](Self::close), but returns within `timeout` even if the server does not reply.
+    ///
+    /// The timeout never shortens a margin. A hold whose work is still stopping is reported as
+    /// [unconfirmed](CloseReport::unconfirmed), and is released later, or expires if the process exits first.
     ///
     /// # Cancelling
     /// Same as [`close`](Self::close).
@@ -108,17 +122,7 @@ impl Keeper {
             let core = &self.core;
             let deadline = core.clock_now().plus(timeout);
             core.mark_closed();
-            // First wait for the marks of finished jobs. If such a job's lock were released before its mark is written,
-            // a waiting replica would run the job again. This wait gets half of the time, and leaves the rest for the
-            // releases. If the caller is cancelled during the wait, the releases start at once.
-            let if_cancelled = OnDrop::new(|| drop(ClosingQueue::close_all(core)));
-            let half_time = core.clock_now().plus(timeout / 2);
-            // `mark_writes` counts the tasks that write a job's mark.
-            core.timeout_at(half_time, core.mark_writes.wait_until_idle()).await;
-            if_cancelled.disarm();
-            // Fail all waiters, and start to release all holds.
             let mut closing = ClosingQueue::close_all(core);
-            // `leave_server` returns the future of phase 4, if there is anything to remove.
             let leaving = core.leave_server().map(|leave| {
                 let shared = Arc::clone(core);
                 let mut closing = closing.clone();
@@ -158,7 +162,7 @@ impl Keeper {
     }
 }
 
-/// Waits until no attempt or release is in flight, all barriers have been left, and all revocations have ended.
+/// Waits until all queues are idle, all barriers have been left, and all revocations have ended.
 async fn wait_for_clean_up(core: &Core, closing: &mut [ClosingQueue]) {
     for queue in closing {
         queue.release_until_idle().await;

@@ -4,17 +4,18 @@
 //! A jump must not expire a lock whose renewal was due on the way. So an embedded keeper has no renewal task. It
 //! registers its renewals with the engine, which runs each one at its due time before it moves on to the new time.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
 use super::manual_clock::ManualClock;
 use super::{Keeper, KeeperBuilder};
-use crate::backend::embedded::{EmbeddedEngine, ScheduledWork};
+use crate::backend::embedded::{EmbeddedEngine, EmbeddedLink, ScheduledWork};
 use crate::base::clock::{Clock, Moment};
 use crate::base::process::ProcessId;
 use crate::engine::Engine;
+use crate::error::{Error, InvalidInput};
 use crate::service::executor::Executor;
 use crate::service::parking::ParkedThread;
 use crate::service::renewal::Renewal;
@@ -66,8 +67,37 @@ impl Keeper {
     /// ```
     #[must_use]
     pub fn embedded_peer(&self) -> Option<Self> {
-        let engine = self.embedded.clone()?;
+        let engine = Arc::clone(&self.embedded.as_ref()?.engine);
         Some(Self::on_embedded(engine, self.core.settings.clone()))
+    }
+
+    /// Cuts this embedded keeper off from its engine, or restores it, so that you can test an outage.
+    ///
+    /// While it is cut off, its calls retry and then fail as [unreachable](Error::is_unreachable), and its holds are
+    /// lost at their deadline. The switch affects its clones, but not its [peers](Self::embedded_peer).
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the keeper is not embedded.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), lockkeeper::Error> {
+    /// let keeper = lockkeeper::Keeper::embedded();
+    /// keeper.set_embedded_reachable(false)?;
+    /// assert!(keeper.mutex("lock:seat:12").lock().await.is_err_and(|error| error.is_unreachable()));
+    /// keeper.set_embedded_reachable(true)?;
+    /// assert!(keeper.mutex("lock:seat:12").lock().await.is_ok());
+    /// # Ok(()) }
+    /// ```
+    pub fn set_embedded_reachable(&self, is_reachable: bool) -> Result<(), Error> {
+        let link = self.embedded.as_ref().ok_or_else(|| {
+            Error::invalid(
+                InvalidInput::Call,
+                "only an embedded keeper can be cut off; use Keeper::embedded",
+            )
+        })?;
+        link.set_reachable(is_reachable);
+        Ok(())
     }
 
     fn on_embedded(engine: Arc<EmbeddedEngine>, mut settings: Settings) -> Self {
@@ -80,55 +110,59 @@ impl Keeper {
             (settings.yield_time, settings.expiry_delay_ms) = (Duration::ZERO, 0);
             engine.disable_timed_turns();
         }
+        let link = Arc::new(EmbeddedLink::to(engine));
         let time = Arc::new(VirtualTime {
-            engine: Arc::clone(&engine),
+            link: Arc::clone(&link),
             manual_clock: manual_clock.clone(),
+            renewal: OnceLock::new(),
         });
         let core = Core::in_time(
-            time,
+            time.clone(),
             ProcessId::random(),
-            engine.clone(),
+            link.clone(),
             Executor::embedded(),
             settings,
         );
         // From here on the engine runs this keeper's renewals, through `ScheduledWork` below.
-        let renewal = Arc::downgrade(&core.renewal);
-        engine.enroll(renewal);
+        time.renewal.get_or_init(|| Arc::downgrade(&core.renewal));
+        link.engine.enroll(Arc::<VirtualTime>::downgrade(&time));
         if let Some(clock) = manual_clock {
             clock.add_core(&core);
         }
-        Self::new(core, Some(engine))
+        Self::new(core, Some(link))
     }
 }
 
 /// The time source of an embedded keeper. It follows a manual clock, or else tokio's, which may be paused.
 #[derive(Debug)]
 struct VirtualTime {
-    engine: Arc<EmbeddedEngine>,
+    link: Arc<EmbeddedLink>,
     manual_clock: Option<ManualClock>,
+    /// The keeper's renewal schedule, which is created with this time source and owns it.
+    renewal: OnceLock<Weak<Renewal>>,
 }
 
 impl Timebase for VirtualTime {
     fn now(&self) -> Moment {
         // The engine first runs the renewals that are due, and then returns the time.
-        self.engine.run_due_work()
+        self.link.engine.run_due_work()
     }
 
     fn unix_time(&self) -> Duration {
         // A manual clock starts at the epoch, so that a test does not depend on the time of day.
-        (self.manual_clock.as_ref()).map_or_else(|| self.engine.unix_time(), Clock::now)
+        (self.manual_clock.as_ref()).map_or_else(|| self.link.engine.unix_time(), Clock::now)
     }
 
     fn timer(&self, moment: Moment, executor: &Executor) -> BoxFuture<'_, ()> {
         match &self.manual_clock {
             Some(clock) => clock.timer(moment),
-            None => Box::pin(executor.sleep(moment.since(Moment::of(&**self.engine.clock())))),
+            None => Box::pin(executor.sleep(moment.since(Moment::of(&**self.link.engine.clock())))),
         }
     }
 
     fn expect_renewal(&self, due: Moment) {
         // Tell the engine that a renewal is due then, so that it does not move past that time without running it.
-        self.engine.expect(due);
+        self.link.engine.expect(due);
     }
 
     fn add_thread(&self, thread: &Arc<ParkedThread>) {
@@ -138,13 +172,14 @@ impl Timebase for VirtualTime {
     }
 }
 
-impl ScheduledWork for Renewal {
+impl ScheduledWork for VirtualTime {
     fn next_due(&self) -> Option<Moment> {
-        // This calls the inherent method of `Renewal`, and does not recurse.
-        self.next_due()
+        self.renewal.get()?.upgrade()?.next_due()
     }
 
-    fn run_due(&self, at: Moment, engine: &EmbeddedEngine) {
-        self.renew_at(at, |step| engine.perform_at(at, step));
+    fn run_due(&self, at: Moment, _engine: &EmbeddedEngine) {
+        if let Some(renewal) = self.renewal.get().and_then(Weak::upgrade) {
+            renewal.renew_at(at, |step| self.link.reach()?.perform_at(at, step));
+        }
     }
 }

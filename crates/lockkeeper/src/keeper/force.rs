@@ -33,8 +33,7 @@ impl Keeper {
     /// an arbitrary string without an expiry. If that key is a hand-written lock, release it with
     /// [`force_unlock_holder`](Self::force_unlock_holder).
     ///
-    /// A job's [mark](Inspection::mark) stores its last successful period. If the name has such a mark and no holder,
-    /// the call clears the mark and returns `true`. The job then runs again at its next call.
+    /// If the name has no holder but the mark of a job, the call does what [`clear_mark`](Self::clear_mark) does.
     ///
     /// A holder [notices later](crate::guide::observing#releasing-by-force), at its deadline at the latest. Until then
     /// two holders may be active, and only the [fencing token](crate::Token) distinguishes them. This method is meant
@@ -89,6 +88,33 @@ impl Keeper {
     /// ```
     pub async fn force_unlock_holder(&self, name: impl AsRef<str>, owner: &str) -> Result<bool, Error> {
         self.end_hold_of(self.core.name(name.as_ref())?, owner).await
+    }
+
+    /// Clears the [mark](Inspection::mark) of the job `name`, so that its next call runs. It never ends a hold.
+    ///
+    /// Returns whether there was a mark. Use it to repeat a run, or after [`Error::MarkInFuture`].
+    ///
+    /// # Errors
+    /// - [`Error::Invalid`] for the name, or [`Error::Unsupported`] on a store without jobs. No request is sent.
+    /// - [`Error::Unreachable`] or [`Error::Refused`] if the request failed. It is not retried.
+    ///
+    /// # Cancelling
+    /// The mark may or may not be cleared.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// let keeper = lockkeeper::Keeper::embedded();
+    /// let job = keeper.job("lock:report").once_per(std::time::Duration::from_secs(3600));
+    /// let write = async |_hold| Ok::<_, lockkeeper::Error>("written");
+    /// job.run(write).await?;
+    /// assert!(keeper.clear_mark("lock:report").await?);
+    /// assert_eq!(job.run(write).await?, Some("written"));
+    /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
+    /// ```
+    pub async fn clear_mark(&self, name: impl AsRef<str>) -> Result<bool, Error> {
+        let name = self.core.name(name.as_ref())?;
+        let step = ForceRelease(self.target_of(&name, &JOB)?);
+        ask_once(&self.core, step, "clearing the mark of", &name, JOB.kind).await
     }
 
     #[inline]

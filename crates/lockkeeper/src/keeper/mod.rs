@@ -32,7 +32,7 @@ mod url;
 
 use std::sync::Arc;
 
-use crate::backend::embedded::EmbeddedEngine;
+use crate::backend::embedded::EmbeddedLink;
 use crate::error::Error;
 use crate::service::Core;
 use crate::service::flush::FlushOnDrop;
@@ -59,9 +59,8 @@ pub use url::StoreUrl;
 #[derive(Clone, Debug)]
 pub struct Keeper {
     pub(crate) core: Arc<Core>,
-    /// The engine of an embedded keeper, so that `embedded_peer` can create a second keeper that sees the same locks.
     /// `None` if the keeper uses a server.
-    embedded: Option<Arc<EmbeddedEngine>>,
+    embedded: Option<Arc<EmbeddedLink>>,
     /// Makes the thread that drops the last clone wait for the releases that are still being sent.
     _flush: Arc<FlushOnDrop>,
     /// The API that changes the application's own keys with `WATCH` and `MULTI` instead of a lock. `None` unless the
@@ -106,7 +105,7 @@ impl Keeper {
         KeeperBuilder::default()
     }
 
-    fn new(core: Arc<Core>, embedded: Option<Arc<EmbeddedEngine>>) -> Self {
+    fn new(core: Arc<Core>, embedded: Option<Arc<EmbeddedLink>>) -> Self {
         Self {
             _flush: Arc::new(FlushOnDrop(Arc::clone(&core.flush))),
             core,

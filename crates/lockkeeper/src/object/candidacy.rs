@@ -7,37 +7,31 @@
 //!   task campaigns again.
 //! - The [`Candidacy`] handles read the current term. They give the user's work only a read-only *view* of it (a
 //!   `HoldHandle`), never the guard.
-//!
-//! Resigning takes two steps, so that two leaders never work at once. First the views report the term as lost, which
-//! tells the work to stop. The task releases the term on the server only when all views are dropped, or the *margin*
-//! has passed. The margin is the time that cancelled work gets to stop, by default a tenth of the lease and at most a
-//! second.
 
 use std::fmt;
+use std::future::pending;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::sync::{Notify, SetOnce, oneshot};
+use tokio::sync::{Notify, SetOnce};
 
 use super::hold_handle::HoldHandle;
+use super::retries::Retries;
 use crate::base::lock;
-use crate::base::timeouts::Backoff;
 use crate::base::token::Token;
 use crate::error::{Error, LossReason};
 use crate::service::OnDrop;
 use crate::service::attempt::Request;
 use crate::service::flush::Unflushed;
-use crate::service::hold::HoldState;
 use crate::service::wait_queue::{GuardInner, WaitQueue};
-
-/// The longest pause after a lost term or a failed campaign. It lets the other candidates go first.
-const CAMPAIGN_PAUSE: Duration = Duration::from_secs(1);
 
 /// A candidate that keeps campaigning in the background, created by [`Election::stand`](crate::Election::stand).
 ///
 /// It suits a service that keeps running, and asks [`is_leader`](Self::is_leader) before each piece of the leader's
 /// work. It campaigns again after each lost term and after each error, however long an outage lasts. It logs errors as
-/// warnings, and [`next_error`](Self::next_error) returns them.
+/// warnings, and [`next_error`](Self::next_error) returns them. For work that lasts as long as the term, use
+/// [`Election::lead`](crate::Election::lead) instead.
 ///
 /// All clones are the same candidate. It resigns when the last clone is dropped, when any clone calls
 /// [`resign`](Self::resign), or when the keeper is closed.
@@ -62,6 +56,8 @@ pub struct Candidacy {
     _resignation: Arc<ResignOnDrop>,
     /// The term that `changed` last returned on this clone.
     reported_term: Option<Token>,
+    end_of_changes: EndReport,
+    end_of_errors: EndReport,
 }
 
 impl Candidacy {
@@ -91,6 +87,8 @@ impl Candidacy {
             _resignation: Arc::new(ResignOnDrop(Arc::clone(&campaign))),
             campaign,
             reported_term: None,
+            end_of_changes: EndReport::default(),
+            end_of_errors: EndReport::default(),
         }
     }
 
@@ -117,11 +115,12 @@ impl Candidacy {
     /// the term.
     #[must_use]
     pub fn hold(&self) -> Option<HoldHandle> {
-        let hold = {
+        let guard = {
             let state = lock(&self.campaign.state);
-            state.term.as_ref().filter(|_| !state.has_ended)?.hold.clone()
+            state.term.clone().filter(|_| !state.has_ended)?
         };
-        (!matches!(hold.state(), HoldState::Lost(_))).then_some(hold)
+        // The view exists before the check, so a release that follows the check waits for it.
+        Some(HoldHandle::of(&guard)).filter(|_| guard.loss().is_none())
     }
 
     /// The owner id of `term`, unless that term has been released. The id is enough to end the term, so keep it out of
@@ -129,7 +128,7 @@ impl Candidacy {
     #[must_use]
     pub fn owner(&self, term: Token) -> Option<String> {
         let state = lock(&self.campaign.state);
-        let guard = &state.term.as_ref()?.guard;
+        let guard = state.term.as_ref()?;
         (guard.token == term).then(|| guard.hold.owner().as_str().to_owned())
     }
 
@@ -142,7 +141,8 @@ impl Candidacy {
     ///
     /// # Errors
     /// The call fails only once the candidacy has ended, and an earlier call has reported the end of its last term. An
-    /// outage is not an error.
+    /// outage is not an error. Each clone gets the error once, and its later calls never complete, so that a loop which
+    /// ignores the error does not spin.
     /// - [`Error::Closed`] if the keeper is closed.
     /// - [`Error::Lost`] with [`LossReason::Resigned`] if a clone has resigned.
     ///
@@ -151,22 +151,29 @@ impl Candidacy {
     pub async fn changed(&mut self) -> Result<Option<Token>, Error> {
         // The outer `Some` means that the term has changed. The new term inside it may be `None`.
         let change = || Some(self.term()).filter(|term| *term != self.reported_term);
-        self.reported_term = self.campaign.wait_for(change).await?;
-        Ok(self.reported_term)
+        match self.campaign.wait_for(change).await {
+            Ok(term) => {
+                self.reported_term = term;
+                Ok(term)
+            }
+            Err(end) => Err(self.end_of_changes.once(end).await),
+        }
     }
 
     /// Waits until a campaign fails, and returns the error. The candidacy goes on.
     ///
     /// An error that is not [retryable](Error::is_retryable), such as a missing permission, recurs until its cause is
-    /// fixed. If the candidacy has ended, the result is the error of [`changed`](Self::changed).
+    /// fixed. When the candidacy has ended, each clone gets the error of [`changed`](Self::changed) once, and its later
+    /// calls never complete.
     ///
     /// # Cancelling
     /// Nothing is missed. The latest error is kept until one clone takes it, or until a term begins.
     #[must_use = "this is the error of a campaign"]
     pub async fn next_error(&self) -> Error {
-        // `Ok` is the error of a campaign, and `Err` says why the candidacy has ended.
-        let (Ok(error) | Err(error)) = self.campaign.wait_for(|| lock(&self.campaign.state).error.take()).await;
-        error
+        match self.campaign.wait_for(|| lock(&self.campaign.state).error.take()).await {
+            Ok(error) => error,
+            Err(end) => self.end_of_errors.once(end).await,
+        }
     }
 
     /// Ends the candidacy of all clones for good, and waits until the next candidate can take over.
@@ -202,6 +209,28 @@ impl fmt::Debug for Candidacy {
     }
 }
 
+/// Reports the end of a candidacy to one handle only once.
+#[derive(Default)]
+struct EndReport {
+    is_done: AtomicBool,
+}
+
+impl EndReport {
+    async fn once(&self, end: Error) -> Error {
+        if self.is_done.swap(true, Ordering::Relaxed) {
+            pending().await
+        } else {
+            end
+        }
+    }
+}
+
+impl Clone for EndReport {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
+}
+
 struct ResignOnDrop(Arc<Campaign>);
 
 impl Drop for ResignOnDrop {
@@ -226,21 +255,14 @@ struct Campaign {
 /// code.
 #[derive(Default)]
 struct CampaignState {
-    term: Option<OwnTerm>,
+    /// The term that this candidate has won, and has not released yet.
+    term: Option<Arc<GuardInner>>,
     /// The error of the latest failed campaign, until `next_error` takes it or a term begins.
     error: Option<Error>,
     /// Whether the candidate has resigned or the keeper was closed. No new term begins after that.
     has_ended: bool,
     /// Keeps the process from exiting before the task has *withdrawn*: released its term, or left the server's queue.
     unflushed: Option<Unflushed>,
-}
-
-/// A term that this candidate has won, and has not released yet.
-struct OwnTerm {
-    guard: Arc<GuardInner>,
-    hold: HoldHandle,
-    /// Completes when `hold` and all its clones are dropped.
-    unused: oneshot::Receiver<()>,
 }
 
 impl Campaign {
@@ -269,7 +291,7 @@ impl Campaign {
 
     /// Starts the resignation: reports the current term as lost to its views, and wakes the task that will release it.
     fn end(&self) {
-        let hold = {
+        let term = {
             let mut state = lock(&self.state);
             // Only the first call makes the exit of the process wait for the release. That release may start as late as
             // the end of the margin.
@@ -277,9 +299,11 @@ impl Campaign {
                 let margin = state.term.as_ref().map_or(Duration::ZERO, |term| term.hold.margin());
                 state.unflushed = self.queue.core.flush.begin_within(margin);
             }
-            state.term.as_ref().map(|term| term.hold.clone())
+            state.term.clone()
         };
-        hold.iter().for_each(HoldHandle::mark_resigned);
+        if let Some(term) = term {
+            term.mark_resigned();
+        }
         self.changed.notify_waiters();
     }
 
@@ -295,22 +319,15 @@ impl Campaign {
         }
         self.end();
         let term = self.update(|state| state.term.take());
-        if let Some(OwnTerm { guard, hold, unused }) = term {
-            // Give the leader's work time to stop, before another candidate can take over.
-            let end_of_margin = core.clock_now().plus(hold.margin());
-            drop(hold);
-            let _ = core.timeout_at(end_of_margin, unused).await;
-            match guard.loss() {
-                None => return guard.unlock().await.map(drop),
-                // The closing keeper releases this hold itself, and lists it in its report. Dropping the guard would
-                // send a second release, which could overtake the keeper's.
-                Some(LossReason::KeeperClosed) => drop(guard.forget()),
-                Some(_) => drop(guard),
-            }
+        let margin = term.as_ref().map_or(Duration::ZERO, |term| term.hold.margin());
+        if let Some(term) = term
+            && let Some(resigned) = term.resign().await
+        {
+            return resigned;
         }
         // There is no valid term to release. Wait for the background clean-up of a dropped guard, or of the candidate's
         // entry in the server's queue.
-        let timeout = core.clock_now().plus(core.settings.response_timeout);
+        let timeout = core.clock_now().plus(margin + core.settings.response_timeout);
         let withdrawn = core.timeout_at(timeout, self.queue.withdrawn()).await;
         withdrawn
             .ok_or_else(|| Error::outcome_unknown(format!("the withdrawal from \"{name}\" was not confirmed in time")))
@@ -318,41 +335,28 @@ impl Campaign {
 
     /// Campaigns, leads and campaigns again, with a pause after each term or error. Returns when the keeper is closed.
     async fn keep_campaigning(&self, request: &Request) {
-        let name = &self.queue.target.name;
-        // With equal bounds the pause does not grow. It is random, between half and all of `CAMPAIGN_PAUSE`.
-        let mut pauses = Backoff::between(CAMPAIGN_PAUSE, CAMPAIGN_PAUSE);
-        // The error that was logged last. An error that keeps recurring is logged only once.
-        let mut logged = None;
+        let mut retries = Retries::new(&self.queue);
         loop {
             match self.queue.acquire(request).await {
                 Ok(guard) => {
-                    logged = None;
+                    retries.served();
                     self.lead(guard).await;
                 }
                 Err(Error::Closed) => return,
                 Err(error) => {
-                    if logged.replace(error.clone()).as_ref() != Some(&error) {
-                        tracing::warn!(%name, %error, "campaign failed; retrying");
-                    }
+                    retries.log(&error);
                     self.update(|state| state.error = Some(error));
                 }
             }
-            let core = &self.queue.core;
-            core.timeout_at(core.clock_now().plus(pauses.next()), core.closes())
-                .await;
+            retries.pause().await;
         }
     }
 
     /// Makes a new term visible to the handles, and waits until it ends.
     async fn lead(&self, guard: Arc<GuardInner>) {
         let core = &self.queue.core;
-        let (in_use, unused) = oneshot::channel();
-        let hold = HoldHandle::of_term(&guard, in_use);
-        let mut term = Some(OwnTerm {
-            guard,
-            hold: hold.clone(),
-            unused,
-        });
+        let hold = HoldHandle::of(&guard);
+        let mut term = Some(guard);
         self.update(|state| {
             if !state.has_ended {
                 (state.term, state.error) = (term.take(), None);
@@ -364,8 +368,7 @@ impl Campaign {
         self.changed.notify_waiters();
         // After a resignation or the closing of the keeper, `run` takes care of the term.
         if !matches!(reason, LossReason::KeeperClosed | LossReason::Resigned) {
-            // The term may still exist on the server, and dropping the guard would release it. Wait for the margin
-            // first, so that the leader's work can stop before another candidate takes over.
+            // Work that only asks `is_leader` has no view for which the release could wait, so it gets the whole margin.
             core.timeout_at(core.clock_now().plus(hold.margin()), core.closes())
                 .await;
             drop(self.update(|state| state.term.take()));

@@ -2,7 +2,7 @@
 //!
 //! An election works like a mutex whose holder is the leader. To *campaign* is to acquire it. So a campaign goes
 //! through a wait queue, and returns a `MutexGuard`. Each period of leadership is a *term*, and the guard's fencing
-//! token is the number of that term. `candidacy.rs` builds on this, and campaigns for one term after another.
+//! token is the number of that term. `lead.rs` and `candidacy.rs` campaign for one term after another.
 
 use std::fmt;
 use std::sync::Arc;
@@ -30,10 +30,11 @@ const MAX_CANDIDATE_BYTES: usize = 1024;
 
 /// An election of one leader among several processes.
 ///
-/// A service that keeps running calls [`stand`](Self::stand) once, and then asks whether it leads. For a single term,
-/// a candidate calls [`campaign`](Self::campaign), and then leads until it releases its guard or its deadline passes.
-/// The guard's token is the number of the *term*, which is higher than all earlier ones. Any client can read the
-/// current [`leader`](Self::leader) or [`observe`](Self::observe) changes.
+/// A service passes the leader's work to [`lead`](Self::lead), which runs it whenever this process leads. One that only
+/// needs to ask whether it leads calls [`stand`](Self::stand). For a single term, a candidate calls
+/// [`campaign`](Self::campaign), and then leads until it releases its guard or its deadline passes. The guard's token
+/// is the number of the *term*, which is higher than all earlier ones. Any client can read the current
+/// [`leader`](Self::leader) or [`observe`](Self::observe) changes.
 ///
 /// # What it promises
 /// At most one process considers itself the leader, provided that the server neither loses data nor steps its clock.
@@ -121,15 +122,18 @@ impl Election {
     /// [`Error::Closed`]. The candidacy retries after all errors of the server.
     #[inline]
     pub fn stand(&self) -> Result<Candidacy, Error> {
-        // `None` means that the campaigns have no wait timeout.
-        let request = self.options.request(WaitTimeout::of_wait(None))?;
+        let (queue, request) = self.endless_campaign()?;
+        Ok(Candidacy::start(queue, request))
+    }
+
+    /// Prepares campaigns without a wait timeout, and reports every mistake that needs no request to be found.
+    pub(super) fn endless_campaign(&self) -> Result<(&Arc<WaitQueue>, Request), Error> {
+        let request = self.options.request(WaitTimeout::Unlimited)?;
         let queue = self.checked_queue()?;
-        // The background task would retry after these errors forever. So check here that the keeper is open, and that
-        // the store supports elections and accepts the name and the lease.
         queue.core.check(&queue.target)?;
         let lease = request.spec.terms.lease.duration();
         queue.core.engine.validate(&queue.target.name, lease)?;
-        Ok(Candidacy::start(queue, request))
+        Ok((queue, request))
     }
 
     /// Waits until this candidate is the leader. To resign, release the guard.

@@ -7,12 +7,10 @@
 
 use std::fmt;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::select_all;
-use tokio::sync::oneshot;
 
 use crate::base::token::Token;
 use crate::error::LossReason;
@@ -22,8 +20,11 @@ use crate::service::wait_queue::GuardInner;
 
 /// A read-only view of a hold, for work that runs under a lock.
 ///
-/// It does not keep the lock held. It is cheap to clone and can be sent to other tasks. None of its methods sends a
-/// request.
+/// It is cheap to clone and can be sent to other tasks. None of its methods sends a request.
+///
+/// A view does not delay an ordinary release. But after a loss, a resignation or [`close`](crate::Keeper::close), the
+/// release waits until all views are dropped, for at most the [`margin`](Self::margin). So work that needs time to stop
+/// keeps its view until it has stopped.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -55,33 +56,8 @@ pub struct HoldHandle<T = Token> {
 }
 
 impl HoldHandle {
-    /// Creates the view of a candidacy's term.
-    ///
-    /// `in_use` is dropped with the last clone of the view. That tells the candidacy that the leader's work has
-    /// stopped.
-    pub(super) fn of_term(inner: &Arc<GuardInner>, in_use: oneshot::Sender<()>) -> Self {
-        let view = HoldView {
-            term: Some(TermView {
-                has_resigned: AtomicBool::new(false),
-                _in_use: in_use,
-            }),
-            ..HoldView::of(inner)
-        };
-        Self {
-            holds: [view].into(),
-            only_token: inner.token,
-        }
-    }
-
-    /// Reports the term as lost to the leader's work, although it is not yet released on the server.
-    ///
-    /// A term that is already lost keeps its original reason.
-    pub(super) fn mark_resigned(&self) {
-        let view = &self.holds[0];
-        if let (Some(term), HoldState::Held | HoldState::Doubtful) = (&view.term, view.state()) {
-            term.has_resigned.store(true, Ordering::Release);
-            view.hold.changes().notify_waiters();
-        }
+    pub(super) fn of(guard: &Arc<GuardInner>) -> Self {
+        Self::new(std::slice::from_ref(guard), guard.token)
     }
 
     /// The owner id, which is enough to release the lock.
@@ -133,7 +109,7 @@ impl<T> HoldHandle<T> {
 
     /// Every name with its fencing token, as in [`MultiLockGuard::tokens`](crate::MultiLockGuard::tokens).
     pub fn tokens(&self) -> impl Iterator<Item = (&str, Option<Token>)> {
-        self.holds.iter().map(|view| (view.name(), view.token))
+        self.holds.iter().map(|view| (view.name(), view.token.checked()))
     }
 
     /// The time until the deadline, or zero if the hold is lost or released.
@@ -142,7 +118,7 @@ impl<T> HoldHandle<T> {
         self.holds.iter().map(HoldView::remaining).min().unwrap_or_default()
     }
 
-    /// The state of the hold by the local clock. A released hold is reported as lost.
+    /// The state of the hold by the local clock. A released hold is reported as lost, with [`LossReason::Released`].
     #[must_use]
     pub fn state(&self) -> HoldState {
         worst(self.holds.iter().map(HoldView::state))
@@ -162,8 +138,8 @@ impl<T> HoldHandle<T> {
 
     /// Completes when the hold is lost, at the deadline at the latest.
     ///
-    /// It never completes if the lock is released normally, except for the
-    /// [term of a candidacy](crate::Candidacy::hold). The future is cancel safe.
+    /// It also completes when the keeper is closed or the candidate resigns, but never if the lock is released
+    /// normally. The future is cancel safe, and counts as a view until it completes.
     pub fn lost(&self) -> impl Future<Output = LossReason> + Send + use<T> {
         let holds = Arc::clone(&self.holds);
         async move {
@@ -183,8 +159,8 @@ impl<T> HoldHandle<T> {
         let mut output = f.debug_struct(type_name);
         for view in &*self.holds {
             output.field("name", &view.hold.target().name);
-            if let Some(token) = &view.token {
-                output.field("token", token);
+            if let Some(token) = view.token.checked() {
+                output.field("token", &token);
             }
         }
         output.field("state", &self.state()).finish_non_exhaustive()
@@ -199,32 +175,24 @@ impl<T> fmt::Debug for HoldHandle<T> {
 
 /// The view of a single hold.
 struct HoldView {
-    /// The guard. The reference is weak, so that the view does not keep the lock held.
-    inner: Weak<GuardInner>,
     hold: Arc<Hold>,
     core: Arc<Core>,
-    token: Option<Token>,
-    /// Set if a candidacy owns the guard. The candidacy may release the guard while the work is running, so such a view
-    /// reports a release as a loss.
-    term: Option<TermView>,
+    token: Token,
 }
 
-/// The extra state of a view whose hold is the term of a candidacy.
-struct TermView {
-    has_resigned: AtomicBool,
-    /// Never used to send. The candidacy waits for it to be dropped.
-    _in_use: oneshot::Sender<()>,
+impl Drop for HoldView {
+    fn drop(&mut self) {
+        self.hold.users.remove();
+    }
 }
 
 impl HoldView {
-    fn of(inner: &Arc<GuardInner>) -> Self {
+    fn of(guard: &Arc<GuardInner>) -> Self {
+        guard.hold.users.add_view();
         Self {
-            inner: Arc::downgrade(inner),
-            hold: Arc::clone(&inner.hold),
-            core: Arc::clone(inner.core()),
-            // `checked` returns `None` for a hold without a token.
-            token: inner.token.checked(),
-            term: None,
+            hold: Arc::clone(&guard.hold),
+            core: Arc::clone(guard.core()),
+            token: guard.token,
         }
     }
 
@@ -233,31 +201,17 @@ impl HoldView {
     }
 
     fn remaining(&self) -> Duration {
-        if self.is_released() || self.has_resigned() {
+        if self.hold.users.has_handed_off(self.token) {
             return Duration::ZERO;
         }
         remaining(&self.hold, &self.core)
     }
 
     fn state(&self) -> HoldState {
-        // `state_here` is the state of the hold, except that a forked child process sees it as lost.
-        match self.hold.state_here(self.core.now()) {
-            _ if self.has_resigned() => HoldState::Lost(LossReason::Resigned),
-            // Elections have no local hand-off, so a term does not need the next case.
-            state if self.term.is_some() => state,
-            // After a local hand-off, the hold is still valid but belongs to the next caller. This view must report it
-            // as lost. `LossReason` has no variant for a release, so the reason is `DeadlinePassed`.
-            HoldState::Held | HoldState::Doubtful if self.is_released() => HoldState::Lost(LossReason::DeadlinePassed),
-            state => state,
+        if self.hold.users.has_handed_off(self.token) {
+            return HoldState::Lost(LossReason::Released);
         }
-    }
-
-    fn has_resigned(&self) -> bool {
-        (self.term.as_ref()).is_some_and(|term| term.has_resigned.load(Ordering::Acquire))
-    }
-
-    fn is_released(&self) -> bool {
-        self.inner.strong_count() == 0 || self.hold.is_released()
+        self.hold.state_here(self.core.now())
     }
 
     /// Waits until the hold is lost (`Some`) or released (`None`).
@@ -267,8 +221,7 @@ impl HoldView {
             let mut changed = pin!(self.hold.changes().notified());
             changed.as_mut().enable();
             if let HoldState::Lost(reason) = self.state() {
-                // A released hold also reads as lost. Only the view of a term reports that as a loss.
-                return (self.term.is_some() || !self.is_released()).then_some(reason);
+                return (reason != LossReason::Released).then_some(reason);
             }
             tokio::select! {
                 biased;

@@ -11,40 +11,42 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
-use super::guard::Holds;
 use super::hold_handle::HoldHandle;
 use super::mutex::Mutex;
 use super::options::{Options, QueueRef, lease_options};
-use super::work::{WorkHold, carry_under, run_under};
+use super::work::{WorkEnd, WorkHold, carry_under, run_under};
+use crate::base::schedule::Schedule;
 use crate::engine::Layout;
 use crate::error::{Error, LossReason};
 use crate::keeper::Keeper;
+use crate::service::attempt::Request;
 use crate::service::job::JobCall;
 use crate::service::wait_queue::GuardInner;
 
-/// A scheduled job that every replica calls, and that succeeds once in each period.
+/// How long a closing keeper goes on trying to write the mark of a run that has succeeded.
+const MARK_TIMEOUT_WHEN_CLOSING: Duration = Duration::from_secs(5);
+
+/// A scheduled job that every replica calls, and that succeeds once for each scheduled time.
 ///
-/// On the server, a job consists of the ordinary [`Mutex`] of its name, and a *mark*. The mark stores the start of the
-/// latest period whose run has succeeded. A call skips the work if the mark has reached its period. Otherwise it waits
-/// for the lock, reads the mark again, runs the work, raises the mark, and releases the lock.
+/// A service passes its work to [`repeat`](Self::repeat), which follows the schedule. A program that something else
+/// starts, such as cron, makes one call with [`run`](Self::run).
 ///
-/// Lockkeeper starts nothing by itself, so each replica needs a timer or a [cron expression](crate::guide::fleets).
+/// On the server, a job consists of the ordinary [`Mutex`] of its name, and a *mark*. The mark stores the latest
+/// scheduled time whose run has succeeded. A call skips the work if the mark is its own time. Otherwise it waits for
+/// the lock, reads the mark again, runs the work, raises the mark, and releases the lock.
 ///
-/// # Periods
-/// Periods follow the wall clock, and are counted from the Unix epoch. So a period of one hour begins at each full hour
-/// in UTC. A call's period is fixed when the call begins. It is the period that contains the caller's time plus one
-/// second, so that a timer may fire slightly early. That allowance is at most a tenth of the period.
-///
-/// The period must not exceed the shortest gap in the schedule, or two scheduled times can share one period. Use 23
-/// hours for a daily job in local time, and 27 days for a monthly one.
+/// # Scheduled times
+/// A call belongs to the latest scheduled time that has passed on the wall clock when the call begins, however late it
+/// is. The span from that time to the next is its *gap*. A call up to one second before a scheduled time already
+/// belongs to it, so that a timer may fire slightly early. That allowance is at most a tenth of the gap.
 ///
 /// # What it promises
-/// - **Runs exclude each other** as the holders of a [mutex](Mutex#what-it-promises) do, also if their periods differ.
-/// - **A call skips only if the run of its period, or of a later one, has succeeded**, unless the job uses
-///   `at_most_once`. If the running replica fails, panics, is cancelled, loses the lock or dies, a waiting one runs the
-///   job.
-/// - **A run whose mark was written is not repeated** while that mark lasts. The mark expires three periods after it
-///   was written, or after ten minutes if that is longer. It survives the same restarts and failovers as a grant does.
+/// - **Runs exclude each other** as the holders of a [mutex](Mutex#what-it-promises) do, also if their times differ.
+/// - **A call skips only if the run of its own time has succeeded**, unless the job uses `at_most_once`. If the running
+///   replica fails, panics, is cancelled, loses the lock or dies, a waiting one runs the job.
+/// - **A run whose mark was written is not repeated** while that mark lasts. From its write, it lasts as long as its
+///   own gap and the next two together, and at least ten minutes. It survives the same restarts and failovers as a
+///   grant does.
 ///
 /// So a run that was cut short starts again, and work that always fails runs once on every replica. For work that must
 /// not start twice, use [`at_most_once`](Self::at_most_once).
@@ -65,20 +67,20 @@ use crate::service::wait_queue::GuardInner;
 #[derive(Clone, Debug)]
 #[must_use = "a handle does nothing until it is run"]
 pub struct Job {
-    options: Options,
-    queue: QueueRef,
-    period: Duration,
+    pub(super) options: Options,
+    pub(super) queue: QueueRef,
+    schedule: Result<Schedule, Error>,
     due: Option<SystemTime>,
     is_at_most_once: bool,
 }
 
-/// A [`Job`] that still needs its period, from [`Keeper::job`].
+/// A [`Job`] that still needs its schedule, from [`Keeper::job`].
 #[derive(Clone, Debug)]
-#[must_use = "a job needs a period; call `once_per`"]
+#[must_use = "a job needs a schedule; call `cron` or `once_per`"]
 pub struct JobBuilder(Mutex);
 
 impl Keeper {
-    /// Returns a handle to the scheduled [`Job`] `name`. Set its period with [`once_per`](JobBuilder::once_per).
+    /// Returns a handle to the scheduled [`Job`] `name`. Give it a schedule with a method of [`JobBuilder`].
     ///
     /// This sends no request and never fails. A quorum has no jobs, so there calls return [`Error::Unsupported`].
     pub fn job(&self, name: impl AsRef<str>) -> JobBuilder {
@@ -87,12 +89,46 @@ impl Keeper {
 }
 
 impl JobBuilder {
-    /// Sets the length of the job's [periods](Job#periods), from one second to 400 days.
+    /// Schedules the job at each multiple of `period`, which is from one second to 400 days, in whole milliseconds.
+    ///
+    /// The multiples count from the Unix epoch. So one hour means each full hour, and 24 hours mean midnight in UTC.
+    /// For any other time of day, and for weeks and months, use a cron expression.
     pub fn once_per(self, period: Duration) -> Job {
+        self.on(Schedule::multiples_of(period))
+    }
+
+    /// Schedules the job by a cron expression, in a time zone such as `Europe/Berlin` or `UTC`.
+    ///
+    /// The expression has the five fields of a crontab (minute, hour, day, month, weekday), or six with the second
+    /// first. [`croner`](https://docs.rs/croner) defines the syntax. If something else starts the calls, give the
+    /// expression and the zone that it uses. The zone's rules come from the system, or else from a built-in copy.
+    ///
+    /// When the clocks change, a fixed time such as `30 2 * * *` still happens once: right after the skipped hour, or
+    /// in the first pass of the repeated one. An expression with `*` or `/` in its time of day matches whenever the
+    /// clock shows such a time.
+    ///
+    /// If the expression is invalid or never matches, or the zone is unknown, each call of the job fails with
+    /// [`Error::Invalid`] before any request is sent.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), lockkeeper::Error> {
+    /// let keeper = lockkeeper::Keeper::embedded();
+    /// let nightly = keeper.job("lock:report").cron("0 3 * * *", "Europe/Berlin");
+    /// let write = async |_hold| Ok::<_, lockkeeper::Error>("written");
+    /// assert_eq!(nightly.run(write).await?, Some("written"));
+    /// # Ok(()) }
+    /// ```
+    #[cfg(feature = "cron")]
+    pub fn cron(self, expression: impl AsRef<str>, time_zone: impl AsRef<str>) -> Job {
+        self.on(Schedule::cron(expression.as_ref(), time_zone.as_ref()))
+    }
+
+    fn on(self, schedule: Result<Schedule, Error>) -> Job {
         Job {
             options: self.0.options,
             queue: self.0.queue,
-            period,
+            schedule,
             due: None,
             is_at_most_once: false,
         }
@@ -100,10 +136,10 @@ impl JobBuilder {
 }
 
 impl Job {
-    /// Makes calls count for the period that contains `time`, whenever they begin.
+    /// Makes calls belong to the latest scheduled time that is not after `time`, whenever they begin.
     ///
-    /// Pass the time for which a scheduler has planned the run. All replicas then agree on the period, even if their
-    /// clocks differ or a timer is late. Nothing is added to `time`, and the call does not wait for it.
+    /// Pass the time for which another scheduler has planned the run. All replicas then agree on it, even if their
+    /// clocks differ. Nothing is added to `time`, and the call does not wait for it.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -127,8 +163,7 @@ impl Job {
     /// Writes the job's mark before the work instead of after it, for work that must not start twice.
     ///
     /// A skipped call then only means that a run has started, not that it has succeeded. The mark is never taken back.
-    /// So if the work fails, or the call ends between the write of the mark and the work, the period has no complete
-    /// run.
+    /// So if the work fails, or the call ends between the write of the mark and the work, that time has no complete run.
     ///
     /// The write of the mark does not count as waiting. It is retried while the lock is held, even beyond
     /// [`max_wait`](Self::max_wait).
@@ -145,7 +180,7 @@ impl Job {
 
     /// Sets the timeout for reading the mark and acquiring the lock. Zero means exactly one attempt.
     ///
-    /// By default, a call waits for a busy lock for one period, and retries a failing server for as long as
+    /// By default, a call waits for a busy lock for one gap, and retries a failing server for as long as
     /// [`Mutex::lock`] does. This timeout replaces both defaults. The lock of a crashed replica stays busy until its
     /// lease expires, so the wait should be longer than the [lease](Self::lease).
     pub const fn max_wait(mut self, wait: Duration) -> Self {
@@ -159,15 +194,16 @@ impl Job {
         self
     }
 
-    /// Runs `work` under the job's lock, as [`Mutex::run`] does, unless the job's mark has already reached this period.
+    /// Runs `work` under the job's lock, as [`Mutex::run`] does, unless this time's run is already recorded.
     ///
     /// Returns the work's value, or `None` if the call has skipped the work. The run has succeeded if the work returns
     /// `Ok` before the lock is lost.
     ///
     /// # Errors
     /// - The errors of [`Mutex::lock`]. The work has not started then. [`Error::TimedOut`] means that the lock has
-    ///   stayed busy for a whole period, or for [`max_wait`](Self::max_wait).
-    /// - [`Error::Invalid`] for the period or the due time, before any request is sent.
+    ///   stayed busy for a whole gap, or for [`max_wait`](Self::max_wait).
+    /// - [`Error::Invalid`] for the schedule or the due time, before any request is sent.
+    /// - [`Error::Superseded`] or [`Error::MarkInFuture`] if the mark is later than the call's time.
     /// - The work's own error, or else [`Error::Lost`] if the lock was lost before its release.
     /// - [`Error::Unrecorded`] if the work has succeeded, but the mark could not be written while the lock lasted.
     ///
@@ -209,70 +245,59 @@ impl Job {
         carry_under(run, work).await.map(Some)
     }
 
+    pub(super) fn schedule(&self) -> Result<&Schedule, Error> {
+        self.schedule.as_ref().map_err(Clone::clone)
+    }
+
+    /// Begins a single call. Returns `None` if it must skip the work.
+    async fn start(&self) -> Result<Option<StartedJob>, Error> {
+        let request = self.options.waiting()?;
+        let (queue, schedule) = (self.queue.get()?, self.schedule()?);
+        let gap = match self.due {
+            Some(due) => schedule.gap_at(due)?,
+            None => schedule.gap_of_call(queue.core.wall_time())?,
+        };
+        self.start_call(JobCall::begin(queue, schedule, gap)?, request).await
+    }
+
     /// Acquires the lock and checks the mark. Returns `None` if the call must skip the work.
     #[inline]
-    fn start(&self) -> BoxFuture<'_, Result<Option<StartedJob>, Error>> {
+    pub(super) fn start_call(
+        &self,
+        call: JobCall,
+        mut request: Request,
+    ) -> BoxFuture<'_, Result<Option<StartedJob>, Error>> {
         Box::pin(async move {
-            let mut request = self.options.waiting()?;
-            let call = JobCall::begin(self.queue.get()?, self.period, self.due)?;
             if self.is_at_most_once {
                 call.cap_at_mark_ttl(&mut request.wait_timeout);
             }
             let Some(guard) = call.acquire(&request).await? else {
                 return Ok(None);
             };
-            let run = StartedJob {
-                guard,
-                call,
-                is_mark_written: self.is_at_most_once,
+            let unrecorded = if self.is_at_most_once {
+                write_mark(&call, &guard, HoldHandle::of(&guard).lost()).await?;
+                None
+            } else {
+                Some(call)
             };
-            if self.is_at_most_once {
-                run.write_mark().await?;
-            }
             // The lock may have been lost while the mark was read or written. Another replica may then have found the
             // old mark and started the work, so this call must not start it too.
-            run.guard.check()?;
-            Ok(Some(run))
+            guard.check()?;
+            Ok(Some(StartedJob { guard, unrecorded }))
         })
     }
 }
 
 /// A call that holds the job's lock, and runs the work.
-struct StartedJob {
+pub(super) struct StartedJob {
     guard: Arc<GuardInner>,
-    call: JobCall,
-    /// Whether the mark is written before the work, as with `at_most_once`. Nothing is then left to write after the
-    /// work.
-    is_mark_written: bool,
+    /// The call, if its mark has yet to be written.
+    unrecorded: Option<JobCall>,
 }
 
 impl StartedJob {
-    fn handle(&self) -> HoldHandle {
-        HoldHandle::new(self.guard.parts(), self.guard.token)
-    }
-
-    /// Writes the mark. Gives up when the lock is lost.
-    async fn write_mark(&self) -> Result<(), Error> {
-        tokio::select! {
-            biased;
-            reason = self.handle().lost() => Err(self.guard.lost_error(reason)),
-            written = self.call.write_mark(&self.guard) => written,
-        }
-    }
-
-    /// Writes the mark of work that has succeeded, and then releases the lock.
-    async fn write_mark_and_release(self) -> Result<(), Error> {
-        let name = self.guard.hold.target().name.clone();
-        let written = self.write_mark().await.map_err(|error| {
-            tracing::warn!(%name, %error, "a job has finished, but may run again, because its mark was not written");
-            Error::Unrecorded {
-                name: name.to_string(),
-                detail: error.to_string(),
-            }
-        });
-        // Release the lock even if the mark was not written.
-        let (is_ok, lost) = (true, None);
-        written.and(self.guard.finish(is_ok, lost).await)
+    pub(super) fn handle(&self) -> HoldHandle {
+        HoldHandle::of(&self.guard)
     }
 }
 
@@ -284,24 +309,55 @@ impl WorkHold for StartedJob {
     }
 
     #[inline]
-    fn finish(self, is_ok: bool, lost: Option<Error>) -> impl Future<Output = Result<(), Error>> + Send {
-        // `is_ok` says whether the work returned `Ok`, and `lost` is set if the lock was lost during the work. If the
-        // run has failed, or its mark is already written, only release the lock.
-        if !is_ok || lost.is_some() || self.is_mark_written {
-            return self.guard.finish(is_ok, lost).boxed();
-        }
-        // The work has succeeded, so write the mark and release the lock in a background task. If that ran in the
-        // caller's future, cancelling the caller would release the lock without the mark, and another replica would run
-        // the job again.
-        //
-        // The caller gets the error `shut_down` if the runtime shuts down, and drops that task.
-        let shut_down = self.guard.lost_error(LossReason::KeeperClosed);
-        let (core, (caller, finished)) = (Arc::clone(self.guard.core()), oneshot::channel());
-        core.spawn_mark_write(
-            self.write_mark_and_release()
+    fn finish(self, end: WorkEnd) -> impl Future<Output = Result<(), Error>> + Send {
+        let (WorkEnd::Succeeded, Some(call)) = (&end, self.unrecorded) else {
+            return self.guard.finish(end).boxed();
+        };
+        // If the mark were written in the caller's future, cancelling the caller would release the lock without the
+        // mark, and another replica would run the job again.
+        let runtime_shut_down = self.guard.lost_error(LossReason::KeeperClosed);
+        let (caller, finished) = oneshot::channel();
+        self.guard.spawn_mark_write(|guard| {
+            write_mark_and_release(call, guard)
                 .map(|result| drop(caller.send(result)))
-                .boxed(),
-        );
-        finished.map(|result| result.unwrap_or(Err(shut_down))).boxed()
+                .boxed()
+        });
+        finished.map(|result| result.unwrap_or(Err(runtime_shut_down))).boxed()
+    }
+}
+
+/// Writes the mark, and gives up when `lost` completes.
+async fn write_mark(call: &JobCall, guard: &GuardInner, lost: impl Future<Output = LossReason>) -> Result<(), Error> {
+    tokio::select! {
+        biased;
+        reason = lost => Err(guard.lost_error(reason)),
+        written = call.write_mark(guard) => written,
+    }
+}
+
+/// Records work that has succeeded, and then releases the lock, even if the mark was not written.
+async fn write_mark_and_release(call: JobCall, guard: Arc<GuardInner>) -> Result<(), Error> {
+    let lost = async {
+        let (reason, core) = (HoldHandle::of(&guard).lost().await, guard.core());
+        if reason == LossReason::KeeperClosed {
+            let timeout = core.clock_now().plus(MARK_TIMEOUT_WHEN_CLOSING);
+            core.sleep_until(timeout.min(guard.hold.deadline())).await;
+        }
+        reason
+    };
+    let written = write_mark(&call, &guard, lost).await.map_err(|error| {
+        let name = &guard.hold.target().name;
+        tracing::warn!(%name, %error, "a job has finished, but may run again, because its mark was not written");
+        Error::Unrecorded {
+            name: name.to_string(),
+            detail: error.to_string(),
+        }
+    });
+    match guard.finish(WorkEnd::Succeeded).await {
+        Err(Error::Lost {
+            reason: LossReason::KeeperClosed,
+            ..
+        }) => written,
+        released => written.and(released),
     }
 }

@@ -7,6 +7,7 @@
 //! - `guard_methods.rs` and `guard.rs` have the methods of all guards.
 //! - `hold_handle.rs` has the read-only view of a hold.
 //! - `run.rs` and `work.rs` run the user's work under a lock.
+//! - `lead.rs` and `repeat.rs` do that in a loop, for a leader and a job. `retries.rs` handles their errors.
 //! - `scope.rs` and `blocking.rs` add re-entry, and the API for synchronous code.
 
 mod any;
@@ -19,8 +20,11 @@ mod guard_methods;
 mod hold_handle;
 mod job;
 mod latch;
+mod lead;
 mod multi;
 mod mutex;
+mod repeat;
+mod retries;
 mod run;
 mod rwlock;
 mod scope;
@@ -39,6 +43,7 @@ pub use job::{Job, JobBuilder};
 pub use latch::{CountDownLatch, LatchEnd};
 pub use multi::{MultiLock, MultiLockGuard};
 pub use mutex::{Mutex, MutexGuard};
+pub use repeat::JobRun;
 pub use rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 pub use scope::Scope;
 pub use semaphore::{CountingSemaphore, Semaphore, SemaphorePermit};

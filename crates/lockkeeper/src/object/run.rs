@@ -153,7 +153,7 @@ run_and_carry! {
     impl Election, after campaign, with HoldHandle {
         /// Like [`Mutex::run`], as the leader. It campaigns once, and resigns when the work ends.
         fn run;
-        /// Like [`Mutex::carry`], as the leader. For an endless loop, use [`run`](Self::run), which you can cancel.
+        /// Like [`Mutex::carry`], as the leader. For an endless loop, use [`lead`](Self::lead).
         fn carry;
     }
 }

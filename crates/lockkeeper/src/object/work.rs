@@ -23,6 +23,14 @@ use super::hold_handle::HoldHandle;
 use crate::error::{Error, LossReason};
 use crate::service::wait_queue::GuardInner;
 
+/// How work under a lock has ended.
+pub(super) enum WorkEnd {
+    Succeeded,
+    Failed,
+    /// A hold was lost before the work ended. The work was cancelled, or has returned too late to count.
+    Lost(Error),
+}
+
 /// The holds under which work runs, and the way to release them afterwards.
 ///
 /// A guard simply releases its holds. After a successful run, a job first writes its mark (`job.rs`).
@@ -33,11 +41,9 @@ pub(super) trait WorkHold: Sized + Send + Sync + 'static {
 
     /// Releases the holds once the work has ended.
     ///
-    /// `is_ok` says whether the work returned `Ok`. `lost` is set if a hold was lost before the work ended.
-    ///
     /// No `.await` lies between the end of the work and the first poll of this future. So the caller cannot be
     /// cancelled in between, and a job can rely on starting the write of its mark.
-    fn finish(self, is_ok: bool, lost: Option<Error>) -> impl Future<Output = Result<(), Error>> + Send;
+    fn finish(self, end: WorkEnd) -> impl Future<Output = Result<(), Error>> + Send;
 }
 
 impl<H: Holds> WorkHold for H {
@@ -47,8 +53,8 @@ impl<H: Holds> WorkHold for H {
         self
     }
 
-    fn finish(self, _: bool, lost: Option<Error>) -> impl Future<Output = Result<(), Error>> + Send {
-        release_after_work(self, lost)
+    fn finish(self, end: WorkEnd) -> impl Future<Output = Result<(), Error>> + Send {
+        release_after_work(self, end)
     }
 }
 
@@ -58,9 +64,8 @@ where
     F: Future<Output = Result<T, E>>,
     E: From<Error>,
 {
-    let (result, lost) = until_lost(inner.holds(), work).await;
-    let is_ok = matches!(result, Some(Ok(_)));
-    outcome(result, inner.finish(is_ok, lost).await)
+    let (result, end) = until_lost(inner.holds(), work).await;
+    outcome(result, inner.finish(end).await)
 }
 
 /// Runs `work` in a new task, which also releases the hold.
@@ -73,10 +78,10 @@ where
     let (sender, mut result) = oneshot::channel();
     let work = async move {
         let result = work.await;
-        let failed = result.is_err();
+        let summary = result.as_ref().map(drop).map_err(drop);
         // Sending fails if the caller was cancelled. The result is then dropped.
         let _ = sender.send(result);
-        failed
+        summary
     };
     let held = spawn(inner, work.boxed()).await;
     outcome(result.try_recv().ok(), held)
@@ -96,21 +101,20 @@ fn outcome<T, E: From<Error>>(result: Option<Result<T, E>>, held: Result<(), Err
 
 /// Spawns the task of [`carry_under`], and returns a future that waits for the task.
 ///
-/// The work is boxed, so that this code is not compiled again for each type of work. `work` returns whether it failed.
+/// The work is boxed, so that this code is not compiled again for each type of work.
 /// The returned future yields the result of [`WorkHold::finish`], or continues the work's panic.
-fn spawn(inner: impl WorkHold, work: BoxFuture<'static, bool>) -> BoxFuture<'static, Result<(), Error>> {
+fn spawn(inner: impl WorkHold, work: BoxFuture<'static, Result<(), ()>>) -> BoxFuture<'static, Result<(), Error>> {
     let parts = inner.holds().parts();
     let cores = Vec::from_iter(parts.iter().map(|part| Arc::clone(part.core())));
     let name = parts[0].hold.target().name.clone();
     let (caller, held) = oneshot::channel();
     let shut_down = name.clone();
     let task = async move {
-        let (failed, lost) = until_lost(inner.holds(), || work).await;
-        // `failed` is `None` if a loss has cancelled the work, and `Some(false)` if the work has succeeded.
-        let held = inner.finish(failed == Some(false), lost).await;
+        let (result, end) = until_lost(inner.holds(), || work).await;
+        let held = inner.finish(end).await;
         // Sending fails if the caller was cancelled. A failure can then only be logged.
         if let Err(held) = caller.send(held)
-            && (held.is_err() || failed == Some(true))
+            && (held.is_err() || result == Some(Err(())))
         {
             tracing::warn!(%name, lost = held.is_err(), "carried work failed after its caller was cancelled");
         }
@@ -132,8 +136,11 @@ fn spawn(inner: impl WorkHold, work: BoxFuture<'static, bool>) -> BoxFuture<'sta
 
 /// Runs `work` until it finishes or the hold is lost, and then drops it.
 ///
-/// Returns the work's value if it has finished, and the error for the loss if there was one.
-async fn until_lost<F: Future>(inner: &impl Holds, work: impl FnOnce() -> F) -> (Option<F::Output>, Option<Error>) {
+/// Returns the work's result too, unless it was cancelled.
+pub(super) async fn until_lost<T, E, F>(inner: &impl Holds, work: impl FnOnce() -> F) -> (Option<Result<T, E>>, WorkEnd)
+where
+    F: Future<Output = Result<T, E>>,
+{
     let value = tokio::select! {
         biased;
         // Check the clock before each poll of the work. If the process was paused past the deadline, the work may be
@@ -143,7 +150,12 @@ async fn until_lost<F: Future>(inner: &impl Holds, work: impl FnOnce() -> F) -> 
         // This view only waits for the loss, so it gets `()` instead of a token.
         _ = HoldHandle::new(inner.parts(), ()).lost() => None,
     };
-    (value, inner.first_loss())
+    let end = match (inner.first_loss(), &value) {
+        (Some(error), _) => WorkEnd::Lost(error),
+        (None, Some(Ok(_))) => WorkEnd::Succeeded,
+        (None, _) => WorkEnd::Failed,
+    };
+    (value, end)
 }
 
 /// Releases one part, but waits at most for the response timeout. Returns the error if the release fails by then.
@@ -156,11 +168,14 @@ async fn release_briefly(part: Arc<GuardInner>) -> Option<Error> {
     core.timeout_at(timeout, part.unlock()).await?.err()
 }
 
-/// Releases all parts. Fails if the hold was `lost` during the work, or if its release finds it gone.
-async fn release_after_work(inner: impl Holds, lost: Option<Error>) -> Result<(), Error> {
+/// Releases all parts. Fails if the hold was lost during the work, or if its release finds it gone.
+async fn release_after_work(inner: impl Holds, end: WorkEnd) -> Result<(), Error> {
     let releases = Vec::from_iter(inner.parts().iter().cloned().map(release_briefly));
     // An unlock releases the hold only if it has the last reference to it.
     drop(inner);
     let mut errors = join_all(releases).await.into_iter().flatten();
-    lost.or_else(|| errors.find(Error::is_lost)).map_or(Ok(()), Err)
+    match end {
+        WorkEnd::Lost(error) => Err(error),
+        WorkEnd::Succeeded | WorkEnd::Failed => errors.find(Error::is_lost).map_or(Ok(()), Err),
+    }
 }

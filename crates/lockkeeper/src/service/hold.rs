@@ -20,6 +20,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::attempt::{Grant, HoldSpec};
+use super::hold_users::HoldUsers;
 use super::meters::{Counted, Meters};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::owner::Owner;
@@ -89,8 +90,9 @@ pub(crate) struct Hold {
     /// When the state becomes `Doubtful`, unless a renewal is confirmed first.
     doubtful_from: AtomicMoment,
     longest_lease_ms: AtomicU64,
-    /// Set when the hold ends: to the reason of its loss, or to `None` if it was released.
-    end: OnceLock<Option<LossReason>>,
+    pub(crate) users: HoldUsers,
+    /// If a release and a loss race, the one that sets this first counts.
+    end: OnceLock<LossReason>,
     changed: Notify,
     lost: Notify,
 }
@@ -122,6 +124,7 @@ impl Hold {
             deadline: AtomicMoment::new(since.plus(grant.trusted).min(max_deadline)),
             doubtful_from: AtomicMoment::new(doubtful_from),
             longest_lease_ms: AtomicU64::new(grant.attempt.step.lease),
+            users: HoldUsers::default(),
             end: OnceLock::new(),
             changed: Notify::new(),
             lost: Notify::new(),
@@ -167,9 +170,7 @@ impl Hold {
             }
         }
         match self.end.get() {
-            // `loss` is `None` after a release. Such a hold must read as lost too, but `LossReason` has no variant for
-            // a release, so `DeadlinePassed` stands in.
-            Some(loss) => HoldState::Lost(loss.clone().unwrap_or(LossReason::DeadlinePassed)),
+            Some(reason) => HoldState::Lost(reason.clone()),
             None if now >= doubtful_from => HoldState::Doubtful,
             None => HoldState::Held,
         }
@@ -211,8 +212,11 @@ impl Hold {
     /// The time after the deadline that is reserved for cancelled work to stop.
     ///
     /// The lease and the session each have a margin. Either may set the deadline, so only the smaller margin is
-    /// certain.
+    /// certain. A hold that the server no longer has leaves no time at all.
     pub(crate) fn margin(&self) -> Duration {
+        if self.end.get() == Some(&LossReason::GoneOnServer) {
+            return Duration::ZERO;
+        }
         let of_session = self.grant.session.iter().map(|(_, terms)| terms.effective_margin());
         of_session.fold(self.spec().terms.effective_margin(), Ord::min)
     }
@@ -239,27 +243,47 @@ impl Hold {
         self.end.get().is_none()
     }
 
-    pub(crate) fn is_released(&self) -> bool {
-        self.end.get() == Some(&None)
+    pub(super) fn is_released(&self) -> bool {
+        self.end.get() == Some(&LossReason::Released)
     }
 
     /// Marks the hold as lost, unless it has already ended.
     pub(crate) fn lose(&self, reason: LossReason) {
-        if self.end.set(Some(reason)).is_ok()
-            && let Some(Some(reason)) = self.end.get()
-        {
-            self.changed.notify_waiters();
-            self.lost.notify_waiters();
-            self.meters.count(Counted::Lost(reason.as_str()));
-            let (name, owner) = (&self.target().name, self.owner());
-            tracing::warn!(name = %name, owner = %owner, reason = reason.as_str(), detail = %reason, "lock lost");
+        if self.end.set(reason.clone()).is_err() {
+            return;
+        }
+        self.changed.notify_waiters();
+        self.lost.notify_waiters();
+        if reason == LossReason::Resigned {
+            return;
+        }
+        self.meters.count(Counted::Lost(reason.as_str()));
+        let (name, owner) = (&self.target().name, self.owner());
+        if reason == LossReason::KeeperClosed {
+            tracing::info!(%name, %owner, "ending a hold, because the keeper is closing");
+        } else {
+            tracing::warn!(%name, %owner, reason = reason.as_str(), detail = %reason, "lock lost");
         }
     }
 
-    /// Marks the hold as released, unless it has already ended.
-    pub(super) fn mark_released(&self) {
-        if self.end.set(None).is_ok() {
-            self.changed.notify_waiters();
+    /// Tells the holder to stop. A hold whose deadline has passed by `now` is lost for that reason instead.
+    pub(super) fn interrupt(&self, reason: LossReason, now: Moment) {
+        if !self.is_lost(now) {
+            self.lose(reason);
+        }
+    }
+
+    /// Marks the hold as released, or returns why it is lost by `now`.
+    pub(super) fn mark_released(&self, now: Moment) -> Result<(), LossReason> {
+        if let HoldState::Lost(reason) = self.state(now) {
+            return Err(reason);
+        }
+        match self.end.get_or_init(|| LossReason::Released) {
+            LossReason::Released => {
+                self.changed.notify_waiters();
+                Ok(())
+            }
+            reason => Err(reason.clone()),
         }
     }
 
@@ -300,7 +324,7 @@ impl Hold {
     /// Waits until the hold is marked as lost. A release does not end the wait.
     pub(super) async fn marked_lost(&self) {
         let lost = self.lost.notified();
-        if !matches!(self.end.get(), Some(Some(_))) {
+        if matches!(self.end.get(), None | Some(LossReason::Released)) {
             lost.await;
         }
     }

@@ -16,6 +16,7 @@ pub(crate) mod barrier;
 pub(crate) mod executor;
 pub(crate) mod flush;
 pub(crate) mod hold;
+mod hold_users;
 mod holder_lookup;
 pub(crate) mod in_flight;
 pub(crate) mod job;
@@ -33,7 +34,7 @@ pub(crate) mod watch;
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::BoxFuture;
 use tokio::sync::SetOnce;
@@ -51,7 +52,7 @@ use self::renewal::Renewal;
 use self::sets::Searches;
 use self::traffic::TrafficTable;
 use self::wait_queue::QueueRegistry;
-use crate::base::clock::{Clock, Moment, unix_time};
+use crate::base::clock::{Clock, Moment};
 use crate::base::lock;
 use crate::base::name::{Name, Prefix};
 use crate::base::owner::OwnerSource;
@@ -94,8 +95,6 @@ pub(crate) struct Core {
     /// The tasks that run the user's work under a lock for the public `carry` methods. Such a task finishes the work
     /// even if its caller is cancelled.
     pub(crate) carried: Arc<TaskCount>,
-    /// The tasks that write a job's mark, and then release its lock.
-    pub(crate) mark_writes: Arc<TaskCount>,
     time: Arc<dyn Timebase>,
     /// The releases in flight. A new acquire of the same name waits for them, or it could find the old hold still
     /// there.
@@ -119,10 +118,8 @@ pub(crate) trait Timebase: fmt::Debug + Send + Sync {
     /// Reads the deadline clock. If virtual time has jumped over some renewals, this runs them first.
     fn now(&self) -> Moment;
 
-    /// Reads the wall clock, which the periods of jobs follow.
-    fn unix_time(&self) -> Duration {
-        unix_time()
-    }
+    /// Reads the wall clock, which the schedules of jobs follow.
+    fn unix_time(&self) -> Duration;
 
     /// A timer for `moment`. It may fire early, so the caller must check the clock and sleep again.
     fn timer(&self, moment: Moment, executor: &Executor) -> BoxFuture<'_, ()>;
@@ -141,6 +138,10 @@ struct RealTime(Arc<dyn Clock>);
 impl Timebase for RealTime {
     fn now(&self) -> Moment {
         Moment::of(&*self.0)
+    }
+
+    fn unix_time(&self) -> Duration {
+        self.0.unix_time()
     }
 
     fn timer(&self, moment: Moment, executor: &Executor) -> BoxFuture<'_, ()> {
@@ -296,7 +297,6 @@ impl Core {
             last_failure: Mutex::default(),
             searches: Searches::default(),
             carried: Arc::default(),
-            mark_writes: Arc::default(),
             time,
             releases: Arc::default(),
             traffic,
@@ -314,6 +314,11 @@ impl Core {
     /// Reads the deadline clock without side effects.
     pub(crate) fn clock_now(&self) -> Moment {
         Moment::of(&**self.engine.clock())
+    }
+
+    /// Reads the wall clock. It can jump, so only schedules may depend on it.
+    pub(crate) fn wall_time(&self) -> SystemTime {
+        UNIX_EPOCH + self.time.unix_time()
     }
 
     /// Sleeps until the deadline clock reaches `moment`, never less. Works on any thread.

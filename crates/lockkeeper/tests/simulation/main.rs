@@ -8,12 +8,14 @@ mod candidacies;
 mod fixture;
 mod jobs;
 mod kubernetes;
+mod leaders;
 mod network;
 mod pauses;
 mod quorum;
 mod redis;
 mod session;
 mod slow;
+mod winding_down;
 mod world;
 
 use lockkeeper_testkit::lanes::main;

@@ -56,6 +56,42 @@ fn the_mark_is_shown_and_cleared_by_force() {
 }
 
 #[test(wire)]
+async fn a_cron_job_needs_its_zone_and_reports_a_mark_in_the_future() {
+    let server = RedisServer::start();
+    let call = |options: &[&str]| {
+        result(&run(
+            &server,
+            &[&["run", "--once-per"], options, &["job", "--", "echo", "ran"]].concat(),
+        ))
+    };
+    for mistake in [
+        &["0 3 29 2 *"][..],
+        &["0 3 30 2 *", "--time-zone=UTC"],
+        &["0 3 29 2 *", "--time-zone=Berlin"],
+        &["1h", "--time-zone=UTC"],
+    ] {
+        assert_eq!(call(mistake).0, 64, "{mistake:?}");
+    }
+    let leap_days = ["0 3 29 2 *", "--time-zone=Europe/Berlin"];
+    assert_eq!(call(&leap_days), (0, "ran\n".to_owned()));
+    assert_eq!(call(&leap_days), (0, String::new()));
+    assert!(
+        show(&server, "job")["mark"]
+            .as_str()
+            .unwrap()
+            .ends_with("-02-29T02:00:00Z")
+    );
+
+    server
+        .query::<()>(cmd("SET").arg("lockkeeper_mark:{job}").arg(9_000_000_000_000_u64))
+        .await;
+    let (code, printed) = call(&leap_days);
+    assert!(code == 1 && printed.contains("unlock --mark"), "{code}: {printed}");
+    assert_ran(&run(&server, &["unlock", "--mark", "job"]));
+    assert_eq!(call(&leap_days), (0, "ran\n".to_owned()));
+}
+
+#[test(wire)]
 async fn a_forced_unlock_keeps_the_mark_of_a_holder_that_has_just_finished() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());

@@ -11,6 +11,7 @@
 
 mod clock;
 mod inspect;
+mod link;
 mod timeline;
 
 #[cfg(test)]
@@ -37,6 +38,7 @@ use crate::engine::{
     StepError, StepFuture, Subscription, Target, Topic, TypedStep,
 };
 
+pub(crate) use self::link::EmbeddedLink;
 pub(crate) use self::timeline::ScheduledWork;
 
 /// The engine that stores the objects in this process. Several keepers may share one, as processes share a server.
@@ -56,6 +58,8 @@ pub(crate) struct EmbeddedEngine {
 
 struct EmbeddedState {
     keyspace: Keyspace,
+    /// The subscriptions that messages can reach: the engine's own, and those of each link that is not cut.
+    subscribers: Arc<Vec<Arc<SignalTable>>>,
     /// The time at which the latest step or scheduled work has run. A step that was due earlier runs at this time
     /// instead, so that the modelled server's clock never goes back.
     reached: Moment,
@@ -82,24 +86,19 @@ impl EmbeddedEngine {
 
     /// Creates an empty engine whose server time starts at `epoch`, in microseconds since 1970.
     fn on_since(clock: Arc<dyn Clock>, epoch: u64) -> Self {
-        let origin = Moment::of(&*clock);
+        let (origin, signals) = (Moment::of(&*clock), signal_table());
         Self {
             clock,
             origin,
             epoch: AtomicU64::new(epoch),
             state: Mutex::new(EmbeddedState {
                 keyspace: Keyspace::default(),
+                subscribers: Arc::new(vec![Arc::clone(&signals)]),
                 reached: origin,
                 has_timed_turns: true,
             }),
             timeline: Timeline::new(),
-            signals: Arc::new(SignalTable::new(|change| {
-                // A channel is *live* when its waiters can rely on signals. Here it is live from its first subscriber
-                // on, because there is no connection that could be slow or broken.
-                if let SignalChange::First(channel) = change {
-                    channel.set_live(true);
-                }
-            })),
+            signals,
             steps: AtomicU64::new(0),
         }
     }
@@ -171,13 +170,16 @@ impl EmbeddedEngine {
             server_time: self.server_time(at),
         };
         let has_timed_turns = state.has_timed_turns;
-        let mut store = Store::new(&mut state.keyspace, now, &self.signals, has_timed_turns);
+        let subscribers = Arc::clone(&state.subscribers);
+        let mut store = Store::new(&mut state.keyspace, now, &subscribers, has_timed_turns);
         let reply = dispatch(step, &mut store);
         // The step's messages are delivered after the state is unlocked, because a subscriber may run a step at once.
         let outbox = store.outbox;
         drop(state);
         for (channel, message) in outbox {
-            message.deliver(&self.signals, &channel);
+            for table in subscribers.iter() {
+                message.clone().deliver(table, &channel);
+            }
         }
         Ok(Answer::new(reply?, at, now.server_time))
     }
@@ -197,6 +199,15 @@ impl EmbeddedEngine {
         let elapsed = u64::try_from(at.since(self.origin).as_micros()).unwrap_or(u64::MAX);
         self.epoch.load(Ordering::Relaxed).saturating_add(elapsed)
     }
+}
+
+/// Creates a table whose channels are live at once, because no server has to confirm a subscription.
+fn signal_table() -> Arc<SignalTable> {
+    Arc::new(SignalTable::new(|change| {
+        if let SignalChange::First(channel) = change {
+            channel.set_live(true);
+        }
+    }))
 }
 
 /// Performs a step on the store, with the Rust model of its object.

@@ -25,7 +25,7 @@ pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
     // counter from which Redisson's fenced lock takes its tokens.
     let token = grant.map(GrantRecord::last).max(stored.peer_token).map(Token::new);
     let age = grant.and_then(|grant| stored.server_time.checked_sub(grant.since));
-    // If the name belongs to a scheduled job, its mark says which period has last run successfully.
+    // If the name belongs to a scheduled job, its mark says which time has last run successfully.
     let mark = stored.mark.unwrap_or(NO_MARK);
     let mut found = match &stored.content {
         KeyContent::Nothing => waited_for(stored),

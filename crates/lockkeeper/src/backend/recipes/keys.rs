@@ -157,7 +157,7 @@ impl Target {
         self.name.prefixed("lockkeeper_number")
     }
 
-    /// The mark of a job: the start of the latest period whose run has succeeded, in Unix milliseconds.
+    /// The mark of a job: the latest scheduled time whose run has succeeded, in Unix milliseconds.
     pub(in crate::backend) fn mark_key(&self) -> String {
         self.name.prefixed("lockkeeper_mark")
     }

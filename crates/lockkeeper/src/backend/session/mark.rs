@@ -1,6 +1,6 @@
 //! Reads, raises and clears the mark of a scheduled job, on a store with sessions.
 //!
-//! The mark is the start of the latest period whose run has succeeded, as a Unix time in milliseconds. It is stored as
+//! The mark is the latest scheduled time whose run has succeeded, as a Unix time in milliseconds. It is stored as
 //! an entry, although it is no holder or waiter. That entry belongs to no session, and expires by the servers' clock.
 //! It is in no queue either, so its `position` field is used for the mark's value.
 //!

@@ -160,7 +160,7 @@ pub(crate) trait Session: NameAccess {
     /// A read after this call therefore shows for certain whether such a commit was applied.
     fn settle(&self) -> SessionFuture<'_, ()>;
 
-    /// Stores the mark of a scheduled job: `start` is the start of the period whose run has succeeded.
+    /// Stores the mark of a scheduled job: `start` is the scheduled time whose run has succeeded.
     ///
     /// The mark is an entry with [`Role::Mark`], whose `position` field holds `start`. Unlike other entries, it
     /// outlives the session, and lasts at least `ttl`.

@@ -26,8 +26,7 @@ use crate::service::{Core, OnDrop};
 ///
 /// Pass a clone to [`KeeperBuilder::clock`](crate::KeeperBuilder::clock) and create an embedded keeper. Its leases,
 /// renewals and wait timeouts then follow this clock, as do those of its [peers](crate::Keeper::embedded_peer), the
-/// other keepers on the same engine. For [jobs](crate::Job), the clock's zero is the Unix epoch, so the first period of
-/// every job begins at zero.
+/// other keepers on the same engine. For [jobs](crate::Job), the clock's zero is the Unix epoch.
 ///
 /// Tokio's clock runs normally, so the test can also use a database pool or a socket. See the guide's chapter on
 /// [testing](crate::guide::testing).

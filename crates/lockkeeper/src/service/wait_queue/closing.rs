@@ -1,6 +1,6 @@
 //! Empties the wait queues when a keeper closes, and waits for the clean-up after waiters that have left.
 //!
-//! [`ClosingQueue`] fails the waiters of a closing keeper, releases its holds, and reports how that went.
+//! [`ClosingQueue`] fails the waiters of a closing keeper, winds its holds down, and reports how that went.
 //!
 //! A wait queue is *withdrawing* when its last waiter has left, but the clean-up on the server is not finished. The
 //! server may still list that waiter in its own queue, or may have granted it the lock. [`WithdrawalFlush`] keeps the
@@ -63,7 +63,9 @@ impl WithdrawalFlush {
 impl WaitQueue {
     /// Waits until the clean-up is done for waiters that have left, and for guards that were dropped.
     pub(crate) async fn withdrawn(&self) {
-        while is_withdrawing(&lock(&self.state)) {
+        let is_cleaning_up =
+            |state: &QueueState| is_withdrawing(state) || state.unreleased_holds().any(|hold| hold.users.are_awaited());
+        while is_cleaning_up(&lock(&self.state)) {
             self.core.executor.sleep(IDLE_POLL_INTERVAL).await;
         }
         self.core.wait_for_releases(&self.target).await;
@@ -74,12 +76,12 @@ impl WaitQueue {
 #[derive(Clone)]
 pub(crate) struct ClosingQueue {
     queue: Arc<WaitQueue>,
-    /// Whether a release has been in flight at any time since the keeper began to close. `outcome` needs it.
+    /// Whether there was a hold, or a release in flight, at any time since the keeper began to close.
     has_released: bool,
 }
 
 impl ClosingQueue {
-    /// Fails all waiters of a keeper, and starts to release all its holds.
+    /// Fails all waiters of a keeper, and starts to wind all its holds down.
     pub(crate) fn close_all(core: &Core) -> Vec<Self> {
         let queues = core.queues.all();
         // Fail the waiters first, so that no lock is handed off to one of them.
@@ -91,17 +93,21 @@ impl ClosingQueue {
                 has_released: false,
             })
             .collect();
-        // Start the releases. `release_holds` returns false for a queue with no request in flight, which needs no
-        // further attention and is dropped.
         closing.retain_mut(Self::release_holds);
         closing
+    }
+
+    /// The longest margin among the holds of a keeper.
+    pub(crate) fn longest_margin(core: &Core) -> Duration {
+        let of_queue = |queue: &Arc<WaitQueue>| lock(&queue.state).unreleased_holds().map(|hold| hold.margin()).max();
+        core.queues.all().iter().filter_map(of_queue).max().unwrap_or_default()
     }
 
     pub(crate) fn name(&self) -> &str {
         self.queue.target.name.as_str()
     }
 
-    /// Waits until no request is in flight. If an attempt is granted meanwhile, releases that hold too.
+    /// Waits until the queue is idle. If an attempt is granted meanwhile, releases that hold too.
     pub(crate) async fn release_until_idle(&mut self) {
         while self.release_holds() {
             self.queue.core.executor.sleep(IDLE_POLL_INTERVAL).await;
@@ -112,7 +118,7 @@ impl ClosingQueue {
     pub(crate) fn outcome(&self) -> ReleaseOutcome {
         let state = lock(&self.queue.state);
         match state.last_release {
-            _ if state.is_attempting() || state.is_releasing() => ReleaseOutcome::Unconfirmed,
+            _ if !is_idle(&state) => ReleaseOutcome::Unconfirmed,
             Some(ReleaseOutcome::Unconfirmed) => ReleaseOutcome::Unconfirmed,
             // Nothing was released while closing. `last_release` is then from an earlier, ordinary unlock, and its
             // success must not be reported as a result of closing.
@@ -121,20 +127,24 @@ impl ClosingQueue {
         }
     }
 
-    /// Marks the holds as lost and releases them in the background. Returns whether any request is in flight.
+    /// Winds the holds down. Returns whether the queue still needs attention.
     fn release_holds(&mut self) -> bool {
         let queue = &self.queue;
-        let now = queue.core.clock_now();
-        // `take_holds` already counts the release of each hold as in flight, although the loop below has yet to start
-        // it. So `is_releasing` is true if there are any holds.
-        let (holds, is_attempting, is_releasing) =
-            queue.update(|state| (state.take_holds(now), state.is_attempting(), state.is_releasing()));
+        let now = queue.core.now();
+        let state = lock(&queue.state);
+        let holds = Vec::from_iter(state.unreleased_holds().cloned());
+        let was_idle = is_idle(&state);
+        self.has_released |= state.is_releasing() || !holds.is_empty();
+        drop(state);
         for hold in &holds {
-            hold.lose(LossReason::KeeperClosed);
-            queue.core.renewal.remove(hold);
-            queue.release_in_background(hold);
+            hold.interrupt(LossReason::KeeperClosed, now);
+            queue.wind_down(hold, None);
         }
-        self.has_released |= is_releasing;
-        is_attempting || is_releasing
+        !was_idle
     }
+}
+
+/// Whether the queue has neither a hold nor a request in flight.
+fn is_idle(state: &QueueState) -> bool {
+    state.unreleased_holds().next().is_none() && !state.is_attempting() && !state.is_releasing()
 }

@@ -24,9 +24,7 @@ impl GuardInner {
     pub(crate) async fn downgrade(self: Arc<Self>, to: &Arc<WaitQueue>) -> Result<Arc<Self>, Error> {
         let guard = Arc::try_unwrap(self).map_err(|guard| guard.shared_error())?;
         let lost = |reason| guard.lost_error(reason);
-        if !guard.hold.is_of_this_process() {
-            return Err(lost(LossReason::Forked));
-        }
+        guard.check()?;
         let mut conversion = Conversion::new(&guard, to);
         // Stop renewing the write hold first, without releasing it. Otherwise a renewal that ran after the downgrade
         // would find the write hold gone, and report it as lost.

@@ -24,11 +24,11 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 
-use super::WaitQueue;
 use super::poll_order::PollPosition;
 use super::revocation::Revocation;
 use super::state::{DispatcherPause, DispatcherStep, QueueState};
 use super::waiter::LocalWaiter;
+use super::{HoldEnding, WaitQueue};
 use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
 use crate::base::task::join_all;
@@ -414,14 +414,8 @@ impl WaitQueue {
             // The grant had expired when it arrived.
             return self.revoke_in_order(&attempt);
         };
-        // `hand_off` gives a guard to the head. If no waiter can take one, release the lock again. If the hold has
-        // meanwhile been lost, revoke its owner id instead.
-        if !self.hand_off(&hold, now) {
-            let will_release = true;
-            match self.end_hold(&hold, will_release, now) {
-                Ok(()) => self.release_in_background(&hold),
-                Err(_) => self.revoke(&attempt),
-            }
+        if !self.hand_off(&hold, now) && self.end_hold(&hold, HoldEnding::Release, now).is_ok() {
+            self.release_in_background(&hold);
         }
     }
 

@@ -4,12 +4,14 @@
 //!   reply.
 //! - Dropping the guard does the same, but leaves the release to a background task (`revocation.rs`).
 //! - `forget` ends the guard without a release.
+//!
+//! A hold that is already lost winds down instead (`wind_down.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::WaitQueue;
+use super::{HoldEnding, WaitQueue};
 use crate::base::clock::Moment;
 use crate::base::lease::Terms;
 use crate::base::timeouts::{NO_REPLY_AFTER, RetryDeadline};
@@ -36,6 +38,7 @@ pub(crate) struct GuardInner {
 
 impl GuardInner {
     pub(super) fn new(queue: &Arc<WaitQueue>, hold: &Arc<Hold>, token: Token, started: Moment) -> Arc<Self> {
+        hold.users.add_guard(token);
         Arc::new(Self {
             queue: Arc::clone(queue),
             hold: Arc::clone(hold),
@@ -128,31 +131,35 @@ impl GuardInner {
             return Err(LossReason::Forked);
         }
         let now = self.report_end();
+        // A closing keeper tells its holders one after another. The guard of a set is dropped when its first lock is
+        // lost, and its other locks must wind down too.
+        if queue.core.check_open().is_err() {
+            hold.interrupt(LossReason::KeeperClosed, now);
+        }
         if queue.target.hands_off_locally() && hold.state(now) == HoldState::Held && queue.hand_off(hold, now) {
             queue.core.meters.count(Counted::LocalHandoff);
             return Ok(Some(Unlocked::HandedOff));
         }
-        // `end_hold` fails if the hold was already lost. The server may still have the lock, because the deadline comes
-        // before the lease expires. A revocation in the background then frees it.
-        let will_release = true;
-        let ended = queue.end_hold(hold, will_release, now);
-        ended.map(|()| None).inspect_err(|_| queue.revoke_hold(hold))
+        queue.end_hold(hold, HoldEnding::Release, now).map(|()| None)
     }
 
     /// Ends the guard and its renewal without a release, or returns why the hold was already lost.
     pub(crate) fn forget(&self) -> Result<(), LossReason> {
         self.mark_ended();
-        let will_release = false;
-        self.queue.end_hold(&self.hold, will_release, self.report_end())
+        self.queue.end_hold(&self.hold, HoldEnding::Abandon, self.report_end())
     }
 
     /// Makes dropping the guard a no-op. Returns true the first time.
     pub(super) fn mark_ended(&self) -> bool {
-        !self.ended.swap(true, Ordering::AcqRel)
+        let is_first = !self.ended.swap(true, Ordering::AcqRel);
+        if is_first {
+            self.hold.users.remove();
+        }
+        is_first
     }
 
     /// Reports the guard's lifetime in the metrics and the log. Returns the current time.
-    fn report_end(&self) -> Moment {
+    pub(super) fn report_end(&self) -> Moment {
         let now = self.core().now();
         let name = &self.queue.target.name;
         let held = now.since(self.started);
@@ -201,30 +208,37 @@ impl WaitQueue {
             Some(_slot) => self.release_directly(hold, timeout).await.map_err(Some),
             None => Err(None),
         };
-        let released = match sent {
-            Ok(released) => released,
-            Err(error) => {
-                // Start the revocation, and get a receiver for the first reply to its releases.
-                let first_reply = self.release_for_caller(hold, error.as_ref());
-                // The revocation has registered a release of its own, so later acquires keep waiting without this one.
-                drop(in_flight);
-                // `Some`: the deadline has not passed. `Ok`: the revocation has sent a report. The inner `Some`: that
-                // report contains a reply of the server.
-                let Some(Ok(Some(released))) = core.timeout_at(deadline, first_reply).await else {
-                    let detail = match error {
-                        Some(error) => error.into_error("releasing", &self.target).to_string(),
-                        None => format!("the release of \"{}\" was not confirmed in time", self.target.name),
-                    };
-                    return Err(Error::OutcomeUnknown { detail });
-                };
-                released
-            }
+        let error = match sent {
+            Ok(released) => return self.unlock_result(Some(released)),
+            Err(error) => error,
         };
-        match released {
-            Released::Freed { .. } => Ok(Unlocked::Freed),
+        let first_reply = self.release_for_caller(hold, error.as_ref());
+        // The revocation has registered a release of its own, so later acquires keep waiting without this one.
+        drop(in_flight);
+        let reply = core
+            .timeout_at(deadline, first_reply)
+            .await
+            .and_then(Result::ok)
+            .flatten();
+        match (reply, error) {
+            (None, Some(error)) => Err(Error::outcome_unknown(
+                error.into_error("releasing", &self.target).to_string(),
+            )),
+            _ => self.unlock_result(reply),
+        }
+    }
+
+    /// What the caller learns from the reply to its release, if one has arrived.
+    pub(super) fn unlock_result(&self, reply: Option<Released>) -> Result<Unlocked, Error> {
+        let name = &self.target.name;
+        match reply {
+            Some(Released::Freed { .. }) => Ok(Unlocked::Freed),
             // The hold is gone, perhaps through an earlier release whose reply was lost.
-            Released::Unclear => Ok(Unlocked::Ended),
-            Released::NotThere => Err(Error::lost(&self.target.name, LossReason::GoneOnServer)),
+            Some(Released::Unclear) => Ok(Unlocked::Ended),
+            Some(Released::NotThere) => Err(Error::lost(name, LossReason::GoneOnServer)),
+            None => Err(Error::outcome_unknown(format!(
+                "the release of \"{name}\" was not confirmed in time"
+            ))),
         }
     }
 

@@ -37,6 +37,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 mod waiter;
+mod wind_down;
 
 use std::future::poll_fn;
 use std::sync::atomic::Ordering;
@@ -57,7 +58,7 @@ pub(crate) use self::state::ReleaseOutcome;
 use self::state::{Admission, QueueState};
 use self::waiter::LocalWaiter;
 use super::attempt::{Grant, Request, WaitTimeout};
-use super::hold::{Hold, HoldState};
+use super::hold::Hold;
 use super::holder_lookup::lookup_time;
 use super::retry::FailureStreak;
 use super::{Core, OnDrop, lock};
@@ -80,6 +81,15 @@ pub(crate) struct WaitQueue {
     poll_order: PollOrder,
     /// Delays the exit of the process while the server may still have an entry or a grant for a waiter that has left.
     withdrawal: WithdrawalFlush,
+}
+
+/// What follows the end of a hold in this process.
+#[derive(Clone, Copy)]
+enum HoldEnding {
+    /// The caller sends the release, and passes its reply to [`WaitQueue::released`].
+    Release,
+    /// Nothing: the permits stay taken, or a conversion replaces the hold.
+    Abandon,
 }
 
 impl WaitQueue {
@@ -292,6 +302,11 @@ impl WaitQueue {
             .with_unset(is_unset)
     }
 
+    /// Whether the server has granted the object, or has found it busy, after `since`.
+    pub(crate) fn was_busy(&self, since: Moment) -> bool {
+        lock(&self.state).was_busy(since)
+    }
+
     /// The current holds, and the number of callers that are waiting for the object.
     pub(crate) fn users(&self) -> (Vec<Arc<Hold>>, usize) {
         lock(&self.state).users()
@@ -352,24 +367,16 @@ impl WaitQueue {
         false
     }
 
-    /// Ends a hold in this process and stops its renewal. Fails with the reason if the hold was already lost.
-    ///
-    /// `will_release` says that the caller intends to release the hold on the server. If it is set and this function
-    /// succeeds, the caller must send the release, and pass the reply to `released`. Until then the dispatcher of a
-    /// mutex sends no acquire, because one that overtook the release would find the lock busy.
-    fn end_hold(self: &Arc<Self>, hold: &Arc<Hold>, will_release: bool, now: Moment) -> Result<(), LossReason> {
-        let before = hold.state(now);
-        let will_release = will_release && !matches!(before, HoldState::Lost(_));
-        let was_installed = self.update(|state| state.end_hold(hold, will_release, now));
-        hold.mark_released();
+    /// Ends a hold in this process and stops its renewal. If the hold was already lost, it winds down instead, and the
+    /// error is the reason.
+    fn end_hold(self: &Arc<Self>, hold: &Arc<Hold>, ending: HoldEnding, now: Moment) -> Result<(), LossReason> {
+        hold.mark_released(now).inspect_err(|_| self.wind_down(hold, None))?;
+        self.update(|state| match ending {
+            HoldEnding::Release => state.release_hold(hold, now),
+            HoldEnding::Abandon => state.abandon_hold(hold, now),
+        });
         self.core.renewal.remove(hold);
-        match before {
-            HoldState::Lost(reason) => Err(reason),
-            _ if was_installed => Ok(()),
-            // The queue had already removed the hold. Either a newer grant has replaced it, or the keeper has closed.
-            _ if self.core.check_open().is_ok() => Err(LossReason::GoneOnServer),
-            _ => Err(LossReason::KeeperClosed),
-        }
+        Ok(())
     }
 
     /// Counts a release as in flight. The dispatcher of a mutex sends no acquire until [`released`](Self::released)

@@ -30,6 +30,9 @@ use crate::service::hold::Hold;
 use crate::service::meters::Counted;
 use crate::service::traffic::RequestClass;
 
+/// Receives the first reply to a release, or `None` if the revocation gives up.
+pub(super) type FirstReply = oneshot::Sender<Option<Released>>;
+
 impl WaitQueue {
     /// Continues the release of an `unlock` call in the background, and returns a receiver for the first reply.
     ///
@@ -56,6 +59,13 @@ impl WaitQueue {
     /// Releases a hold that has ended locally, without waiting for the reply.
     pub(super) fn release_in_background(self: &Arc<Self>, hold: &Hold) {
         Revocation::of_hold(self, hold).in_order().start();
+    }
+
+    /// Like [`release_in_background`](Self::release_in_background), and sends the first reply to `caller`.
+    pub(super) fn release_and_report(self: &Arc<Self>, hold: &Hold, caller: Option<FirstReply>) {
+        let mut revocation = Revocation::of_hold(self, hold).in_order();
+        revocation.caller = caller;
+        revocation.start();
     }
 
     /// Takes over an unlock that was cancelled after it had sent its release.
@@ -114,7 +124,7 @@ pub(super) struct Revocation {
     /// Whether the revocation is in order, and has yet to report its first reply to the queue.
     queue_waits: bool,
     /// The `unlock` call that is waiting for the first reply.
-    caller: Option<oneshot::Sender<Option<Released>>>,
+    caller: Option<FirstReply>,
     /// Delays the exit of the process until the first reply.
     unflushed: Option<Unflushed>,
 }

@@ -121,7 +121,7 @@ impl ModelServer {
     pub(super) fn with_store<T>(&self, work: impl FnOnce(&mut Store<'_>) -> T) -> T {
         let now = self.now();
         let mut state = self.state();
-        let mut store = Store::new(&mut state.keyspace, now, &self.0.counted, true);
+        let mut store = Store::new(&mut state.keyspace, now, std::slice::from_ref(&self.0.counted), true);
         let output = work(&mut store);
         let mut deliveries = Vec::new();
         for (channel, message) in store.outbox {

@@ -2,6 +2,8 @@
 
 mod random;
 mod recording;
+mod repeating;
+mod schedules;
 mod waiting;
 
 use std::time::Duration;

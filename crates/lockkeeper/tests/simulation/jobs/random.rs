@@ -59,8 +59,8 @@ impl History {
     fn skip(&mut self, period: u32) {
         let own = self.unskipped.iter().position(|other| *other == period);
         self.unskipped.remove(own.unwrap());
-        let may_be_marked = self.is_at_most_once && self.unskipped.iter().any(|other| *other >= period);
-        let is_justified = self.succeeded.last() >= Some(&period) || may_be_marked;
+        let may_be_marked = self.is_at_most_once && self.unskipped.contains(&period);
+        let is_justified = self.succeeded.contains(&period) || may_be_marked;
         assert!(is_justified, "period {period} was skipped without a run");
         self.skipped = self.skipped.max(Some(period));
     }
@@ -102,6 +102,10 @@ async fn call(replica: &Replica, history: &RefCell<History>, period: u32) {
         Ok(Ok(Some(()))) => {
             let mut history = history.borrow_mut();
             history.recorded = history.recorded.max(Some(period));
+        }
+        Ok(Err(Some(Error::Superseded { due, mark, .. }))) => {
+            let is_called = |other: &u32| hour(0) + PERIOD * *other == mark;
+            assert!(mark > due && history.borrow().unskipped.iter().any(is_called));
         }
         Ok(Err(error)) => assert!(is_faulty, "period {period} failed without a fault: {error:?}"),
         Err(_) => assert!(is_cancelled, "a call of period {period} hangs"),

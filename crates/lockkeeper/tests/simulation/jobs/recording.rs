@@ -1,4 +1,4 @@
-//! Tests a job's mark, which records the latest period whose run has succeeded. The write of the mark is slow or fails,
+//! Tests a job's mark, which records the latest time whose run has succeeded. The write of the mark is slow or fails,
 //! or the mark expires.
 
 use lockkeeper::simulation::{CallKind, Flavour, Network, SessionModel};
@@ -38,11 +38,12 @@ async fn a_success_is_recorded_before_the_release_even_if_the_caller_leaves(stor
 async fn a_cancelled_close_still_releases_the_other_locks(store: Store) {
     let fleet = Fleet::on(store, 1);
     let (running, other) = (fleet.replica(), fleet.replica());
-    let _guard = running.keeper.mutex("other").lock().await.unwrap();
+    let guard = running.keeper.mutex("other").lock().await.unwrap();
     let lost_writes = running.link.on(mark_writes()).inject(Fault::Lose);
     let _run = working(&running.job, secs(1));
     lost_writes.fired().await;
     tokio::time::timeout(ms(10), running.keeper.close()).await.unwrap_err();
+    sleep(guard.handle().margin()).await;
     drop(other.keeper.mutex("other").max_wait(secs(1)).lock().await.unwrap());
 }
 
@@ -90,6 +91,36 @@ async fn a_success_that_cannot_be_recorded_says_that_it_may_run_again(store: Sto
         assert!(took <= longest, "{fault:?}: {took:?}");
         assert_eq!(runs(&fleet.replica().job).await, Ok(true));
     }
+}
+
+#[test(paused, model = STORES)]
+async fn a_run_that_is_recorded_while_its_keeper_closes_has_succeeded(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let replica = fleet.replica();
+    let slow_write = replica.link.on(mark_writes()).inject(Fault::DelayRequest(ms(300)));
+    let run = working(&replica.job, secs(1));
+    slow_write.fired().await;
+    assert_eq!(replica.keeper.close().await.freed, ["job"]);
+    assert_eq!(run.await.unwrap(), Ok(true));
+}
+
+/// `carry` calls its closure at once, and that may already be the work.
+#[test(paused, model = STORES)]
+async fn work_does_not_start_if_the_lock_was_lost_while_the_mark_was_read(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let replica = fleet.replica();
+    let deciding_reads = Matcher::requests().when(|call| {
+        call.detail.contains("holds_lock: true") || (call.kind == CallKind::Read && call.detail.contains("durable"))
+    });
+    replica.link.on(deciding_reads).inject(Fault::DelayReply(ms(1_500)));
+    let job = replica.job.max_hold(secs(1));
+    let mut has_started = false;
+    let call = job.carry(|_| {
+        has_started = true;
+        succeeding(async {})
+    });
+    assert_lost!(call.await, lockkeeper::LossReason::MaxHoldReached);
+    assert!(!has_started);
 }
 
 /// The first replica has read the old mark. Its write arrives only after another replica has started.
@@ -140,9 +171,9 @@ async fn a_mark_expires_after_three_periods_and_not_before_ten_minutes(store: St
     for (period, ttl) in [(secs(1), secs(600)), (secs(900), secs(2_700))] {
         let fleet = Fleet::on(store, 1);
         let job = fleet.replica().keeper.job("job").once_per(period).due(hour(0));
-        assert_eq!(runs(&job.clone().due(hour(100_000))).await, Ok(true));
+        assert_eq!(runs(&job.clone().due(hour(1_000_000))).await, Ok(true));
         sleep(ttl - ms(100)).await;
-        assert_eq!(runs(&job).await, Ok(false));
+        assert!(matches!(runs(&job).await, Err(Error::MarkInFuture { .. })));
         sleep(ms(200)).await;
         assert_eq!(runs(&job).await, Ok(true));
         assert_eq!(runs(&job).await, Ok(false));

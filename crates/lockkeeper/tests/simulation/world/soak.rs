@@ -31,13 +31,17 @@ const TRACE_TAIL: usize = 60;
 
 /// Runs a scenario. After a violation, it runs it again to print the end of its trace.
 pub(crate) fn survive(seed: u64, scenario: impl Fn() -> Scenario) -> Outcome {
-    let outcome = run(seed, false, &scenario);
+    let (folder, thread) = (std::env::var_os("LOCKKEEPER_SAVE_TRACES"), std::thread::current());
+    let outcome = run(seed, folder.is_some(), &scenario);
+    if let Some(folder) = folder {
+        let file = format!("{}-{seed}", thread.name().unwrap_or_default().replace("::", "-"));
+        std::fs::write(std::path::Path::new(&folder).join(file), outcome.trace.join("\n")).unwrap();
+    }
     let Some((violation, detail)) = &outcome.finding else {
         return outcome;
     };
     let trace = run(seed, true, &scenario).trace;
     let shown = setting("LOCKKEEPER_TRACE").map_or(TRACE_TAIL, |lines| lines.try_into().unwrap());
-    let thread = std::thread::current();
     panic!(
         "{}\n\n{:?}\n\n{violation:?} {detail}\n\nReplay this run with:\n\
          LOCKKEEPER_SEED={seed} LOCKKEEPER_HOLDS=1 LOCKKEEPER_LANES=all \

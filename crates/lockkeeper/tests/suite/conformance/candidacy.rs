@@ -84,6 +84,34 @@ async fn closing_the_keeper_ends_its_candidacies(stage: Stage) {
 }
 
 #[test(on = STAGES.in_virtual_time())]
+async fn a_loop_that_ignores_the_end_does_not_spin(stage: Stage) {
+    let keeper = stage.keeper().await;
+    let mut candidacy = standing(&keeper).await;
+    keeper.close().await;
+    assert_eq!(candidacy.next_error().await, Error::Closed);
+    assert_eq!(candidacy.changed().await, Err(Error::Closed));
+    assert!(timeout(LEASE, candidacy.next_error()).await.is_err());
+    assert!(timeout(LEASE, candidacy.changed()).await.is_err());
+    assert_eq!(candidacy.clone().changed().await, Err(Error::Closed));
+}
+
+#[test(on = STAGES.core())]
+async fn a_leader_whose_work_returns_has_resigned(stage: Stage) {
+    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    for result in [Ok(()), Err(None::<Error>)] {
+        let leading = first.election("jobs").lead(async |hold| {
+            assert_eq!(
+                second.election("jobs").leader().await?.unwrap().term,
+                Some(hold.token())
+            );
+            result.clone()
+        });
+        assert_eq!(soon("the term", leading).await, result);
+        assert_eq!(second.election("jobs").leader().await, Ok(None));
+    }
+}
+
+#[test(on = STAGES.in_virtual_time())]
 async fn a_deposed_leader_campaigns_again(stage: Stage) {
     let (keeper, operator) = (stage.keeper().await, stage.keeper().await);
     let mut leader = standing(&keeper).await;

@@ -1,4 +1,4 @@
-//! A job succeeds once in each period, however its runs end.
+//! A job succeeds once for each scheduled time, however its runs end.
 
 use std::future::pending;
 use std::time::{Duration, UNIX_EPOCH};
@@ -84,12 +84,15 @@ async fn a_job_runs_once_in_each_period(stage: Stage) {
         (&one, hour(1), false),
         (&other, hour(2) - ms(1), false),
         (&other, hour(2) + HOUR / 2, true),
-        // The mark never falls.
-        (&one, hour(0), false),
         (&one, hour(2), false),
     ] {
         assert_eq!(runs(&job.clone().due(due)).await, Ok(is_first), "{due:?}");
     }
+    let late = runs(&one).await;
+    assert!(
+        matches!(late, Err(Error::Superseded { due, mark, .. }) if (due, mark) == (hour(0), hour(2))),
+        "{late:?}"
+    );
     let found = keeper.inspect("job").await.unwrap();
     assert_eq!((found.kind, found.mark), (Some(ObjectKind::Job), Some(hour(2))));
     assert!(!found.is_held() && !found.is_foreign());
@@ -239,11 +242,33 @@ async fn the_extreme_periods_and_times_work_and_others_are_invalid(stage: Stage)
             matches!(
                 result,
                 Err(Error::Invalid {
-                    what: InvalidInput::Period,
+                    what: InvalidInput::Schedule,
                     ..
                 })
             ),
             "{result:?}"
         );
     }
+}
+
+#[test(on = STAGES.core())]
+async fn clearing_the_mark_ends_no_hold(stage: Stage) {
+    let (keeper, one, _) = two_replicas(&stage).await;
+    assert_eq!(runs(&one).await, Ok(true));
+    let run = Run::start(&one.due(hour(1))).await;
+    assert_eq!(keeper.clear_mark("job").await, Ok(true));
+    assert_eq!(keeper.clear_mark("job").await, Ok(false));
+    assert_eq!(run.end(End::Succeeds).await, Some(Ok(Some(()))));
+}
+
+/// This schedule matches once in 28 years, which gives its mark the longest TTL that a store must accept.
+#[test(on = STAGES.core())]
+async fn the_rarest_cron_schedule_keeps_its_mark(stage: Stage) {
+    let job = stage
+        .keeper()
+        .await
+        .job("job")
+        .cron("0 0 * 2 MON#5", "UTC")
+        .layout(stage.layout());
+    assert_eq!((runs(&job).await, runs(&job).await), (Ok(true), Ok(false)));
 }

@@ -47,10 +47,12 @@ async fn closes_within_its_timeout(keeper: Keeper, other: Keeper, count: usize, 
 async fn closing_keeps_its_timeout_on_the_embedded_engine() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
-    let (_guards, began) = (hold(&keeper, 10_000).await, tokio::time::Instant::now());
-    let report = keeper.close_within(Duration::from_secs(1)).await;
+    let (guards, began) = (hold(&keeper, 10_000).await, tokio::time::Instant::now());
+    let margin = guards[0].handle().margin();
+    let report = keeper.close_within(margin + Duration::from_secs(1)).await;
     assert_eq!((report.freed.len(), report.unconfirmed.len()), (10_000, 0));
-    assert_eq!(began.elapsed(), Duration::ZERO);
+    // The margins run side by side, and `close` checks every 5 ms whether it is done.
+    assert!((margin..=margin + Duration::from_millis(5)).contains(&began.elapsed()));
     assert_eq!(other.scan("order:*").unwrap().next().await, Ok(None));
 }
 

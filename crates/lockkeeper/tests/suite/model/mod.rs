@@ -8,6 +8,7 @@ mod ignored_results;
 mod leases;
 mod manual_clock;
 mod observing;
+mod outages;
 mod polling;
 mod virtual_time;
 mod wakers;

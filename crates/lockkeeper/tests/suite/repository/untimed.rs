@@ -13,7 +13,7 @@ use super::items::{Item, is_word, items, resolve, sources};
 /// The folders of the programs that use the test kit's runner.
 pub(super) const PROGRAMS: [&str; 7] = [
     "crates/lockkeeper/src",
-    "crates/lockkeeper/tests",
+    "crates/lockkeeper/tests/suite",
     "crates/lockkeeper-cli/tests",
     "dev/testkit/tests",
     "examples/flash-sale/tests",

@@ -66,7 +66,12 @@ impl EmbeddedEngine {
     /// Runs `work` on the keys, and delivers the messages that it has published.
     pub(crate) fn with_store<T>(&self, work: impl FnOnce(&mut Store<'_>) -> T) -> T {
         let (output, outbox) = self.with_state(|state, now| {
-            let mut store = Store::new(&mut state.keyspace, now, &self.signals, state.has_timed_turns);
+            let mut store = Store::new(
+                &mut state.keyspace,
+                now,
+                std::slice::from_ref(&self.signals),
+                state.has_timed_turns,
+            );
             (work(&mut store), store.outbox)
         });
         for (channel, message) in outbox {

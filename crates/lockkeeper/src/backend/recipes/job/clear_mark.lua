@@ -1,6 +1,6 @@
 -- job/clear_mark: deletes the mark of a job, so that its next call runs it.
 --
--- KEYS[1]  the mark: the start of the latest recorded period, in Unix milliseconds
+-- KEYS[1]  the mark: the scheduled time of the latest recorded run, in Unix milliseconds
 --
 -- Reply    {0, server time}        deleted
 --          {1, server time}        there was no mark

@@ -1,6 +1,6 @@
 //! The embedded steps that read, raise and clear the mark of a job. They do the same as the Lua scripts in this folder.
 //!
-//! The *mark* is the start of the latest period whose run has succeeded, as a Unix time in milliseconds.
+//! The *mark* is the latest scheduled time whose run has succeeded, as a Unix time in milliseconds.
 
 use super::JobSteps;
 use crate::backend::recipes::steps::Steps;

@@ -1,6 +1,6 @@
-//! The mark of a scheduled job, which stores the latest period whose run has succeeded.
+//! The mark of a scheduled job, which stores the latest scheduled time whose run has succeeded.
 //!
-//! The mark is a string with the start of that period, as a Unix time in milliseconds. A write never lowers it. The
+//! The mark is a string with that time, in Unix milliseconds. A write never lowers it. The
 //! steps here read, raise and clear the mark, and `service/job.rs` decides from it whether the job must run.
 //!
 //! The job's lock is an ordinary [`mutex`](super::mutex) of the same name, which these steps do not touch.

@@ -1,6 +1,6 @@
 -- job/raise_mark: raises the mark of a job. A higher mark stays as it is.
 --
--- KEYS[1]  the mark: the start of the latest recorded period, in Unix milliseconds
+-- KEYS[1]  the mark: the scheduled time of the latest recorded run, in Unix milliseconds
 --
 -- ARGV[1]  use-by: the server time in microseconds after which this request has no effect
 -- ARGV[2]  the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid

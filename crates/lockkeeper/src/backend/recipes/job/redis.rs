@@ -1,6 +1,6 @@
 //! Builds the script calls that read, raise and clear the mark of a job. A forced release is the step that clears it.
 //!
-//! The *mark* is the start of the latest period whose run has succeeded, as a Unix time in milliseconds.
+//! The *mark* is the latest scheduled time whose run has succeeded, as a Unix time in milliseconds.
 
 use super::JobSteps;
 use crate::backend::recipes::calls::{Calls, Window};

@@ -1,4 +1,4 @@
--- The function that all scripts of a job share. KEYS[1] is the job's mark: the start of its latest recorded period.
+-- The function that all scripts of a job share. KEYS[1] is the job's mark: the time of its latest recorded run.
 
 -- Returns the mark, or ${NO_MARK} if there is none. If the key has other data, returns nil and the error reply.
 local function read_mark()

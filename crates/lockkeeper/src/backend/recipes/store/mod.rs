@@ -10,6 +10,7 @@ pub(crate) mod keyspace;
 pub(crate) mod token;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use self::keyspace::{KeyEntry, Keyspace};
 pub(crate) use self::keyspace::{Now, Value};
@@ -22,7 +23,7 @@ pub(crate) struct Store<'a> {
     keyspace: &'a mut Keyspace,
     pub(crate) now: Now,
     /// The current subscriptions, from which `publish` counts its receivers.
-    signals: &'a SignalTable,
+    signals: &'a [Arc<SignalTable>],
     /// The messages that the step has published, each with its channel.
     ///
     /// The engine delivers them only after it has unlocked the keyspace, because a subscriber may perform a step at
@@ -37,7 +38,12 @@ pub(crate) struct Store<'a> {
 }
 
 impl<'a> Store<'a> {
-    pub(crate) fn new(keyspace: &'a mut Keyspace, now: Now, signals: &'a SignalTable, has_timed_turns: bool) -> Self {
+    pub(crate) fn new(
+        keyspace: &'a mut Keyspace,
+        now: Now,
+        signals: &'a [Arc<SignalTable>],
+        has_timed_turns: bool,
+    ) -> Self {
         Self {
             keyspace,
             now,
@@ -191,7 +197,7 @@ impl<'a> Store<'a> {
     }
 
     pub(crate) fn subscribers(&self, channel: &str) -> u64 {
-        self.signals.listeners(channel)
+        self.signals.iter().map(|table| table.listeners(channel)).sum()
     }
 }
 

@@ -254,7 +254,7 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
         return ParsedKey::Unrelated;
     }
     let (role, position, owner) = own.unwrap_or_else(|| (foreign_role(rest, &text), None, last));
-    // A job's mark is in no queue, so its `position` is free to carry the mark itself: the start of a period.
+    // A job's mark is in no queue, so its `position` is free to carry the mark itself: a scheduled time.
     let position = if role == Role::Mark {
         text.parse().ok()
     } else {

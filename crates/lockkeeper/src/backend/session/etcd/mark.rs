@@ -15,8 +15,7 @@ use crate::engine::StepError;
 use crate::error::Effect;
 
 impl EtcdClient {
-    /// Stores the mark `start` for at least `ttl`, unless the name already has a higher mark. `start` is the start of
-    /// the period whose run has succeeded.
+    /// Stores the mark `start` for at least `ttl`, unless the name already has a higher mark.
     pub(super) async fn add_mark(&self, name: &Name, start: i64, ttl: Duration) -> Result<(), StepError> {
         let lease = self.send_retryable(grant(ttl)).await?.id;
         let (key, value) = (mark_key(&self.root.prefix(name)), mark_value(start));
@@ -27,7 +26,7 @@ impl EtcdClient {
         let written = self.write(request).await;
         if written.as_ref().is_err_and(|error| error.effect == Effect::None) {
             // The new lease is unused. Revoke it, or each retry would leave a lease behind for the whole `ttl`, which
-            // is up to three periods of the job.
+            // is up to three gaps of the job's schedule.
             drop(revoke(self, lease).await);
         }
         written.map(drop)

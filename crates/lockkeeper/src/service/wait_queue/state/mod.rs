@@ -48,6 +48,8 @@ pub(super) struct QueueState {
     waiters: VecDeque<Arc<LocalWaiter>>,
     /// The holds of this process. A mutex has at most one, the *shared hold*.
     holds: Vec<Arc<Hold>>,
+    /// Former shared holds that are lost, but not yet released. A closing keeper gives their work time to stop too.
+    lost_holds: Vec<Arc<Hold>>,
     /// The number of guards that the shared hold has had. Each has used one of its reserved fencing tokens.
     tokens_used: u32,
     /// The start of the hand-off budget of the shared hold.
@@ -120,6 +122,7 @@ impl QueueState {
             target,
             waiters: VecDeque::new(),
             holds: Vec::new(),
+            lost_holds: Vec::new(),
             tokens_used: 0,
             budget_since: Moment::from_nanos(0),
             not_picked_up: VecDeque::new(),
@@ -291,8 +294,11 @@ impl QueueState {
 
     /// Forgets a lost shared hold, so that the next caller acquires under a new owner id.
     fn forget_lost(&mut self, now: Moment) {
-        if self.shared_hold().is_some_and(|hold| hold.is_lost(now)) {
-            self.holds.clear();
+        if self
+            .shared_hold()
+            .is_some_and(|hold| hold.is_lost(now) && !hold.is_released())
+        {
+            self.lost_holds.append(&mut self.holds);
             self.not_picked_up.clear();
         }
     }
@@ -302,6 +308,7 @@ impl QueueState {
         let mut replaced = None;
         if self.target.spec.has_one_hold() {
             replaced = self.holds.pop();
+            self.lost_holds.extend(replaced.clone());
             self.tokens_used = 0;
             // When the hand-off budget starts depends on the lease:
             //
@@ -376,32 +383,32 @@ impl QueueState {
         self.holds.iter().position(|other| Arc::ptr_eq(other, hold))
     }
 
-    /// Removes a hold. With `will_release`, its release counts as in flight from now on.
-    ///
-    /// Returns false if the hold was already removed, because it was lost, replaced or released by a closing keeper.
-    pub(super) fn end_hold(&mut self, hold: &Arc<Hold>, will_release: bool, now: Moment) -> bool {
+    /// Removes a hold whose release the caller sends next. That release counts as in flight from now on.
+    pub(super) fn release_hold(&mut self, hold: &Arc<Hold>, now: Moment) {
+        self.remove_hold(hold, now);
+        self.begin_release(now);
+    }
+
+    /// Removes a hold without a release for which the waiters must wait.
+    pub(super) fn abandon_hold(&mut self, hold: &Arc<Hold>, now: Moment) {
+        self.remove_hold(hold, now);
+        self.wake_dispatcher();
+    }
+
+    fn remove_hold(&mut self, hold: &Arc<Hold>, now: Moment) {
         let Some(index) = self.position_of(hold) else {
-            return false;
+            return self.lost_holds.retain(|other| !Arc::ptr_eq(other, hold));
         };
         self.holds.swap_remove(index);
         self.last_busy = now;
         if self.target.spec.has_one_hold() {
             self.not_picked_up.clear();
         }
-        if will_release {
-            self.begin_release(now);
-        } else {
-            self.wake_dispatcher();
-        }
-        true
     }
 
-    /// Removes all holds. The caller must release each of them.
-    pub(super) fn take_holds(&mut self, now: Moment) -> Vec<Arc<Hold>> {
-        let holds = std::mem::take(&mut self.holds);
-        self.not_picked_up.clear();
-        holds.iter().for_each(|_| self.begin_release(now));
-        holds
+    /// The holds whose release has not begun, whether they are valid or lost.
+    pub(super) fn unreleased_holds(&self) -> impl Iterator<Item = &Arc<Hold>> {
+        self.holds.iter().chain(&self.lost_holds)
     }
 
     // Releases.

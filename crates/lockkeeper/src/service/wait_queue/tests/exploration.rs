@@ -275,10 +275,18 @@ impl Model {
             waiter.take();
             return self.add_guard(hold, token);
         }
-        let was_installed = self.bench.state.end_hold(hold, hold.is_live(), now);
-        self.check(was_installed || !hold.is_live(), "a live hold is released");
-        self.releases += u32::from(hold.is_live());
-        hold.mark_released();
+        let is_known = self
+            .bench
+            .state
+            .unreleased_holds()
+            .any(|other| Arc::ptr_eq(other, hold));
+        self.check(is_known, "the queue knows a hold until its release");
+        if hold.mark_released(now).is_ok() {
+            self.bench.state.release_hold(hold, now);
+            self.releases += 1;
+        } else {
+            self.bench.state.abandon_hold(hold, now);
+        }
     }
 
     fn add_guard(&mut self, hold: &Arc<Hold>, token: Token) {

@@ -18,7 +18,7 @@ use crate::engine::{
     Busy, COUNTING_SEMAPHORE, Cause, FENCED_MUTEX, MUTEX, ObjectSpec, Released, SEMAPHORE, StepError, Target, Topic,
     WRITER,
 };
-use crate::error::Error;
+use crate::error::{Error, LossReason};
 use crate::object::options::Options;
 use crate::service::attempt::{Attempt, Request};
 use crate::service::executor::Executor;
@@ -154,10 +154,9 @@ fn a_try_does_not_overtake_waiters() {
     let mut bench = Bench::new(&FENCED_MUTEX);
     assert!(matches!(bench.arrive(&waiting()), Admission::Direct { .. }));
     bench.state.end_direct(true);
-    bench.grant(&waiting());
+    let hold = bench.grant(&waiting());
     let waiter = bench.queued(&waiting());
-    let holds = bench.state.take_holds(bench.now());
-    assert_eq!(holds.len(), 1);
+    bench.state.release_hold(&hold, bench.now());
     bench.state.released(
         Some(Released::Freed { receivers: 0 }),
         &bench.settings.clone(),
@@ -255,9 +254,9 @@ fn an_outage_counts_from_the_arrival_of_each_waiter() {
 fn a_waiter_behind_an_unanswered_release_learns_the_name_and_the_server() {
     let mut bench = Bench::new(&MUTEX);
     bench.settings.servers = "host:6379".into();
-    bench.grant(&waiting());
+    let hold = bench.grant(&waiting());
     bench.queued(&waiting());
-    bench.state.take_holds(bench.now());
+    bench.state.release_hold(&hold, bench.now());
     bench.now += 60_000;
     assert!(bench.is_pausing());
     let (_, error) = &bench.state.commands.fail[0];
@@ -304,7 +303,7 @@ fn a_guard_that_is_not_picked_up_is_taken_back() {
     bench.now += 1_000;
     assert!(matches!(bench.next(), DispatcherStep::TakeBack(late) if Arc::ptr_eq(&late, &waiter)));
     // The queue is empty, so the keeper can close.
-    bench.state.take_holds(bench.now());
+    bench.state.release_hold(&hold, bench.now());
     assert!(matches!(bench.next(), DispatcherStep::Stop(None)));
 }
 
@@ -312,8 +311,9 @@ fn a_guard_that_is_not_picked_up_is_taken_back() {
 fn a_hold_is_released_once() {
     let mut bench = Bench::new(&COUNTING_SEMAPHORE);
     let hold = bench.grant(&waiting());
-    assert_eq!(bench.state.take_holds(bench.now()).len(), 1);
-    assert!(!bench.state.end_hold(&hold, true, bench.now()));
+    hold.interrupt(LossReason::KeeperClosed, bench.now());
+    assert_eq!(hold.mark_released(bench.now()), Err(LossReason::KeeperClosed));
+    assert!(hold.users.begin_wait() && !hold.users.begin_wait());
 }
 
 #[test]

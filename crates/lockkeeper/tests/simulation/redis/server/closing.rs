@@ -69,12 +69,12 @@ async fn a_waiter_that_is_closed_is_not_reported_as_freed() {
 async fn a_release_that_the_server_refused_is_not_reported_as_freed() {
     let bed = Bed::new(Layout::Redisson);
     let client = bed.client();
-    let _guard = client.mutex("seat").lock().await.unwrap();
+    let guard = client.mutex("seat").lock().await.unwrap();
     client.link.on(releases("seat")).refuse(Refusal::Permission);
     let (report, took) = timed(client.close()).await;
     assert!(bed.server().exists("seat"));
     assert_eq!((report.freed, report.unconfirmed), (vec![], vec!["seat".to_owned()]));
-    assert_eq!(took, CLOSE_POLL);
+    assert_eq!(took, guard.handle().margin() + CLOSE_POLL);
 }
 
 /// An unsent request needs no clean-up, so a program's exit does not wait for a dead server.

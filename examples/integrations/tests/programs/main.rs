@@ -1,7 +1,9 @@
-//! Runs the example that needs a database. `.ci/examples` runs the others.
+//! Runs the examples that need a database or several processes. `.ci/examples` runs the others.
 
 #[macro_use]
 extern crate lockkeeper_testkit;
+
+mod service;
 
 use std::process::Command;
 

@@ -1,0 +1,60 @@
+//! A cron expression in a time zone. `croner` finds its matches, and `jiff` knows the zones.
+
+use std::fmt;
+use std::ops::Range;
+use std::time::Duration;
+
+use croner::Cron;
+use croner::parser::{CronParser, FixedTimeRule, Year};
+use jiff::tz::{TimeZone, TimeZoneDatabase};
+use jiff::{Timestamp, ZonedDateTime};
+
+pub(crate) struct CronSchedule {
+    cron: Cron,
+    zone: TimeZone,
+}
+
+impl CronSchedule {
+    /// The error says what is wrong, and what to write instead.
+    pub(super) fn parse(expression: &str, time_zone: &str) -> Result<Self, String> {
+        let parser = CronParser::builder()
+            // A schedule with a year would end.
+            .year(Year::Disallowed)
+            // As in Vixie cron, `30 2,14 * * *` runs twice a day even when the clocks change.
+            .fixed_time_rule(FixedTimeRule::NoWildcard)
+            .build();
+        let cron = parser.parse(expression).map_err(|error| {
+            format!("{expression:?} is not a cron expression ({error}); write minute, hour, day, month and weekday, as in \"0 3 * * *\"")
+        })?;
+        // The system's rules come first, because they are updated without a new build, and its cron follows them.
+        let zone = TimeZone::get(time_zone).or_else(|_| TimeZoneDatabase::bundled().get(time_zone));
+        let zone = zone.ok().filter(|zone| !zone.is_unknown()).ok_or_else(|| {
+            format!("the time zone {time_zone:?} is unknown; use an IANA name, such as \"Europe/Berlin\" or \"UTC\"")
+        })?;
+        let schedule = Self { cron, zone };
+        match schedule.gap_at(Duration::ZERO) {
+            Some(_) => Ok(schedule),
+            None => Err(format!("{expression:?} never matches; check its day and month")),
+        }
+    }
+
+    /// The latest match that is not after a Unix time, and the next one.
+    pub(super) fn gap_at(&self, time: Duration) -> Option<Range<Duration>> {
+        let second = Timestamp::from_second(time.as_secs().try_into().ok()?).ok()?;
+        let time = second.to_zoned_datetime(self.zone.clone());
+        let latest = self.cron.iter_from(time.clone(), croner::Direction::Backward).next()?;
+        let next = self.cron.iter_after(time).next()?;
+        Some(unix_time(&latest)..unix_time(&next))
+    }
+}
+
+/// A manual clock starts in 1970, so its latest match can lie before that. Such a match counts as the epoch.
+fn unix_time(time: &ZonedDateTime) -> Duration {
+    Duration::from_secs(time.timestamp().as_second().try_into().unwrap_or(0))
+}
+
+impl fmt::Debug for CronSchedule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "\"{}\" in {}", self.cron, self.zone.iana_name().unwrap_or_default())
+    }
+}

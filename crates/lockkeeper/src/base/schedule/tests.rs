@@ -1,0 +1,62 @@
+//! Which scheduled time a call belongs to, above all when the clocks change.
+
+use super::*;
+
+fn utc(text: &str) -> SystemTime {
+    humantime::parse_rfc3339_weak(text).unwrap()
+}
+
+#[test]
+fn a_call_belongs_to_the_latest_time_unless_it_is_slightly_early() {
+    for (expression, now, due) in [
+        ("0 3 * * *", "2027-01-10 09:00:00", "2027-01-10 02:00:00"),
+        ("0 3 * * *", "2027-01-11 01:59:58.9", "2027-01-10 02:00:00"),
+        ("0 3 * * *", "2027-01-11 01:59:59", "2027-01-11 02:00:00"),
+        ("* * * * * *", "2027-01-11 00:00:00.89", "2027-01-11 00:00:00"),
+        ("* * * * * *", "2027-01-11 00:00:00.9", "2027-01-11 00:00:01"),
+        ("@monthly", "2027-02-28 12:00:00", "2027-01-31 23:00:00"),
+        // In Berlin, 02:30 is skipped on the first of these days, and happens twice on the second.
+        ("30 2,14 * * *", "2027-03-28 05:00:00", "2027-03-28 01:00:00"),
+        ("30 2,14 * * *", "2027-10-31 05:00:00", "2027-10-31 00:30:00"),
+        ("30 * * * *", "2027-10-31 01:45:00", "2027-10-31 01:30:00"),
+        ("0 3 * * *", "1970-01-01 00:00:00", "1970-01-01 00:00:00"),
+    ] {
+        let schedule = Schedule::cron(expression, "Europe/Berlin").unwrap();
+        assert_eq!(
+            schedule.gap_of_call(utc(now)).unwrap().start,
+            utc(due),
+            "{expression} at {now}"
+        );
+    }
+}
+
+/// The search backwards must find the same times as the search forwards, or a late call would run a second time.
+#[test]
+fn the_gaps_fit_together_when_the_clocks_change() {
+    for (zone, day_before) in [
+        ("Europe/Berlin", "2027-03-27"),
+        ("Europe/Berlin", "2027-10-30"),
+        ("America/Santiago", "2025-04-05"),
+        ("America/Santiago", "2025-09-06"),
+        ("Australia/Lord_Howe", "2025-04-05"),
+        ("Australia/Lord_Howe", "2025-10-04"),
+    ] {
+        for expression in [
+            "30 2 * * *",
+            "0 0 * * *",
+            "0,15,45 0-3,23 * * *",
+            "*/20 * * * *",
+            "0 */2 * * *",
+        ] {
+            let schedule = Schedule::cron(expression, zone).unwrap();
+            let first = utc(&format!("{day_before} 12:00:00"));
+            let mut gap = schedule.gap_at(first).unwrap();
+            for time in (0..24 * 12).map(|step| first + Duration::from_secs(300 * step)) {
+                let found = schedule.gap_at(time).unwrap();
+                let fits = found.contains(&time) && (found == gap || found.start == gap.end);
+                assert!(fits, "{expression} in {zone} at {time:?}: {found:?} after {gap:?}");
+                gap = found;
+            }
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Tests `Job::repeat`: which scheduled times get a run, through deployments, outages and changes of the clock.
+
+use std::sync::{Arc, Mutex};
+
+use lockkeeper::Lease;
+
+use super::*;
+use crate::fixture::{WallClock, Warnings, soon, utc};
+
+const EVERY_FIVE_MINUTES: &str = "*/5 * * * *";
+
+type Loop = JoinHandle<anyhow::Result<()>>;
+
+/// The replicas of a service, which share a wall clock.
+struct Service {
+    fleet: Fleet,
+    clock: WallClock,
+    /// The scheduled time of each run that has started, as hours and minutes in UTC.
+    starts: Arc<Mutex<Vec<String>>>,
+}
+
+impl Service {
+    fn on(store: Store) -> Self {
+        Self {
+            fleet: Fleet::on(store, 1),
+            clock: WallClock::at("2027-01-10 09:04:00"),
+            starts: Arc::default(),
+        }
+    }
+
+    fn replica(&self, expression: &str) -> Replica {
+        let (link, keeper) = self.fleet.process(Keeper::builder().clock(self.clock.clone()));
+        let job = keeper.job("job").cron(expression, "Europe/Berlin");
+        Replica { link, job, keeper }
+    }
+
+    fn repeat(&self, job: Job, length: Duration, result: Result<(), &'static str>) -> Loop {
+        let starts = Arc::clone(&self.starts);
+        spawn(job.repeat(async move |run| {
+            let due = humantime::format_rfc3339(run.due()).to_string();
+            starts.lock().unwrap().push(due[11..16].to_owned());
+            sleep(length).await;
+            result.map_err(anyhow::Error::msg)
+        }))
+    }
+
+    /// Starts a replica whose work succeeds after a minute.
+    fn deploy(&self, expression: &str) -> (Replica, Loop) {
+        let replica = self.replica(expression);
+        let repeating = self.repeat(replica.job.clone(), secs(60), Ok(()));
+        (replica, repeating)
+    }
+
+    /// Waits, and returns the runs that have started since the last call.
+    async fn starts_within(&self, seconds: u64) -> String {
+        sleep(secs(seconds)).await;
+        std::mem::take(&mut *self.starts.lock().unwrap()).join(" ")
+    }
+}
+
+async fn stop((replica, repeating): (Replica, Loop)) {
+    assert!(!replica.keeper.close().await.timed_out);
+    soon("the end of the loop", repeating).await.unwrap().unwrap();
+}
+
+#[test(paused, model = STORES)]
+async fn each_time_runs_once_and_none_at_deployment(store: Store) {
+    let (service, warnings) = (Service::on(store), Warnings::collect());
+    let replicas = [(); 3].map(|()| service.deploy(EVERY_FIVE_MINUTES));
+    assert_eq!(service.starts_within(59).await, "");
+    assert_eq!(service.starts_within(541).await, "09:05 09:10");
+    join_all(replicas.map(stop)).await;
+    let _changed_schedule = service.deploy("*/4 * * * *");
+    assert_eq!(service.starts_within(121).await, "09:16");
+    assert_eq!(warnings.count(""), 0);
+}
+
+#[test(paused, model = STORES)]
+async fn a_new_replica_finishes_what_the_old_ones_have_left(store: Store) {
+    let service = Service::on(store);
+    let first = service.deploy(EVERY_FIVE_MINUTES);
+    assert_eq!(service.starts_within(70).await, "09:05");
+    // There is no mark yet, but the lock is held.
+    let second = service.deploy(EVERY_FIVE_MINUTES);
+    assert_eq!(service.starts_within(1).await, "");
+    stop(first).await;
+    assert_eq!(service.starts_within(300).await, "09:05 09:10");
+    // Now the lock is free, and only the older mark shows that a run is missing.
+    stop(second).await;
+    let third = service.deploy(EVERY_FIVE_MINUTES);
+    assert_eq!(service.starts_within(70).await, "09:10");
+    stop(third).await;
+    let _fourth = service.deploy(EVERY_FIVE_MINUTES);
+    assert_eq!(service.starts_within(70).await, "");
+}
+
+#[test(paused, model = STORES)]
+async fn a_time_is_tried_through_outages_until_the_next_arrives(store: Store) {
+    let (service, warnings) = (Service::on(store), Warnings::collect());
+    let (replica, _loop) = service.deploy(EVERY_FIVE_MINUTES);
+    replica.link.partition_for(secs(100));
+    assert_eq!(service.starts_within(115).await, "09:05");
+    assert_eq!(warnings.count("; retrying"), 1);
+    replica.link.partition_for(secs(60));
+    assert_eq!(service.starts_within(200).await, "09:05");
+    replica.link.partition_for(secs(400));
+    assert_eq!(service.starts_within(500).await, "09:15");
+}
+
+#[test(paused, model = STORES)]
+async fn a_long_run_is_not_cancelled_and_then_only_the_latest_time_counts(store: Store) {
+    let service = Service::on(store);
+    let replicas = [(); 2].map(|()| service.replica(EVERY_FIVE_MINUTES));
+    let _loops = replicas
+        .each_ref()
+        .map(|replica| service.repeat(replica.job.clone(), secs(700), Ok(())));
+    assert_eq!(service.starts_within(759).await, "09:05");
+    assert_eq!(service.starts_within(5).await, "09:15");
+    let mark = replicas[0].keeper.inspect("job").await.unwrap().mark;
+    assert_eq!(mark, Some(utc("2027-01-10 09:05:00")));
+}
+
+#[test(paused, model = STORES)]
+async fn each_replica_tries_failing_or_overlong_work_once(store: Store) {
+    let (service, warnings) = (Service::on(store), Warnings::collect());
+    let job = || service.replica(EVERY_FIVE_MINUTES).job;
+    service.repeat(job(), secs(1), Err("the disk is full"));
+    service.repeat(job().max_hold(secs(5)), secs(60), Ok(()));
+    service.repeat(job().lease(Lease::fixed(secs(5))), secs(60), Ok(()));
+    assert_eq!(service.starts_within(359).await, "09:05 09:05 09:05");
+    assert_eq!(
+        (warnings.count("does not retry"), warnings.count("the disk is full")),
+        (3, 1)
+    );
+    assert_eq!(service.starts_within(60).await, "09:10 09:10 09:10");
+}
+
+#[test(paused, model = STORES)]
+async fn a_missing_permission_ends_only_a_loop_that_was_never_served(store: Store) {
+    let service = Service::on(store);
+    let _served = service.deploy(EVERY_FIVE_MINUTES);
+    assert_eq!(service.starts_within(300).await, "09:05");
+    let refusing = service
+        .fleet
+        .network
+        .on(Matcher::requests())
+        .refuse(Refusal::Permission);
+    let newcomer = soon("the error", service.deploy(EVERY_FIVE_MINUTES).1).await.unwrap();
+    assert!(matches!(newcomer.unwrap_err().downcast(), Ok(Error::Refused { .. })));
+    assert_eq!(service.starts_within(120).await, "");
+    assert!(refusing.times_fired() <= 4 * 60, "{}", refusing.times_fired());
+    refusing.remove();
+    assert_eq!(service.starts_within(5).await, "09:10");
+}
+
+#[test(paused, model = STORES)]
+async fn the_loop_follows_a_clock_that_steps_a_year_ahead_and_back(store: Store) {
+    let (service, warnings) = (Service::on(store), Warnings::collect());
+    let (replica, _loop) = service.deploy("0 3,4 * * *");
+    assert_eq!(service.starts_within(1).await, "");
+    service.clock.step_to(utc("2028-01-10 09:00:00"));
+    assert_eq!(service.starts_within(60).await, "03:00");
+    service.clock.step_to(utc("2027-01-11 01:58:00"));
+    assert_eq!(service.starts_within(200).await, "");
+    assert_eq!(warnings.count("is in the future"), 1);
+    replica.keeper.clear_mark("job").await.unwrap();
+    assert_eq!(service.starts_within(2).await, "02:00");
+}
+
+#[test(paused, model = STORES)]
+async fn a_nightly_job_runs_once_when_the_clocks_change(store: Store) {
+    for (night, due) in [("2027-03-28 00:25:00", "01:00"), ("2027-10-31 00:25:00", "00:30")] {
+        let service = Service::on(store);
+        service.clock.step_to(utc(night));
+        let replicas = [(); 2].map(|()| service.deploy("30 2 * * *"));
+        assert_eq!(service.starts_within(70 * 60).await, due);
+        join_all(replicas.map(stop)).await;
+    }
+}

@@ -1,0 +1,114 @@
+//! Single calls of a job with a cron schedule, as cron or an operator makes them.
+
+use lockkeeper::InvalidInput;
+
+use super::*;
+use crate::fixture::{WallClock, utc};
+
+fn nightly(fleet: &Fleet, clock: &WallClock, expression: &str) -> (Keeper, Job) {
+    let keeper = fleet.process(Keeper::builder().clock(clock.clone())).1;
+    let job = keeper.job("job").cron(expression, "Europe/Berlin");
+    (keeper, job)
+}
+
+/// Three o'clock in Berlin on 92 days, which include the start of daylight saving time.
+fn nights() -> impl Iterator<Item = std::time::SystemTime> {
+    (0..92).map(|day| {
+        let night = utc("2027-03-01 02:00:00") + secs(86_400 * day);
+        if night < utc("2027-03-28 00:00:00") {
+            night
+        } else {
+            night - secs(3_600)
+        }
+    })
+}
+
+#[test(paused, model = STORES)]
+async fn a_run_that_is_repeated_in_the_morning_does_not_take_the_next_night(store: Store) {
+    let (fleet, clock) = (Fleet::on(store, 1), WallClock::at("2027-03-01 00:00:00"));
+    let (_, job) = nightly(&fleet, &clock, "0 3 * * *");
+    for night in nights() {
+        clock.step_to(night);
+        assert_eq!(job.run(async |_| Err::<(), Option<Error>>(None)).await, Err(None));
+        clock.step_to(night + secs(7 * 3_600));
+        assert_eq!(runs(&job).await, Ok(true));
+    }
+}
+
+#[test(paused, model = STORES)]
+async fn calls_with_a_random_delay_cause_one_run_each_night(store: Store) {
+    let (fleet, clock) = (Fleet::on(store, 1), WallClock::at("2027-03-01 00:00:00"));
+    let job = nightly(&fleet, &clock, "30 3 * * *").1.at_most_once();
+    for night in nights() {
+        for is_first in [true, false, false] {
+            clock.step_to(night + secs(fastrand::u64(1_800..5_400)));
+            assert_eq!(runs(&job).await, Ok(is_first));
+        }
+    }
+}
+
+#[test(paused, model = STORES)]
+async fn a_mark_from_a_wrong_clock_is_an_error_until_it_is_cleared(store: Store) {
+    let (fleet, clock) = (Fleet::on(store, 1), WallClock::at("2028-01-10 09:00:00"));
+    let (keeper, job) = nightly(&fleet, &clock, "0 3 * * *");
+    assert_eq!(runs(&job).await, Ok(true));
+    clock.step_to(utc("2027-01-10 09:00:00"));
+    let error = runs(&job).await.unwrap_err();
+    assert!(matches!(error, Error::MarkInFuture { .. }), "{error:?}");
+    for part in ["2027-01-10T02:00:00Z", "2028-01-10T02:00:00Z", "clear_mark"] {
+        assert!(error.to_string().contains(part), "{error}");
+    }
+    assert_eq!(keeper.clear_mark("job").await, Ok(true));
+    assert_eq!(runs(&job).await, Ok(true));
+    let late = runs(&job.due(utc("2027-01-09 09:00:00"))).await.unwrap_err();
+    assert!(
+        matches!(late, Error::Superseded { .. }) && !late.to_string().contains("clear"),
+        "{late}"
+    );
+}
+
+#[test(paused, model = STORES)]
+async fn the_mark_and_the_wait_follow_uneven_gaps(store: Store) {
+    let (fleet, clock) = (Fleet::on(store, 1), WallClock::at("2027-01-10 09:01:00"));
+    let (keeper, job) = nightly(&fleet, &clock, "0,2,3,15 * * * *");
+    let job = job.due(clock.wall_time());
+    let guard = keeper.mutex("job").lock().await.unwrap();
+    let (result, took) = crate::fixture::timed(runs(&job)).await;
+    assert!(result.unwrap_err().is_busy() && took.as_secs() == 120, "{took:?}");
+    drop(guard);
+    for (pause, has_no_mark) in [(0, true), (15 * 60 - 1, false), (2, true)] {
+        sleep(secs(pause)).await;
+        assert_eq!(runs(&job).await, Ok(has_no_mark));
+    }
+}
+
+#[test(paused)]
+async fn a_bad_schedule_fails_before_any_request() {
+    let fleet = Fleet::on(None, 1);
+    let keeper = fleet.replica().keeper;
+    for (expression, zone) in [
+        ("", "UTC"),
+        ("0 25 * * *", "UTC"),
+        ("0 0 30 2 *", "UTC"),
+        ("0 0 3 * * * 2030", "UTC"),
+        ("@reboot", "UTC"),
+        ("0 3 * * *", ""),
+        ("0 3 * * *", "Berlin"),
+        ("0 3 * * *", "Etc/Unknown"),
+    ] {
+        let job = keeper.job("job").cron(expression, zone);
+        let error = runs(&job).await.unwrap_err();
+        assert!(
+            matches!(
+                error,
+                Error::Invalid {
+                    what: InvalidInput::Schedule,
+                    ..
+                }
+            ),
+            "{error:?}"
+        );
+        assert_eq!(job.repeat(async |_| Ok(())).await, Err(error));
+    }
+    assert_eq!(fleet.network.count(&Matcher::requests()), 0);
+}

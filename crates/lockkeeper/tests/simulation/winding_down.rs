@@ -1,0 +1,125 @@
+//! A hold that ends without an unlock stays on the server until its work has stopped, or its margin has passed.
+
+use std::future::pending;
+use std::time::Duration;
+
+use lockkeeper::{Error, HoldHandle, HoldState, Keeper, Lease, LossReason, Unlocked};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::fixture::fleet::{Fleet, STORES, Store};
+use crate::fixture::{locking, ms, secs, spawn, timed};
+
+const MARGIN: Duration = secs(2);
+
+/// Starts work in a task of its own, which needs `time_to_stop` once its hold is lost.
+pub(crate) fn stop_slowly(hold: impl Into<HoldHandle<()>>, time_to_stop: Duration) {
+    let hold = hold.into();
+    spawn(async move {
+        hold.lost().await;
+        sleep(time_to_stop).await;
+        drop(hold);
+    });
+}
+
+#[track_caller]
+pub(crate) fn assert_just_after(took: Duration, expected: Duration) {
+    assert!(took >= expected, "two holders: {took:?} instead of {expected:?}");
+    assert!(took < expected + ms(100), "{took:?} instead of {expected:?}");
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Closing {
+    Awaited,
+    Cancelled,
+    TimedOut,
+}
+
+#[test(paused, model = STORES)]
+async fn closing_releases_each_lock_when_its_work_has_stopped(store: Store) {
+    for closing in [Closing::Awaited, Closing::Cancelled, Closing::TimedOut] {
+        let fleet = Fleet::on(store, 1);
+        let [keeper, standby] = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
+        let mut waiters = Vec::new();
+        for (name, time_to_stop) in [("a", secs(60)), ("b", ms(500)), ("c", secs(60)), ("d", ms(0))] {
+            let guard = keeper.mutex(name).margin(MARGIN).lock().await.unwrap();
+            spawn(guard.run(async move |hold| {
+                stop_slowly(hold, time_to_stop);
+                pending::<Result<(), Error>>().await
+            }));
+            waiters.push((locking(&standby.mutex(name)), time_to_stop.min(MARGIN)));
+        }
+        sleep(secs(1)).await;
+        let began = Instant::now();
+        match closing {
+            Closing::Awaited => {
+                assert_eq!(keeper.close().await.freed, ["a", "b", "c", "d"]);
+                assert_just_after(began.elapsed(), MARGIN);
+            }
+            Closing::Cancelled => assert!(timeout(ms(100), keeper.close()).await.is_err()),
+            Closing::TimedOut => assert_eq!(keeper.close_within(ms(100)).await.unconfirmed, ["a", "b", "c"]),
+        }
+        drop(keeper);
+        for (waiter, expected) in waiters {
+            assert_just_after(waiter.await.unwrap().unwrap().1 - began, expected);
+        }
+    }
+}
+
+#[test(paused, model = STORES)]
+async fn closing_waits_for_a_guard_with_a_long_margin(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let keeper = fleet.process(Keeper::builder()).1;
+    let mutex = keeper.mutex("a").lease(Lease::renewed(secs(40))).margin(secs(12));
+    let guard = mutex.lock().await.unwrap();
+    let margin = guard.handle().margin();
+    let (report, took) = timed(keeper.close()).await;
+    assert_eq!((report.freed.len(), report.timed_out), (1, false));
+    assert_just_after(took, margin);
+}
+
+/// The local waiter makes the queue move on from the lost hold, whose session the keeper is about to end.
+#[test(paused, model = STORES)]
+async fn closing_leaves_a_lost_hold_the_rest_of_its_margin(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let [keeper, standby] = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
+    let guard = keeper.mutex("a").margin(MARGIN).max_hold(secs(5)).lock().await.unwrap();
+    let (_local, remote) = (locking(&keeper.mutex("a")), locking(&standby.mutex("a")));
+    guard.lost().await;
+    let lost = Instant::now();
+    sleep(ms(500)).await;
+    keeper.close().await;
+    assert_just_after(remote.await.unwrap().unwrap().1 - lost, MARGIN);
+}
+
+#[test(paused, model = STORES)]
+async fn a_downgrade_does_not_cut_the_wait_short(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let [keeper, standby] = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
+    let guard = keeper.rwlock("a").write().await.unwrap();
+    stop_slowly(guard.handle(), ms(500));
+    keeper.close_within(Duration::ZERO).await;
+    assert_lost!(guard.downgrade().await, LossReason::KeeperClosed);
+    assert_just_after(timed(standby.rwlock("a").write()).await.1, ms(500));
+}
+
+#[test(paused, model = STORES)]
+async fn the_view_of_a_released_guard_says_so(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let keeper = fleet.process(Keeper::builder()).1;
+    let (mut views, mut ends) = (Vec::new(), Vec::new());
+    for caller in [(); 3].map(|()| locking(&keeper.mutex("a"))) {
+        let guard = caller.await.unwrap().unwrap().0;
+        views.push(guard.handle());
+        if views.len() < 3 {
+            ends.push(guard.unlock().await.unwrap());
+        } else {
+            keeper.close().await;
+        }
+    }
+    assert_eq!(ends, [Unlocked::Freed, Unlocked::HandedOff]);
+    let reasons = [LossReason::Released, LossReason::Released, LossReason::KeeperClosed];
+    assert_eq!(
+        Vec::from_iter(views.iter().map(HoldHandle::state)),
+        reasons.map(HoldState::Lost)
+    );
+}
