@@ -13,7 +13,7 @@ const MARK: &str = "lockkeeper_mark:{job}";
 async fn the_mark_is_a_time_that_lasts_three_periods() {
     let bed = Bed::new(Layout::Redisson);
     assert_eq!(runs(&hourly(&bed.direct().await, "job")).await, Ok(true));
-    assert_eq!(bed.ask::<String>(cmd("GET").arg(MARK)).await, "1800000000000");
+    assert_eq!(bed.ask::<String>(cmd("GET").arg(MARK)).await, "1620000000000");
     let seconds: u64 = bed.ask(cmd("TTL").arg(MARK)).await;
     assert!((10_000..=10_800).contains(&seconds), "{seconds}");
 }
