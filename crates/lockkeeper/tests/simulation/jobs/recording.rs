@@ -134,6 +134,22 @@ async fn a_late_write_does_not_lower_the_mark(store: Store) {
     assert_eq!(replica.keeper.inspect("job").await.unwrap().mark, Some(hour(1)));
 }
 
+/// Here the late write is still answered, so its replica goes on to remove the older marks.
+#[test(paused, model = STORES)]
+async fn the_clean_up_after_a_late_write_keeps_a_higher_mark(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let (slow, next) = (fleet.replica(), fleet.replica());
+    let late = slow.link.on(mark_writes()).nth(1).hold_requests();
+    let slow_run = working(&slow.job, Duration::ZERO);
+    late.fired().await;
+    next.keeper.force_unlock("job").await.unwrap();
+    assert_eq!(runs(&next.job.due(hour(1))).await, Ok(true));
+    late.release();
+    drop(slow_run.await);
+    sleep(secs(1)).await;
+    assert_eq!(next.keeper.inspect("job").await.unwrap().mark, Some(hour(1)));
+}
+
 /// The servers measure the time, so a mark from a clock that is years ahead expires like any other.
 #[test(paused, model = STORES)]
 async fn a_mark_expires_after_three_periods_and_not_before_ten_minutes(store: Store) {
