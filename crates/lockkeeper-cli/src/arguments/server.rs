@@ -211,9 +211,14 @@ pub fn hide_passwords(words: &[OsString]) -> Option<CleanCommandLine> {
 #[must_use]
 pub fn inheritable() -> [(&'static str, Option<String>); 2] {
     let url = std::env::var(URL_VARIABLE).ok();
-    let redacted = url
-        .and_then(|url| StoreUrl::parse(&url).ok())
-        .map(|url| url.to_string());
+    let redacted = url.and_then(|url| StoreUrl::parse(&url).ok()).map(|url| {
+        if url.has_password() {
+            url.to_string()
+        } else {
+            // Printing would drop the user of `redis://USER@host`, which a nested `lockkeeper` needs.
+            url.reveal().to_owned()
+        }
+    });
     [(PASSWORD_VARIABLE, None), (URL_VARIABLE, redacted)]
 }
 

@@ -152,8 +152,27 @@ fn parts_by_login(authority: &str) -> Vec<&str> {
 
 /// Removes the passwords from a URL. The URL must be valid, because in an invalid one a password could be anywhere.
 pub(crate) fn without_passwords(url: &str) -> String {
+    with_only_users(url, |login| Login::parse(login).user)
+}
+
+/// Like [`without_passwords`], but also removes a Redis login without a colon.
+///
+/// Lockkeeper reads that login as a user. But `redis-cli` reads it as a password, so it may well be one.
+pub(crate) fn printable(url: &str) -> String {
+    match store_of(url) {
+        Ok("redis") => with_only_users(url, |login| Login::parse(login).user.filter(|_| login.contains(':'))),
+        _ => without_passwords(url),
+    }
+}
+
+/// Replaces each login with what `user_of` returns for it, and removes the secret parameters.
+fn with_only_users(url: &str, user_of: fn(&str) -> Option<String>) -> String {
     if let Some(nodes) = quorum_urls(url) {
-        let nodes = Vec::from_iter(nodes.split(char::is_whitespace).map(without_passwords));
+        let nodes = Vec::from_iter(
+            nodes
+                .split(char::is_whitespace)
+                .map(|node| with_only_users(node, user_of)),
+        );
         return format!("quorum:{}", nodes.join(" "));
     }
     let Some((scheme, rest)) = url.split_once("://") else {
@@ -169,9 +188,7 @@ pub(crate) fn without_passwords(url: &str) -> String {
     };
     let without_password = |part: &str| {
         let (login, hosts) = part.rsplit_once('@').unwrap_or(("", part));
-        Login::parse(login)
-            .user
-            .map_or(hosts.to_owned(), |user| format!("{user}@{hosts}"))
+        user_of(login).map_or(hosts.to_owned(), |user| format!("{user}@{hosts}"))
     };
     let authority = Vec::from_iter(parts.into_iter().map(without_password)).join(",");
     let url = format!("{scheme}://{authority}{rest}");

@@ -14,12 +14,13 @@ use crate::backend::session::postgres::PostgresConfig;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 use crate::backend::session::{config::SessionConfig, url::UrlSyntax};
 use crate::connect::ConnectOptions;
-use crate::connect::url::{missing_feature, store_of, without_passwords};
+use crate::connect::url::{missing_feature, printable, store_of, without_passwords};
 use crate::error::Error;
 
 /// A valid [URL](crate::guide::choosing#connecting) of a deployment. `Display` and `Debug` leave out its passwords.
 ///
-/// Use it to check a URL before connecting, and to log where a keeper connects.
+/// Use it to check a URL before connecting, and to log where a keeper connects. A Redis login without a colon is left
+/// out too: Lockkeeper reads `redis://NAME@host` as having a user, but `redis-cli` takes `NAME` for the password.
 ///
 /// ```
 /// let url = lockkeeper::StoreUrl::parse("redis://shop:hunter2@cache/1?prefix=shop:")?;
@@ -87,13 +88,13 @@ impl StoreUrl {
     /// Returns whether the URL contains a password: that of the deployment, of one node, or of the sentinels.
     #[must_use]
     pub fn has_password(&self) -> bool {
-        self.to_string() != self.text
+        without_passwords(&self.text) != self.text
     }
 }
 
 impl fmt::Display for StoreUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&without_passwords(&self.text))
+        f.write_str(&printable(&self.text))
     }
 }
 
@@ -110,7 +111,7 @@ mod tests {
     #[test]
     fn a_url_is_shown_without_its_passwords() {
         for (url, shown) in [
-            ("redis://user@host:6379/3", "redis://user@host:6379/3"),
+            ("postgres://user@host/shop", "postgres://user@host/shop"),
             ("unix:///run/r@1.sock", "unix:///run/r@1.sock"),
             ("redis://:e@host:1/2?prefix=e:", "redis://host:1/2?prefix=e:"),
             ("redis://user:a:b@c%2F@host", "redis://user@host"),
@@ -140,6 +141,21 @@ mod tests {
             assert_eq!((&*parsed.to_string(), parsed.reveal()), (shown, url));
             assert_eq!(format!("{parsed:?}"), format!("StoreUrl({shown:?})"));
             assert_eq!(parsed.has_password(), url != shown, "{url}");
+        }
+    }
+
+    #[test]
+    fn a_redis_login_without_a_colon_is_not_shown() {
+        for url in [
+            "redis://canary@host:6379/3",
+            "valkeys://canary@host",
+            "unix://canary@/run/r.sock",
+            "redis+cluster://canary@one,canary@two",
+            "quorum:redis://canary@one redis://two redis://canary@three",
+        ] {
+            let parsed = StoreUrl::parse(url).unwrap();
+            assert_eq!(parsed.to_string(), url.replace("canary@", ""));
+            assert!(!parsed.has_password(), "{url}");
         }
     }
 

@@ -293,6 +293,23 @@ fn the_command_does_not_inherit_the_servers_password() {
     }
 }
 
+#[test(wire)]
+fn a_login_without_a_colon_is_inherited_but_not_printed() {
+    let server = RedisServer::builder().user("canary", "on >first ~* &* +@all").start();
+    let url = format!("redis://canary@{}", server.address());
+    let output = lockkeeper(&server)
+        .env("LOCKKEEPER_URL", &url)
+        .env("LOCKKEEPER_PASSWORD", "first")
+        .args(["run", "-v", "job", "--", "printenv", "LOCKKEEPER_URL"])
+        .output()
+        .unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), url, "{output:?}");
+    assert!(
+        !String::from_utf8_lossy(&output.stderr).contains("canary"),
+        "{output:?}"
+    );
+}
+
 /// Text from the server is escaped, because a terminal would interpret control and bidirectional characters.
 #[test(wire)]
 fn server_data_cannot_control_the_terminal() {
