@@ -158,14 +158,16 @@ pub(super) fn not_connected(config: &RedisConfig, error: &RedisError) -> StepErr
         }
         ErrorKind::AuthenticationFailed => Cause::Refused(Refusal::Permission, config.scrub(&error.to_string())),
         kind => {
-            // The server accepted the TCP connection, but then closed it or sent something unreadable. That suggests
-            // that it expects another protocol.
+            // The server accepted the TCP connection, but then closed it or sent something unreadable. It may expect
+            // another protocol. A full server closes the connection too, and its error reply often gets lost.
             let is_dropped = error.is_connection_dropped() && !error.is_connection_refusal();
-            let cut = kind == ErrorKind::Parse || is_dropped;
-            let hint = if cut && !config.is_encrypted() {
-                " (if this port expects TLS, use rediss://; a proxy such as twemproxy lacks RESP3, so bypass it)"
-            } else {
+            let hint = if kind != ErrorKind::Parse && !is_dropped {
                 ""
+            } else if config.is_encrypted() {
+                " (the server may have reached maxclients)"
+            } else {
+                " (the server may have reached maxclients; if this port expects TLS, use rediss://; a proxy such as \
+                 twemproxy lacks RESP3, so bypass it)"
             };
             let message = config.scrub(&error.to_string());
             Cause::Unreachable(format!("{}: {message}{hint}", config.server()))

@@ -114,7 +114,7 @@ async fn a_server_with_too_many_clients_reports_it() {
                 refusal: Refusal::TooManyClients,
                 ..
             }
-        ) || error.is_unreachable(),
+        ) || error.is_unreachable() && error.to_string().contains("maxclients"),
         "{error:?}"
     );
     assert!(error.is_retryable());
