@@ -16,7 +16,7 @@ use crate::backend::kubernetes::config::KubernetesConfig;
 use crate::base::clock::{Clock, SystemClock};
 use crate::base::process::ProcessId;
 use crate::connect::url::{invalid, missing_feature, store_of};
-use crate::engine::{Engine, StepError};
+use crate::engine::Engine;
 use crate::error::Error;
 use crate::service::Core;
 use crate::service::executor::Executor;
@@ -48,10 +48,7 @@ impl KeeperBuilder {
         if ManualClock::of(&*clock).is_some() {
             return Err(invalid("a server cannot follow a ManualClock; use the embedded engine"));
         }
-        // The detour through `StepError` reports a failure as `Error::Unreachable`, without effect.
-        let thread = Executor::thread().map_err(|error| StepError::not_sent(error.to_string()));
-        let executor = thread.map_err(|error| error.into_nameless_error("starting the keeper's thread"))?;
-        Ok((executor, clock))
+        Ok((Executor::thread()?, clock))
     }
 
     /// Creates the keeper around an engine, and starts the task that renews its holds.

@@ -3,16 +3,19 @@
 //! A keeper that connects to a server runs it on a thread of its own, *the keeper's thread*. An *embedded* keeper,
 //! which has its store in memory, normally shares the user's runtime.
 
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{io, thread};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Sleep;
+
+use crate::engine::StepError;
+use crate::error::Error;
 
 /// Runs renewals, revocations and dispatchers.
 ///
@@ -31,14 +34,27 @@ pub(crate) struct Executor {
 
 impl Executor {
     /// Starts a thread with its own runtime. The thread ends when the executor is dropped.
-    pub(crate) fn thread() -> io::Result<Self> {
-        let runtime = Builder::new_current_thread().enable_all().build()?;
-        let handle = runtime.handle().clone();
+    pub(crate) fn thread() -> Result<Self, Error> {
+        let started = Self::on(thread::Builder::new().name("lockkeeper".to_owned()));
+        // The detour through `StepError` reports a failure as `Error::Unreachable`, without effect.
+        started
+            .map_err(|error| StepError::not_sent(error.to_string()).into_nameless_error("starting the keeper's thread"))
+    }
+
+    fn on(thread: thread::Builder) -> io::Result<Self> {
         let stop = Arc::new(Notify::new());
         let stopped = Arc::clone(&stop);
-        thread::Builder::new()
-            .name("lockkeeper".to_owned())
-            .spawn(move || runtime.block_on(stopped.notified()))?;
+        // The thread starts before its runtime exists. Otherwise a failure to start would drop the runtime here, which
+        // panics in async code.
+        let (sender, receiver) = mpsc::channel::<Runtime>();
+        thread.spawn(move || {
+            if let Ok(runtime) = receiver.recv() {
+                runtime.block_on(stopped.notified());
+            }
+        })?;
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let handle = runtime.handle().clone();
+        sender.send(runtime).expect("the thread waits for its runtime");
         Ok(Self {
             handle,
             stop: Some(stop),
@@ -51,7 +67,7 @@ impl Executor {
     /// # Panics
     /// If the system cannot start a thread, as `std::thread::spawn` does.
     pub(crate) fn thread_or_panic() -> Self {
-        Self::thread().unwrap_or_else(|error| panic!("cannot start the keeper's thread: {error}"))
+        Self::thread().unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Uses an existing runtime.
@@ -141,5 +157,16 @@ impl Drop for Executor {
         if let Some(stop) = &self.stop {
             stop.notify_one();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    async fn a_thread_that_cannot_start_is_an_error() {
+        let too_large = thread::Builder::new().stack_size(usize::MAX / 2);
+        assert!(Executor::on(too_large).is_err());
     }
 }

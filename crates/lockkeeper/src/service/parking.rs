@@ -45,7 +45,7 @@ pub(crate) fn block_on_with<T, F: Future>(
 /// Like [`block_on`] before a keeper exists, on a temporary executor.
 pub(crate) fn block_on_alone<F: Future>(future: F) -> Result<F::Output, Error> {
     check_may_block()?;
-    Ok(run(&Executor::thread_or_panic(), None, pin!(future)))
+    Ok(run(&Executor::thread()?, None, pin!(future)))
 }
 
 /// Runs a future to its end on this thread. `core` is `None` if no keeper exists yet.
