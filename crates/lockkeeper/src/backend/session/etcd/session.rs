@@ -115,9 +115,10 @@ impl EtcdSession {
                     "a new key already exists".to_owned(),
                 )));
             }
-            // The entries may still be added, so their slots stay in use.
-            Err(error) if error.effect == Effect::Possible => {}
-            // Nothing was written, so the reserved slots are free again.
+            // The entries may still be added, so their slots cannot be reused. But if they never are, no removal would
+            // free those slots.
+            Err(error) if error.effect == Effect::Possible && !in_slots.is_empty() => client.slots.reset(),
+            // No entry was added to a slot, so the reserved slots are free again.
             _ => {
                 for (key, value) in &in_slots {
                     client.slots.free(StoredKey {
@@ -296,5 +297,42 @@ impl Session for EtcdSession {
 
     fn close(&self) -> SessionFuture<'_, ()> {
         self.lease.end(&self.client).boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lockkeeper_testkit::{Ensemble, Relay, Store, wait_until};
+
+    use super::*;
+    use crate::backend::session::config::SessionConfig;
+    use crate::backend::session::snapshot::Role;
+    use crate::backend::session::store::NewEntry;
+    use crate::backend::session::url::UrlSyntax;
+    use crate::base::clock::SystemClock;
+    use crate::base::owner::Owner;
+
+    #[test(stores)]
+    async fn a_lost_acquire_keeps_no_slot() {
+        const TIMEOUT: Duration = Duration::from_secs(60);
+        let server = Ensemble::shared(Store::Etcd).await;
+        let relay = Relay::start(server.address(0));
+        let config = SessionConfig::from_url(&server.url_of(&[relay.address()]), &UrlSyntax::ETCD).unwrap();
+        let cluster = EtcdCluster::new(&config, Arc::new(SystemClock)).unwrap();
+        let session = EtcdSession::open(&cluster, TIMEOUT).await.unwrap();
+        let has_slot = || format!("{:?}", session.client.slots).contains("lost-acquire");
+
+        let acquire = [NameChange {
+            add: vec![NewEntry::new(&Owner::from_text("owner"), Role::Mutex)],
+            ..NameChange::of(&Name::new("lost-acquire").unwrap())
+        }];
+        relay.hold_requests_from("lost-acquire");
+        let lose_request = async {
+            wait_until("the request", TIMEOUT, async || has_slot() && relay.held_bytes() > 0).await;
+            relay.cut();
+        };
+        let (result, ()) = tokio::join!(session.commit(&acquire), lose_request);
+        assert_eq!(result.unwrap_err().effect, Effect::Possible);
+        assert!(!has_slot());
     }
 }
