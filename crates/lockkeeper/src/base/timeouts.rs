@@ -127,7 +127,7 @@ impl ReplyPace {
 
     /// Like [`note`](Self::note), but never lowers the value. It is for a request that may be quick while others are
     /// slow.
-    #[cfg(feature = "etcd")]
+    #[cfg(any(feature = "etcd", feature = "kubernetes"))]
     pub(crate) fn note_if_longer(&self, waited: Duration) {
         self.0.fetch_max(whole_milliseconds(waited), Ordering::Relaxed);
     }
@@ -135,6 +135,12 @@ impl ReplyPace {
     /// The timeout for the next request. It is at least the `configured` one.
     pub(crate) fn timeout(&self, configured: Duration, lease: Duration) -> Duration {
         timeout_after(Duration::from_millis(self.0.load(Ordering::Relaxed)), configured, lease)
+    }
+
+    /// Like [`timeout`](Self::timeout), with another cap than an eighth of the lease, and without a minimum.
+    #[cfg(feature = "kubernetes")]
+    pub(crate) fn timeout_up_to(&self, longest: Duration) -> Duration {
+        self.timeout(Duration::ZERO, Duration::MAX).min(longest)
     }
 
     /// Like [`timeout`](Self::timeout), for an attempt to connect. It may grow further, to cover several round trips.

@@ -162,6 +162,13 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
         None
     }
 
+    /// The shortest timeout that a request for this lease now needs, for an engine that measures its server's speed.
+    ///
+    /// Each request of a [background](ConnectionKind::Background) step may take this long, whatever the step's timeout.
+    fn needed_timeout(&self, _lease: Duration) -> Duration {
+        Duration::ZERO
+    }
+
     /// Returns a future that removes the engine's own state from its servers, such as a session. `None` if it has none.
     ///
     /// The future does nothing until it is polled. The keeper polls it on its own thread, after the last release.

@@ -103,7 +103,8 @@ impl Core {
             let requests = step.requests().map(Arc::clone);
             let pace = requests.as_ref().map_or(&own_pace, |requests| &requests.pace);
             let left = retry_deadline.end().since(sent).max(Duration::from_millis(1));
-            let timeout = left.min(pace.timeout(self.settings.response_timeout, step.lease()));
+            let needed = self.engine.needed_timeout(step.lease());
+            let timeout = left.min(pace.timeout(self.settings.response_timeout, step.lease()).max(needed));
             if let Some(requests) = &requests {
                 // Forbid the engine to send the request much later than planned. Otherwise a step could run twice:
                 // 1. A request runs, but its reply is lost.
@@ -122,7 +123,12 @@ impl Core {
                 *lock(&self.last_failure) = Some(error.clone());
             }
             let is_revoked = error.cause == Cause::Revoked;
-            let streak = self.add_failure(name, failures, error, sent, timeout);
+            let mut streak = self.add_failure(name, failures, error, sent, timeout);
+            // If the step ended much later than the engine may take, this process was paused. The server is not to
+            // blame for that time, so count its silence only from now.
+            if now.since(sent) > timeout + needed + NO_REPLY_AFTER {
+                streak.answered = now;
+            }
             retry_deadline.note_answer(streak.answered);
             if must_be_recognised && streak.error.effect == Effect::Possible {
                 // The request may have run, and the server stores its result only for a while. A retry after that time
@@ -170,12 +176,6 @@ impl Core {
             kept.filter(|kept| error.cause == Cause::Revoked || was_cut_short && matches!(kept, Cause::Refused(..)));
         let mut streak = FailureStreak::of(error, sent, self.last_answer(name)).after(earlier);
         streak.error.cause = kept.unwrap_or(streak.error.cause);
-        // If the request ended long after its timeout, this process was paused. The server is not to blame for that
-        // time, so count its silence only from now.
-        let now = self.clock_now();
-        if now.since(sent) > timeout + NO_REPLY_AFTER {
-            streak.answered = now;
-        }
         streak
     }
 

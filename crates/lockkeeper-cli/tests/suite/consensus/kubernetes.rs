@@ -37,7 +37,7 @@ async fn the_guides_manifest_elects_one_leader() {
     );
     assert_eq!(
         container["command"],
-        json!(["lockkeeper", "elect", "janitor", "--", "./serve"])
+        json!(["lockkeeper", "elect", "--once", "janitor", "--", "./work"])
     );
     let account = pod["serviceAccountName"].as_str().unwrap();
     let account_token = cluster.token_of(&namespace, account, "get", "janitor").await;
@@ -45,9 +45,9 @@ async fn the_guides_manifest_elects_one_leader() {
 
     let report = expect(0, &url, "doctor --name janitor");
     assert!(report.contains("P14") && !report.contains("cannot watch"), "{report}");
-    let mut first = start(&url, "elect janitor");
+    let mut first = start(&url, "elect --once janitor");
     let term = token(&mut first).await;
-    let mut second = start(&url, "elect janitor");
+    let mut second = start(&url, "elect --once janitor");
     let found = show(&url, "janitor");
     let process = &found["holders"][0]["process"];
     assert_eq!((&found["token"], &process["pid"]), (&term.into(), &first.pid().into()));

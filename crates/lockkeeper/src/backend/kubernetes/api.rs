@@ -3,38 +3,42 @@
 //! [`ApiClient`] knows the paths and the status codes. It sends through an [`ApiTransport`], which is HTTP in a real
 //! keeper and a model of the server in the simulation.
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::Value;
 use tokio::time::Instant;
 
 use super::config::KubernetesConfig;
 use super::lease::{LeaseObject, LeaseWrite, UnusableLease, holder_of};
-use crate::base::clock::{AtomicMoment, Clock, Moment, unix_time};
+use super::transport::{ApiReply, ApiRequest, ApiTraffic, ApiTransport};
+use crate::base::clock::{AtomicMoment, Clock, Moment};
+use crate::base::lease::DEFAULT_LEASE;
 use crate::base::timeouts::ReplyPace;
-use crate::engine::{Cause, StepError};
+use crate::engine::{Cause, StepError, no_reply};
 use crate::error::{Effect, Refusal};
 
 /// The largest reply or watch event that the client accepts.
-pub(super) const MAX_REPLY_BYTES: usize = 16 << 20;
+///
+/// Parsed JSON can take a hundred times the memory of its text. A usual Lease has about a kilobyte, and the server
+/// limits its annotations to 256 KiB.
+pub(super) const MAX_REPLY_BYTES: usize = 1 << 20;
+
+/// A request's timeout grows to at most the lease divided by this number.
+///
+/// That is longer than on other stores, because a dead admission webhook delays every write by several seconds.
+pub(super) const TIMEOUTS_PER_LEASE: u32 = 3;
 
 /// How long each watch lasts. The client asks the server to end the watch after this time, and then starts a new one.
 pub(super) const WATCH_DURATION: Duration = Duration::from_secs(5 * 60);
 
 /// How many Leases one page of a listing has.
-const PAGE_SIZE: usize = 200;
+const PAGE_SIZE: usize = 100;
 
 /// The pause after the status 429, in seconds, if the reply has no `Retry-After`.
 const DEFAULT_RETRY_AFTER_SECS: u64 = 1;
-
-/// The longest `Retry-After` that the client obeys, in seconds. The API server itself asks for less.
-const MAX_RETRY_AFTER_SECS: u64 = 60;
 
 /// For how long the server may still be starting, after a request has failed without a reply.
 ///
@@ -42,86 +46,6 @@ const MAX_RETRY_AFTER_SECS: u64 = 60;
 /// 403, until it has loaded the accounts and their permissions (Roles). So during this time a denial counts as
 /// transient, and its request is retried.
 const STARTUP_TIME: Duration = Duration::from_secs(30);
-
-/// How much of a server's message an error quotes.
-const MAX_MESSAGE_CHARS: usize = 300;
-
-/// Carries requests to the API server.
-pub(crate) trait ApiTransport: fmt::Debug + Send + Sync {
-    /// Sends a request once, and returns the reply that arrives within `timeout`, whatever its status.
-    ///
-    /// The effect of an error is `None` if the request was certainly not sent, and `Possible` otherwise.
-    fn send(
-        &self,
-        request: ApiRequest,
-        traffic: ApiTraffic,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<ApiReply, StepError>>;
-
-    /// This machine's wall clock, for the times in a Lease.
-    fn unix_time(&self) -> Duration {
-        unix_time()
-    }
-}
-
-/// An HTTP request. Its path includes the query.
-#[derive(Clone, Debug)]
-pub(crate) enum ApiRequest {
-    Get(String),
-    /// A `GET` whose reply is a stream of events.
-    Watch(String),
-    /// The path and the JSON body.
-    Put(String, String),
-}
-
-/// An HTTP reply.
-#[derive(Default)]
-pub(crate) struct ApiReply {
-    pub(crate) status: u16,
-    /// The header `Retry-After`, in seconds.
-    pub(crate) retry_after: Option<u64>,
-    pub(crate) body: Vec<u8>,
-    /// The body of a watch that has the status 200, piece by piece as it arrives. `body` is then unused. The stream
-    /// ends when its connection does.
-    pub(crate) chunks: Option<BoxStream<'static, Vec<u8>>>,
-}
-
-impl ApiReply {
-    /// The body as JSON, or `null` if it is anything else.
-    pub(crate) fn json(&self) -> Value {
-        serde_json::from_slice(&self.body).unwrap_or_default()
-    }
-
-    /// Whether the API server reports that the requested object is missing. `kind` is `leases` or `namespaces`.
-    ///
-    /// The status 404 alone does not show that, because it may come from a proxy. So the body must name the kind.
-    fn is_missing(&self, kind: &str) -> bool {
-        self.status == 404 && self.json()["details"]["kind"] == kind
-    }
-
-    /// The server's explanation, shortened and without control characters.
-    fn message(&self) -> String {
-        let (json, text) = (self.json(), String::from_utf8_lossy(&self.body));
-        let message = json["message"].as_str().unwrap_or(&text).trim();
-        let printable = |character: char| if character.is_control() { ' ' } else { character };
-        message.chars().take(MAX_MESSAGE_CHARS).map(printable).collect()
-    }
-}
-
-/// The classes of requests.
-///
-/// With the status 429, an overloaded server asks the client to pause. That pause applies only to the class of the
-/// rejected request.
-///
-/// A server that is starting rejects watches for many seconds, although it already serves reads and writes. If that
-/// paused all requests, this keeper could not renew its Leases, and would lose its leaderships.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ApiTraffic {
-    /// The requests of an election's leader: renewals and releases. They must not wait behind other requests.
-    Leader,
-    Watch,
-    Other,
-}
 
 /// The class and the timeouts of the requests of one step. A step may need several, such as a read and a write.
 #[derive(Clone, Copy, Debug)]
@@ -175,7 +99,8 @@ pub(crate) struct ApiClient {
     throttled_until: [AtomicMoment; 3],
     /// Until when a denial counts as transient (see [`STARTUP_TIME`]).
     may_be_starting_until: AtomicMoment,
-    /// How long the previous request took. [`in_background`](Self::in_background) derives its timeout from this.
+    response_timeout: Duration,
+    /// How long the previous write took, or a slower read since then.
     pace: ReplyPace,
     round_trips: AtomicU64,
 }
@@ -189,6 +114,7 @@ impl ApiClient {
             namespace: config.namespace.clone(),
             throttled_until: Default::default(),
             may_be_starting_until: AtomicMoment::default(),
+            response_timeout: config.options.response_timeout,
             pace: ReplyPace::new(),
             round_trips: AtomicU64::new(0),
         }
@@ -213,9 +139,14 @@ impl ApiClient {
     /// version. It then sends a write that conflicts, a read, and another write. If these shared one `timeout`, the
     /// leader could never renew on a slow server.
     ///
-    /// If the previous request was slow, the timeout grows beyond `timeout`, up to an eighth of `lease`.
+    /// On a slow server, each request gets the [`needed_timeout`](Self::needed_timeout) instead.
     pub(super) fn in_background(&self, timeout: Duration, lease: Duration) -> RequestOptions {
-        RequestOptions::within(Duration::MAX).each_within(self.pace.timeout(timeout, lease))
+        RequestOptions::within(Duration::MAX).each_within(timeout.max(self.needed_timeout(lease)))
+    }
+
+    /// The timeout that suits the server's recent speed, up to a third of `lease` or of the default lease.
+    pub(super) fn needed_timeout(&self, lease: Duration) -> Duration {
+        self.pace.timeout_up_to(lease.min(DEFAULT_LEASE) / TIMEOUTS_PER_LEASE)
     }
 
     /// Returns the server's version, such as `v1.34.3`, or `None` if this account may not read it.
@@ -343,11 +274,16 @@ impl ApiClient {
         self.round_trips.fetch_add(1, Ordering::Relaxed);
         let (is_write, sent) = (matches!(request, ApiRequest::Put(..)), Instant::now());
         let reply = self.transport.send(request, options.traffic, time_left).await;
-        self.pace.note(sent.elapsed());
+        if is_write {
+            self.pace.note(sent.elapsed());
+        } else {
+            // Reads skip the admission webhooks, so a quick one says nothing about the next write.
+            self.pace.note_if_longer(sent.elapsed());
+        }
         match reply {
             Ok(reply) if reply.status == 429 => {
                 let seconds = reply.retry_after.unwrap_or(DEFAULT_RETRY_AFTER_SECS);
-                let pause = Duration::from_secs(seconds.min(MAX_RETRY_AFTER_SECS));
+                let pause = Duration::from_secs(seconds).min(options.traffic.longest_pause());
                 throttled_until.raise(self.now().plus(pause));
                 Err(self.throttled())
             }
@@ -355,9 +291,26 @@ impl ApiClient {
             Err(error) => {
                 self.may_be_starting_until.raise(self.now().plus(STARTUP_TIME));
                 // A read has no effect, even if it has reached the server.
-                Err(if is_write { error } else { StepError::none(error.cause) })
+                Err(if is_write {
+                    self.write_error(error)
+                } else {
+                    StepError::none(error.cause)
+                })
             }
         }
+    }
+
+    /// Turns the timeout of a write into a failure, unless the caller's wait timeout has cut that write short.
+    ///
+    /// The services excuse a timeout while other requests get replies. A candidate that can read but not write would
+    /// then never report an error.
+    fn write_error(&self, mut error: StepError) -> StepError {
+        if let Some(silence) = error.silence().filter(|silence| *silence >= self.response_timeout) {
+            let timed_out = no_reply("reply to a write of the Lease", silence);
+            let advice = "if only writes are slow, check the cluster's admission webhooks";
+            error.cause = Cause::Unreachable(format!("{}: {timed_out}; {advice}", self.server));
+        }
+        error
     }
 
     fn throttled(&self) -> StepError {

@@ -19,8 +19,9 @@ use hyper_util::rt::TokioIo;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use super::api::{ApiReply, ApiRequest, ApiTraffic, ApiTransport, MAX_REPLY_BYTES};
+use super::api::MAX_REPLY_BYTES;
 use super::config::KubernetesConfig;
+use super::transport::{ApiReply, ApiRequest, ApiTraffic, ApiTransport};
 use crate::base::{lock, task};
 use crate::connect::{HostAddress, HostSearch};
 use crate::engine::{Cause, StepError};

@@ -15,7 +15,7 @@
 //! - [`lease`] is the stored format.
 //! - [`api`] builds the requests, and turns the replies into Leases or errors.
 //! - [`http`] sends the requests to the server that [`config`] has found. In the simulation, a model of the server
-//!   takes the place of `http`.
+//!   takes the place of `http`. [`transport`] is the interface of both.
 
 pub(crate) mod api;
 pub(crate) mod config;
@@ -25,6 +25,7 @@ mod observations;
 mod steps;
 #[cfg(test)]
 mod tests;
+pub(crate) mod transport;
 mod watch;
 
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -35,12 +36,12 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 
-use self::api::{ApiClient, ApiTraffic, ApiTransport, RequestOptions};
+use self::api::{ApiClient, RequestOptions, TIMEOUTS_PER_LEASE};
 use self::config::KubernetesConfig;
 use self::observations::LeaseObservations;
+use self::transport::{ApiTraffic, ApiTransport};
 use super::request_on;
 use crate::base::clock::Clock;
-use crate::base::lease::DEFAULT_LEASE;
 use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::process::Process;
@@ -149,7 +150,7 @@ impl Engine for KubernetesEngine {
             //   server. That timeout may also grow, up to a fraction of the lease that is passed here.
             let options = match connection_kind {
                 ConnectionKind::Foreground => RequestOptions::within(timeout),
-                ConnectionKind::Background => client.api.in_background(timeout, step.lease().min(DEFAULT_LEASE)),
+                ConnectionKind::Background => client.api.in_background(timeout, step.lease()),
             };
             let sent = client.api.now();
             // An `Answer` can carry the server's time at which the step ran. This engine has none to report.
@@ -185,6 +186,10 @@ impl Engine for KubernetesEngine {
         validate(name, lease)
     }
 
+    fn needed_timeout(&self, lease: Duration) -> Duration {
+        self.client.api.needed_timeout(lease)
+    }
+
     fn round_trips(&self) -> u64 {
         self.client.api.round_trips()
     }
@@ -203,9 +208,10 @@ impl LeaseClient {
             }
             Step::Renew(holds) => {
                 // A request on a silent connection must time out early enough for a retry to fit into the lease. So it
-                // gets at most a quarter of the lease. `longest` is the hold's lease in milliseconds, or the longest
+                // gets at most a third of the lease. `longest` is the hold's lease in milliseconds, or the longest
                 // one if the holder has requested several.
-                let options = |hold: &Renew| of_leader.each_within(Duration::from_millis(hold.longest) / 4);
+                let options =
+                    |hold: &Renew| of_leader.each_within(Duration::from_millis(hold.longest) / TIMEOUTS_PER_LEASE);
                 Reply::Renewed(join_all(holds.iter().map(|hold| self.renew(hold, options(hold)))).await)
             }
             Step::Release(release) => Reply::Released(self.release(release, of_leader).await?),

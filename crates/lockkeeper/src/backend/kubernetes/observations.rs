@@ -54,8 +54,12 @@ impl ObservedLease {
     }
 
     /// Adopts a newer state of the Lease. If its `uid` differs, the Lease was deleted and created again.
+    ///
+    /// A Lease with neither holder nor duration counts as deleted too. `kubectl replace` leaves such a Lease without
+    /// the holder's knowledge, whereas a release by Lockkeeper or client-go states a duration.
     fn replace(&mut self, lease: LeaseObject, now: Moment) {
-        let was_deleted = !lease.has_same_uid(&self.lease);
+        let is_blank = lease.holder().is_none() && lease.duration().is_none();
+        let was_deleted = is_blank || !lease.has_same_uid(&self.lease);
         if was_deleted && self.lease.holder().is_some() {
             // The old holder may have renewed just before the deletion, and learns of it only at its next renewal. So
             // candidates must wait for its whole duration, even if the new Lease is free.

@@ -55,7 +55,7 @@ impl LeaseClient {
     /// that starts the watch.
     async fn watch(&self, channel: &Channel, response_timeout: Duration) -> Result<(), StepError> {
         let name = &**channel.name();
-        // On a slow server, `in_background` lets the timeout grow, up to an eighth of the lease that it is given. A
+        // On a slow server, `in_background` lets the timeout grow, up to a third of the lease that it is given. A
         // watch serves all waiters, and so has no lease of its own. The default lease supplies that cap instead.
         let options = self.api.in_background(response_timeout, DEFAULT_LEASE);
         let mut chunks = self.api.watch(name, options).await?;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::NODE;
-use crate::backend::kubernetes::api::ApiRequest;
+use crate::backend::kubernetes::transport::ApiRequest;
 use crate::simulation::{Call, CallKind, Link};
 
 /// How far each write raises the version. Other objects share the counter, so the versions of a Lease have gaps.

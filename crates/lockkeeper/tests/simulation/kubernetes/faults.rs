@@ -2,6 +2,7 @@
 
 use lockkeeper::simulation::{CallKind, Fault, Matcher};
 use lockkeeper::{Effect, Error, HoldState, Lease, Refusal};
+use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::{Cluster, LEASE, NAME, reads, takeover, writes};
@@ -167,24 +168,32 @@ async fn a_silent_renewal_does_not_delay_another_election() {
 }
 
 #[test(paused)]
-async fn no_request_is_sent_before_retry_after() {
+async fn a_candidate_sends_no_request_before_retry_after() {
+    let cluster = Cluster::new();
+    let (link, election) = cluster.election();
+    cluster.model.reply_with(CallKind::Read, 429, Some(4), "");
+    let _candidacy = election.stand().unwrap();
+    sleep(secs(20)).await;
+    let sent = Vec::from_iter(link.log().iter().map(|call| call.at));
+    assert!(
+        sent.len() >= 4 && sent.is_sorted_by(|one, next| *one + secs(4) <= *next),
+        "{sent:?}"
+    );
+}
+
+#[test(paused)]
+async fn a_renewal_pauses_for_only_a_second() {
     let cluster = Cluster::new();
     let (link, leader) = cluster.leader().await;
     let term = leader.term();
     cluster.network.clear_log();
-    cluster
-        .model
-        .reply_with(CallKind::Commit, 429, Some(4), "Too many requests");
-    sleep(secs(20)).await;
+    cluster.model.reply_with(CallKind::Commit, 429, Some(32), "");
+    sleep(secs(27)).await;
     cluster.model.reply_normally();
-    sleep(secs(5)).await;
-    let sent = Vec::from_iter(link.log().iter().map(|call| call.at));
-    assert!(
-        sent.len() == 4 && sent.is_sorted_by(|one, next| *one + secs(4) <= *next),
-        "{sent:?}"
-    );
     sleep(LEASE).await;
     assert_eq!(leader.term(), term);
+    let sent = Vec::from_iter(link.log().iter().map(|call| call.at));
+    assert!(sent.is_sorted_by(|one, next| *one + secs(1) <= *next), "{sent:?}");
 }
 
 #[test(paused, model = [CallKind::Watch, CallKind::Read])]
@@ -285,4 +294,14 @@ async fn a_standby_waits_out_the_holder_of_a_deleted_lease(may_watch: bool) {
         assert!(takeover(&leader, &standby).await < secs(2));
         assert!(standby.term() > term, "a token has fallen");
     }
+}
+
+/// `kubectl replace` with the manifest of a bare Lease empties the `spec`, and keeps the `uid`.
+#[test(paused, model = [true, false])]
+async fn a_standby_waits_out_the_holder_of_a_replaced_lease(may_watch: bool) {
+    let cluster = Cluster::with_watch(may_watch);
+    let ((link, leader), (_, standby)) = (cluster.leader().await, cluster.standby().await);
+    link.partition();
+    cluster.model.edit(NAME, |lease| lease["spec"] = json!({}));
+    assert!(takeover(&leader, &standby).await < LEASE + secs(2));
 }

@@ -4,6 +4,7 @@ mod faults;
 mod input;
 mod random;
 mod sharing;
+mod slow_writes;
 mod takeover;
 
 use std::time::Duration;

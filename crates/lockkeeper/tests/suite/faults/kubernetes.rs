@@ -105,6 +105,31 @@ async fn the_metadata_of_others_is_kept() {
 }
 
 #[test(stores)]
+async fn a_replaced_lease_stays_busy() {
+    let cluster = KubernetesCluster::shared().await;
+    let namespace = cluster.fresh_namespace();
+    let election = async || {
+        Keeper::connect(&cluster.url(&namespace))
+            .await
+            .unwrap()
+            .election("janitor")
+    };
+    let (leader, standby) = (election().await, election().await);
+    let _leadership = leader
+        .lease(Lease::fixed(Duration::from_secs(300)))
+        .campaign()
+        .await
+        .unwrap();
+    assert!(standby.try_campaign().await.unwrap_err().is_busy());
+
+    // This is what `kubectl replace` sends for the manifest of a bare Lease.
+    let version = cluster.lease(&namespace, "janitor")["metadata"]["resourceVersion"].take();
+    let bare = json!({ "metadata": { "name": "janitor", "resourceVersion": version } });
+    cluster.request_lease("PUT", &namespace, "janitor", &bare);
+    assert!(standby.try_campaign().await.expect_err("two holders").is_busy());
+}
+
+#[test(stores)]
 async fn a_lost_reply_costs_no_term() {
     let (keeper, relay, _) = relayed(KubernetesCluster::shared().await).await;
     let leadership = keeper.election("janitor").campaign().await.unwrap();

@@ -10,10 +10,10 @@ use lockkeeper_testkit::KubernetesCluster;
 use serde_json::{Value, json};
 
 use super::lease::sample_names;
-use crate::backend::kubernetes::api::{ApiReply, ApiRequest, ApiTraffic, ApiTransport};
 use crate::backend::kubernetes::config::KubernetesConfig;
 use crate::backend::kubernetes::http::HttpTransport;
 use crate::backend::kubernetes::lease::LeaseWrite;
+use crate::backend::kubernetes::transport::{ApiReply, ApiRequest, ApiTraffic, ApiTransport};
 use crate::simulation::{KubernetesModel, Network};
 
 const TIMEOUT: Duration = Duration::from_secs(30);

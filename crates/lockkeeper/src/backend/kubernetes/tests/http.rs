@@ -8,14 +8,15 @@ use futures_util::future::join_all;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 
-use crate::backend::kubernetes::api::{ApiRequest, ApiTraffic, ApiTransport};
 use crate::backend::kubernetes::config::KubernetesConfig;
 use crate::backend::kubernetes::http::HttpTransport;
+use crate::backend::kubernetes::transport::{ApiRequest, ApiTraffic, ApiTransport};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const SMALL_BODY: usize = 2;
 
 /// Starts a server that replies with this status, but never to the path `/silent`. Also returns its count of connections.
-async fn transport_to(status: u16) -> (HttpTransport, Arc<AtomicUsize>) {
+async fn transport_to(status: u16, body_bytes: usize) -> (HttpTransport, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("kubernetes+http://{}/default", listener.local_addr().unwrap());
     let connections = Arc::new(AtomicUsize::new(0));
@@ -25,12 +26,13 @@ async fn transport_to(status: u16) -> (HttpTransport, Arc<AtomicUsize>) {
             accepted.fetch_add(1, Ordering::SeqCst);
             tokio::spawn(async move {
                 let mut lines = BufReader::new(stream).lines();
-                let reply = format!("HTTP/1.1 {status} Any\r\nRetry-After: 7\r\nContent-Length: 2\r\n\r\n{{}}");
+                let head = format!("HTTP/1.1 {status} Any\r\nRetry-After: 7\r\nContent-Length: {body_bytes}\r\n\r\n");
+                let reply = head + &" ".repeat(body_bytes);
                 while let Ok(Some(line)) = lines.next_line().await {
                     if line.starts_with("GET /silent") {
                         std::future::pending::<()>().await;
                     } else if line.is_empty() {
-                        lines.get_mut().write_all(reply.as_bytes()).await.unwrap();
+                        drop(lines.get_mut().write_all(reply.as_bytes()).await);
                     }
                 }
             });
@@ -48,7 +50,7 @@ fn get(path: &str) -> ApiRequest {
 
 #[test(model = [(200_u16, 1_usize), (409, 1), (403, 3), (429, 3), (503, 3)])]
 async fn a_connection_is_kept_unless_its_server_refuses((status, expected): (u16, usize)) {
-    let (transport, connections) = transport_to(status).await;
+    let (transport, connections) = transport_to(status, SMALL_BODY).await;
     for _ in 0..3 {
         let reply = transport.send(get("/"), ApiTraffic::Other, TIMEOUT).await.unwrap();
         assert_eq!((reply.status, reply.retry_after), (status, Some(7)));
@@ -58,7 +60,7 @@ async fn a_connection_is_kept_unless_its_server_refuses((status, expected): (u16
 
 #[test]
 async fn a_renewal_does_not_wait_behind_other_requests() {
-    let (transport, connections) = transport_to(200).await;
+    let (transport, connections) = transport_to(200, SMALL_BODY).await;
     let others = join_all((0..100).map(|_| transport.send(get("/silent"), ApiTraffic::Other, 2 * TIMEOUT)));
     tokio::select! {
         biased;
@@ -66,4 +68,11 @@ async fn a_renewal_does_not_wait_behind_other_requests() {
         renewal = transport.send(get("/"), ApiTraffic::Leader, TIMEOUT) => assert_eq!(renewal.unwrap().status, 200),
     }
     assert!(connections.load(Ordering::SeqCst) <= 17);
+}
+
+#[test(model = [(512_usize, true), (1_025, false)])]
+async fn a_huge_reply_is_rejected((kibibytes, is_accepted): (usize, bool)) {
+    let (transport, _) = transport_to(200, kibibytes << 10).await;
+    let reply = transport.send(get("/"), ApiTraffic::Other, TIMEOUT).await;
+    assert_eq!(reply.is_ok(), is_accepted);
 }
