@@ -6,6 +6,11 @@ on:
   pull_request:
   schedule:
     - cron: "17 2 * * *"
+  workflow_dispatch:
+    inputs:
+      nightly:
+        description: Also run the nightly checks
+        type: boolean
 
 permissions:
   contents: read
@@ -21,7 +26,7 @@ defaults:
 jobs:
   all-checks:
     runs-on: ubuntu-latest
-    timeout-minutes: ${{ github.event_name == 'schedule' && 150 || 60 }}
+    timeout-minutes: ${{ (github.event_name == 'schedule' || inputs.nightly) && 150 || 60 }}
     # As root on Debian, the script installs its own servers, browser and peers.
     # The Rust version is fixed, so that new lints do not fail an unrelated change.
     container:
@@ -54,7 +59,18 @@ jobs:
             ~/.m2
             ~/go/pkg/mod
           key: servers-${{ hashFiles('.ci/stores', '.ci/servers', '.ci/zookeeper.xml', '**/pom.xml', '**/go.sum') }}
-      - run: .ci/run ${{ github.event_name == 'schedule' && '--nightly' || '' }}
+      - run: .ci/run ${{ (github.event_name == 'schedule' || inputs.nightly) && '--nightly' || '' }}
+
+  # The container of all-checks may neither mount /proc in an empty root nor build an image.
+  static-cli:
+    if: github.event_name == 'schedule' || inputs.nightly
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+      - run: .ci/static
+      - run: docker build -t lockkeeper .
+      - run: docker run --rm lockkeeper --version
 
   oldest-rust:
     runs-on: ubuntu-latest
@@ -93,6 +109,24 @@ jobs:
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
           command: check licenses sources
+
+  # A new advisory must not fail an unrelated pull request.
+  advisories:
+    if: github.event_name != 'pull_request'
+    runs-on: ubuntu-latest
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v5
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          command: check advisories
+
+  workflows:
+    runs-on: ubuntu-latest
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v5
+      - uses: docker://rhysd/actionlint:1.7.12
 
   # The test kit needs Linux. The packaged library does not, so its doctests and examples run on every system.
   packages:

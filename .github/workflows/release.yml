@@ -1,9 +1,11 @@
 # Builds the CLI for a tag such as v0.1.0, and attaches the archives to a draft of the release.
+# Started by hand on a branch, it only builds the archives.
 name: Release
 
 on:
   push:
     tags: ["v[0-9]*"]
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -16,29 +18,39 @@ jobs:
   binaries:
     strategy:
       matrix:
-        # A binary needs at least the glibc that it was built with, so these are not the latest systems.
-        os: [ubuntu-22.04, ubuntu-22.04-arm, macos-latest]
+        include:
+          - { os: ubuntu-24.04, target: x86_64-unknown-linux-musl }
+          - { os: ubuntu-24.04-arm, target: aarch64-unknown-linux-musl }
+          - { os: macos-latest, target: aarch64-apple-darwin }
     runs-on: ${{ matrix.os }}
     timeout-minutes: 45
+    env:
+      CLI: target/${{ matrix.target }}/release/lockkeeper
     steps:
       - uses: actions/checkout@v5
-      - run: cargo build --release --locked -p lockkeeper-cli
+      - if: runner.os == 'Linux'
+        run: .ci/static
+      - if: runner.os == 'macOS'
+        run: cargo build --release --locked --target ${{ matrix.target }} -p lockkeeper-cli
       - name: Check that the tag is the CLI's version
-        run: test "$(target/release/lockkeeper --version)" = "lockkeeper ${GITHUB_REF_NAME#v}"
+        if: github.ref_type == 'tag'
+        run: test "$("$CLI" --version)" = "lockkeeper ${GITHUB_REF_NAME#v}"
       - name: Pack the CLI with its manual
         run: |
-          name=lockkeeper-$GITHUB_REF_NAME-$(rustc --print host-tuple)
+          version=$("$CLI" --version)
+          name=lockkeeper-v${version#lockkeeper }-${{ matrix.target }}
           mkdir "$name"
-          cp target/release/lockkeeper crates/lockkeeper-cli/README.md LICENSE-APACHE LICENSE-MIT "$name"
-          target/release/lockkeeper man >"$name/lockkeeper.1"
+          cp "$CLI" crates/lockkeeper-cli/README.md LICENSE-APACHE LICENSE-MIT "$name"
+          "$CLI" man >"$name/lockkeeper.1"
           tar -czf "$name.tar.gz" "$name"
       - uses: actions/upload-artifact@v4
         with:
-          name: ${{ matrix.os }}
+          name: ${{ matrix.target }}
           path: lockkeeper-*.tar.gz
           if-no-files-found: error
 
   draft:
+    if: github.ref_type == 'tag'
     needs: binaries
     runs-on: ubuntu-latest
     timeout-minutes: 10
