@@ -314,12 +314,11 @@ mod tests {
 
     #[test(stores)]
     async fn a_lost_acquire_keeps_no_slot() {
-        const TIMEOUT: Duration = Duration::from_secs(60);
         let server = Ensemble::shared(Store::Etcd).await;
         let relay = Relay::start(server.address(0));
         let config = SessionConfig::from_url(&server.url_of(&[relay.address()]), &UrlSyntax::ETCD).unwrap();
         let cluster = EtcdCluster::new(&config, Arc::new(SystemClock)).unwrap();
-        let session = EtcdSession::open(&cluster, TIMEOUT).await.unwrap();
+        let session = EtcdSession::open(&cluster, Duration::from_secs(60)).await.unwrap();
         let has_slot = || format!("{:?}", session.client.slots).contains("lost-acquire");
 
         let acquire = [NameChange {
@@ -328,7 +327,10 @@ mod tests {
         }];
         relay.hold_requests_from("lost-acquire");
         let lose_request = async {
-            wait_until("the request", TIMEOUT, async || has_slot() && relay.held_bytes() > 0).await;
+            wait_until("the request", Duration::from_secs(60), async || {
+                has_slot() && relay.held_bytes() > 0
+            })
+            .await;
             relay.cut();
         };
         let (result, ()) = tokio::join!(session.commit(&acquire), lose_request);
