@@ -1,5 +1,8 @@
 //! The CLI's exit codes.
 
+use crate::output::flush_messages;
+use nix::libc::SIGINT;
+use nix::sys::signal::{SigSet, Signal, raise};
 use std::process::ExitCode;
 
 /// The CLI's exit status.
@@ -54,6 +57,20 @@ Exit codes:
   128+n  ended by signal n (COMMAND, or the wait for the lock)";
 
 impl Exit {
+    /// Writes the remaining messages, and returns the code for `main`. After SIGINT, the CLI dies of that signal instead.
+    ///
+    /// Bash takes any exit code to mean that a program has handled Ctrl-C, and would go on with the calling script.
+    #[must_use]
+    pub fn finish(self) -> ExitCode {
+        flush_messages();
+        if self == Self::Signalled(SIGINT) {
+            // Process 1 survives this, and so does a process that ignores the signal.
+            let _ = SigSet::from(Signal::SIGINT).thread_unblock();
+            let _ = raise(Signal::SIGINT);
+        }
+        self.into()
+    }
+
     /// The number that the calling process sees.
     #[must_use]
     pub fn code(self) -> u8 {

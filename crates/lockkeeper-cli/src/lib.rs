@@ -49,6 +49,5 @@ pub fn main() -> ExitCode {
         Ok(arguments) => commands::dispatch(&arguments.command),
         Err(problem) => problem.report(),
     };
-    output::flush_messages();
-    exit.into()
+    exit.finish()
 }

@@ -6,11 +6,14 @@ use clap::Args;
 
 /// The notes on `elect` in the manual. Indented lines are a table.
 pub const ELECT_NOTES: &str = "\
-Waits until this process is the leader, then runs COMMAND. As with run, signals are forwarded to COMMAND, and it is \
-stopped if the leadership is lost. When COMMAND exits, even with 0, its descendants get SIGTERM, and SIGKILL after 10s. \
-Once all have exited, lockkeeper resigns and campaigns again one second later, until a signal ends it. \
-If the server is down, at startup or later, lockkeeper waits for it. COMMAND gets the same \
-environment variables as with run; LOCKKEEPER_TOKEN is the number of the term.
+Waits until this process is the leader, reports that unless --quiet is set, and runs COMMAND. As with run, signals are \
+forwarded to COMMAND, and it is stopped if the leadership is lost. When COMMAND exits, even with 0, the processes that \
+it leaves behind are stopped. Then lockkeeper resigns, and campaigns again one second later. If the server is down, at \
+startup or later, lockkeeper waits for it. COMMAND gets the same environment variables as with run; LOCKKEEPER_TOKEN \
+is the number of the term.
+
+SIGTERM, SIGINT and SIGQUIT end lockkeeper once COMMAND has exited. SIGHUP, SIGUSR1 and SIGUSR2 are only forwarded, so \
+that a service can reload, and a standby ignores them. SIGHUP ends lockkeeper only after its terminal has closed.
 
 In a Kubernetes pod, --url kubernetes:// holds the election in the Lease NAME, and needs no other server.";
 

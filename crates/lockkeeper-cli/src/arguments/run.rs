@@ -35,7 +35,7 @@ pub enum Layout {
 
 /// The notes on `run` in the manual. Indented lines are a table.
 pub const RUN_NOTES: &str = "\
-COMMAND runs without a shell, in its own process group, and inherits standard input, output and error. COMMAND \
+COMMAND runs without a shell, in lockkeeper's process group, and inherits standard input, output and error. COMMAND \
 gets these environment variables:
 
   LOCKKEEPER_NAME       the lock's name
@@ -59,17 +59,26 @@ The lock covers COMMAND and all its descendants, whatever their process group or
 they have all exited. The only exception: if COMMAND exits with 0 and no stop was requested, the lock is released at \
 once, and a daemon that COMMAND has started keeps running without it.
 
-SIGTERM, SIGINT, SIGHUP and SIGQUIT request a stop. lockkeeper forwards them to all these processes, and sets no \
-timeout. Other signals go to COMMAND's process group. If COMMAND fails or is killed although no stop was requested, its \
-descendants get SIGTERM, and SIGKILL after 10s.
+lockkeeper forwards signals only to COMMAND's main process, so that a service can stop its own workers. It does not \
+repeat a signal that the keyboard has delivered. A signal to the whole process group can arrive twice. End a start \
+script with exec, because a shell does not pass signals on. In a systemd unit, set KillMode=mixed. If SIGINT ends \
+COMMAND or the wait, lockkeeper releases the lock and dies of SIGINT, so that a calling script stops too.
 
-If the lock is lost, all these processes get SIGTERM. They get SIGKILL when COMMAND has exited, and in any case before \
-the key can expire on the server. If the key is already gone, SIGKILL follows at once. On Redis, lockkeeper \
-notices an unlock --force only at its next renewal, within a third of --lease.
+When the main process has ended, signals go to the adopted processes, which are those whose parent has exited. Each \
+gets one signal after 0.5s. If a stop was requested with SIGTERM, SIGINT or SIGQUIT, it gets that signal, or SIGTERM \
+if it ignores that one, and there is no timeout. Otherwise it gets SIGTERM, and all descendants get SIGKILL after 10s. \
+A COMMAND that exits with 0 after SIGHUP leaves no daemon either, and does not complete a job.
 
-If lockkeeper is killed or stalls for too long, a small guardian process kills them. It recognises them by their process \
-group, their parent, or a variable LOCKKEEPER_RUN_* that they inherit. So it misses an orphan that has left COMMAND's \
-group and has cleared or overwritten its environment.
+If the lock is lost, COMMAND and all its descendants get SIGTERM. They get SIGKILL when COMMAND has exited, and in \
+any case before the key can expire on the server. If the key is already gone, SIGKILL follows at once. On Redis, \
+lockkeeper notices an unlock --force only at its next renewal, within a third of --lease.
+
+COMMAND's parent is a second lockkeeper process, the guardian. It kills COMMAND and all its descendants if lockkeeper \
+is killed or stalls for too long, and lockkeeper kills them if the guardian is killed. If both are killed at once, as \
+by pkill -9 lockkeeper, the descendants keep running. Work that runs inside a server, as with ssh or psql, is never \
+stopped.
+
+As in a script, timeout needs --foreground if its command reads from the terminal.
 
 A process that changes its user, as sudo and setuid programs do, cannot be stopped unless lockkeeper runs as root. \
 lockkeeper prints a warning and waits for it, but it keeps running after the lock is lost. Run lockkeeper as that user \

@@ -14,7 +14,7 @@ use super::server::resolve;
 use super::{print_error, print_verbose};
 use crate::arguments::{ElectArguments, Server};
 use crate::exit::Exit;
-use crate::supervisor::{Daemons, Hold, HoldStatus, Moment, Supervisor, Termination, Waited};
+use crate::supervisor::{Hold, HoldStatus, Mode, Moment, Supervisor, Termination, Waited};
 
 /// The pause between two terms. It lets other candidates go first, and prevents a busy loop if the command fails at
 /// once.
@@ -34,7 +34,7 @@ pub(super) fn elect(arguments: &ElectArguments) -> Exit {
         Ok(server) => server.for_program(arguments.work.program()),
         Err(exit) => return exit,
     };
-    let mut supervisor = match Supervisor::prepare() {
+    let mut supervisor = match Supervisor::prepare(Mode::Elect) {
         Ok(supervisor) => supervisor,
         Err(problem) => return failed(problem),
     };
@@ -95,8 +95,14 @@ impl Campaign<'_> {
 
     /// Runs the command for one term, and decides whether to campaign again.
     fn lead(&self, supervisor: &mut Supervisor, held: &Held) -> AfterTerm {
+        if !self.arguments.work.verbosity.quiet {
+            print_error(format_args!(
+                "became the leader of {}; starting the command",
+                held.environment.quoted_names()
+            ));
+        }
         let variables = held.environment.variables();
-        let ended = match supervisor.run(&self.arguments.work.words(), &variables, &held.hold, Daemons::Stopped) {
+        let ended = match supervisor.run(&self.arguments.work.words(), &variables, &held.hold) {
             Ok(ended) => ended,
             Err(problem) => return AfterTerm::End(failed(problem)),
         };

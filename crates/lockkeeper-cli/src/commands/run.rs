@@ -9,7 +9,7 @@ use super::server::resolve;
 use super::{print_error, print_verbose};
 use crate::arguments::{Kind, RunArguments};
 use crate::exit::Exit;
-use crate::supervisor::{Daemons, Supervisor, Waited};
+use crate::supervisor::{Mode, Supervisor, Waited};
 
 /// Acquires the lock, runs the command and releases the lock.
 pub(super) fn run(arguments: &RunArguments) -> Exit {
@@ -18,7 +18,7 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
         Err(exit) => return exit,
     };
     // Block signals first, so that none can end the CLI between the grant and the release.
-    let mut supervisor = match Supervisor::prepare() {
+    let mut supervisor = match Supervisor::prepare(Mode::Run) {
         Ok(supervisor) => supervisor,
         Err(problem) => return failed(problem),
     };
@@ -87,7 +87,7 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
 /// Runs the command, and returns the exit code. For a job, that is 0 only if the run has succeeded.
 fn under_the_lock(supervisor: &mut Supervisor, arguments: &RunArguments, held: &Held) -> Exit {
     let variables = held.environment.variables();
-    let ended = match supervisor.run(&arguments.work.words(), &variables, &held.hold, Daemons::Allowed) {
+    let ended = match supervisor.run(&arguments.work.words(), &variables, &held.hold) {
         Ok(ended) => ended,
         Err(problem) => return failed(problem),
     };

@@ -1,15 +1,18 @@
 //! The helper process that becomes the user's command. This is the child's side of `launch.rs`.
 //!
-//! The supervisor starts the CLI's own executable in this mode, and passes it two pipes. The helper waits for the
+//! The guardian starts the CLI's own executable in this mode, and passes it two pipes. The helper waits for the
 //! command's environment variables on the first pipe, the *gate*. Then it replaces itself with the command by `exec`.
-//! If that fails, it writes the error number to the second pipe, the *report*.
+//! If that fails, it reports the error to the supervisor on the second pipe.
 
-use super::inherited;
+use super::ended::Termination;
+use super::helper::number;
+use super::pipes::{self, Report};
 use crate::exit::Exit;
 use nix::sys::signal::{SigSet, Signal};
 use rustix::process::{Signal as RawSignal, getppid, set_parent_process_death_signal};
 use std::ffi::{OsStr, OsString};
-use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
@@ -18,14 +21,13 @@ use std::process::{Command, ExitCode};
 pub(super) fn become_command(words: &[OsString]) -> ExitCode {
     match prepare(words) {
         Ok(Prepared {
-            mut report,
+            report,
             variables,
             command: [program, arguments @ ..],
         }) => {
             let problem = Command::new(program).args(arguments).envs(variables).exec();
-            // The parent prints the error, because a write to standard error could block while the lock is held. This
-            // write fails only if the parent is gone.
-            let _ = report.write_all(&problem.raw_os_error().unwrap_or(0).to_ne_bytes());
+            // The supervisor prints the error, because a write to standard error could block while the lock is held.
+            let _ = Report::Ended(Termination::NotStarted(problem)).send(report);
             Exit::NotExecutable.into()
         }
         Ok(_) | Err(_) => Exit::Failure.into(),
@@ -33,18 +35,18 @@ pub(super) fn become_command(words: &[OsString]) -> ExitCode {
 }
 
 struct Prepared<'a> {
-    report: std::fs::File,
+    report: File,
     variables: Vec<(OsString, OsString)>,
     command: &'a [OsString],
 }
 
 fn prepare(words: &[OsString]) -> io::Result<Prepared<'_>> {
-    let [gate, report, parent, blocked, command @ ..] = words else {
+    let [parent, gate, report, blocked, command @ ..] = words else {
         return Err(io::Error::other("not started by lockkeeper"));
     };
-    let gate = inherited::take(number(gate)?, false)?;
-    let report = inherited::take(number(report)?, true)?;
-    // The kernel kills this one process if the parent dies. The guardian covers its descendants.
+    let gate = pipes::take(gate, File::options().read(true))?;
+    let report = pipes::take(report, File::options().write(true))?;
+    // If the guardian and the supervisor are killed together, the kernel still kills this one process.
     set_parent_process_death_signal(Some(RawSignal::KILL))?;
     let parent = number(parent)?;
     // The parent may have died before the call above, and then the kernel sends no signal.
@@ -87,9 +89,4 @@ fn unblock(list: &OsStr) -> io::Result<()> {
         signals.add(Signal::try_from(number(word.as_ref())?)?);
     }
     Ok(signals.thread_unblock()?)
-}
-
-fn number(word: &OsStr) -> io::Result<i32> {
-    let number = word.to_str().and_then(|text| text.parse().ok());
-    number.ok_or_else(|| io::Error::from(ErrorKind::InvalidInput))
 }

@@ -11,7 +11,7 @@ pub struct CommandEnd {
     pub termination: Termination,
     /// Whether the lock was lost before the command ended.
     pub lost: bool,
-    /// Whether a terminating signal was forwarded to the command, or the command was interrupted from the keyboard.
+    /// Whether a signal asked the CLI to end, or the command died of SIGINT.
     pub asked_to_end: bool,
 }
 

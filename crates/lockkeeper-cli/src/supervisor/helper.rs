@@ -5,6 +5,8 @@
 
 use crate::arguments::inheritable;
 use crate::executable::current_program;
+use std::ffi::OsStr;
+use std::io::{self, ErrorKind};
 use std::process::Command;
 
 pub(super) const CHILD: &str = "__child";
@@ -21,4 +23,10 @@ pub(super) fn command(name: &str) -> Command {
         };
     }
     command
+}
+
+/// Parses a helper's numeric argument.
+pub(super) fn number(word: &OsStr) -> io::Result<i32> {
+    let number = word.to_str().and_then(|text| text.parse().ok());
+    number.ok_or_else(|| io::Error::from(ErrorKind::InvalidInput))
 }

@@ -1,111 +1,148 @@
-//! Starts the command's process, but delays its `exec` until the lock is held and supervision is in place.
+//! The supervisor's handle to the guardian, and to the command's processes below it.
 //!
-//! This is the supervisor's side. `child.rs` is the code that runs in the new process.
+//! `guardian.rs` and `child.rs` are the code that runs in the two new processes.
 
-use super::process::{Identity, Process};
-use super::{helper, inherited, remains, signals::Signals};
-use nix::sys::signal::SigSet;
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpid, kill_process, waitid};
+use super::descendants::{self, Strangers};
+use super::helper;
+use super::moment::Moment;
+use super::pipes::{self, Report};
+use super::process::Process;
+use super::signals::Signals;
+use nix::sys::signal::{SigSet, Signal, kill};
+use nix::unistd::Pid;
+use rustix::fs::{OFlags, fcntl_setfl};
 use std::ffi::OsString;
-use std::io::{self, PipeReader, PipeWriter, Read, Write};
+use std::io::{self, ErrorKind, PipeReader, PipeWriter, Write};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::process::CommandExt;
+use std::process::{Child, ExitStatus};
 
-/// A process that leads its own group and waits to execute the command.
+/// A guardian and its child, which executes the command once the lock is held.
 ///
-/// The process waits for the command's environment variables on a pipe, the *gate*. Sending them opens the gate. If the
-/// pipe closes before all of them have arrived, the process exits without running the command.
+/// The child waits for the command's environment variables on a pipe, the *gate*. Sending them opens the gate.
 #[derive(Debug)]
 pub(super) struct Launch {
-    group: Pid,
-    identity: Identity,
-    gate: Option<PipeWriter>,
-    /// The pipe on which the process sends the error number if its `exec` fails.
-    report: PipeReader,
+    guardian: Child,
+    guardian_exit: Option<ExitStatus>,
+    deadlines: PipeWriter,
+    gate: PipeWriter,
+    reports: PipeReader,
+    strangers: Strangers,
 }
 
 impl Launch {
     pub(super) fn start(words: &[OsString], signals: &Signals) -> io::Result<Self> {
+        let strangers = Strangers::find(None);
+        let (deadlines_end, deadlines) = io::pipe()?;
         let (gate_end, gate) = io::pipe()?;
-        let (report, report_end) = io::pipe()?;
-        let child = helper::command(helper::CHILD)
-            .arg(inherited::lend(&gate_end)?.to_string())
-            .arg(inherited::lend(&report_end)?.to_string())
-            .arg(getpid().as_raw_nonzero().to_string())
+        let (reports, reports_end) = io::pipe()?;
+        fcntl_setfl(&deadlines, OFlags::NONBLOCK)?;
+        fcntl_setfl(&reports, OFlags::NONBLOCK)?;
+        let guardian = helper::command(helper::GUARDIAN)
+            .arg(pipes::lend(&deadlines_end)?)
+            .arg(pipes::lend(&gate_end)?)
+            .arg(pipes::lend(&reports_end)?)
             .arg(listed(signals.added()))
             .args(words)
-            .process_group(0)
             .spawn()?;
-        // The supervisor uses `waitid` with the process id, because `Child::wait` does not report stops.
-        let group = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-        let group = group.ok_or_else(|| io::Error::other("invalid process id"))?;
-        let process = Process::read(nix::unistd::Pid::from_raw(group.as_raw_nonzero().get()));
-        let process = process.ok_or_else(|| io::Error::other("cannot find the command's process in /proc"))?;
         Ok(Self {
-            group,
-            identity: process.identity,
-            gate: Some(gate),
-            report,
+            guardian,
+            guardian_exit: None,
+            deadlines,
+            gate,
+            reports,
+            strangers,
         })
     }
 
-    /// The process, whose id is also that of its group.
-    pub(super) fn identity(&self) -> Identity {
-        self.identity
+    pub(super) fn guardian_id(&self) -> Pid {
+        Pid::from_raw(self.guardian.id().cast_signed())
     }
 
-    /// Selects the process for `waitid`.
-    pub(super) fn leader(&self) -> WaitId<'static> {
-        WaitId::Pid(self.group)
+    /// Returns the guardian's status if it has exited. Success means that all of the command's processes have ended.
+    ///
+    /// Otherwise this resumes the guardian, because a suspended one would never report the command's end.
+    pub(super) fn check_guardian(&mut self) -> io::Result<Option<ExitStatus>> {
+        self.guardian_exit = self.guardian.try_wait()?;
+        if self.guardian_exit.is_none() {
+            kill(self.guardian_id(), Signal::SIGCONT)?;
+        }
+        Ok(self.guardian_exit)
     }
 
-    /// Selects the members of its group for `waitid`.
-    pub(super) fn members(&self) -> WaitId<'static> {
-        WaitId::Pgid(Some(self.group))
+    /// Sets the moment at which the guardian kills the command.
+    pub(super) fn set_deadline(&mut self, kill_at: Moment) {
+        let milliseconds = u64::try_from(kill_at.time_since_boot().as_millis()).unwrap_or(u64::MAX);
+        // The write fails only if the guardian has died or stalled. The supervisor enforces the deadline too.
+        let _ = self.deadlines.write_all(&milliseconds.to_ne_bytes());
     }
 
-    /// Whether the process has neither exited nor been stopped.
-    pub(super) fn is_waiting(&self) -> io::Result<bool> {
-        let options = WaitIdOptions::EXITED | WaitIdOptions::STOPPED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-        Ok(waitid(WaitId::Pid(self.group), options)?.is_none())
-    }
-
-    /// Lets the process execute the command, by sending it the environment variables.
+    /// Lets the child execute the command, by sending it the environment variables.
     ///
     /// Each name and each value ends with a NUL byte, and an empty name ends the list.
     pub(super) fn open_gate(&mut self, environment: &[(OsString, OsString)]) -> io::Result<()> {
-        let (name, value) = remains::tracking_variable(self.identity);
-        let tracking_variable = (name.into(), value.into());
         let mut message = Vec::new();
-        for word in environment
-            .iter()
-            .chain([&tracking_variable])
-            .flat_map(|(name, value)| [name, value])
-        {
+        for word in environment.iter().flat_map(|(name, value)| [name, value]) {
             if word.as_bytes().contains(&0) {
                 return Err(io::Error::other("a variable for the command contains a NUL byte"));
             }
             message.extend([word.as_bytes(), &[0]].concat());
         }
         message.push(0);
-        match self.gate.take() {
-            Some(mut gate) => gate.write_all(&message),
-            None => Ok(()),
+        match self.gate.write_all(&message) {
+            // The child has died, and the guardian reports that.
+            Err(problem) if problem.kind() == ErrorKind::BrokenPipe => Ok(()),
+            written => written,
         }
     }
 
-    /// Cancels the launch before the gate is opened, and waits for the process to exit.
-    pub(super) fn abandon(self) -> io::Result<()> {
-        kill_process(self.group, Signal::KILL)?;
-        waitid(WaitId::Pid(self.group), WaitIdOptions::EXITED)?;
-        Ok(())
+    /// The reports that have arrived since the last call.
+    pub(super) fn reports(&self) -> io::Result<Vec<Report>> {
+        let messages = pipes::receive(&self.reports)?.messages;
+        Ok(messages.into_iter().filter_map(Report::decode).collect())
     }
 
-    /// The error of `exec`, or `None` if it succeeded. Call this after the process has exited.
-    pub(super) fn exec_error(&mut self) -> Option<io::Error> {
-        let mut number = [0; 4];
-        self.report.read_exact(&mut number).ok()?;
-        Some(io::Error::from_raw_os_error(i32::from_ne_bytes(number)))
+    /// The guardian's children: the main process and the adopted ones.
+    pub(super) fn roots(&self) -> Vec<Process> {
+        match self.guardian_exit {
+            None => descendants::children(self.guardian_id()),
+            Some(_) => Vec::new(),
+        }
+    }
+
+    /// All processes below the guardian, with parents before their children.
+    pub(super) fn processes(&self) -> Vec<Process> {
+        descendants::trees(|| self.roots())
+    }
+
+    /// Ends the guardian, which then kills nothing.
+    pub(super) fn dismiss_guardian(&mut self) {
+        let _ = self.guardian.kill();
+        self.guardian_exit = self.guardian.wait().ok();
+    }
+
+    /// Kills all of the command's processes and the guardian, and waits until they are gone.
+    pub(super) fn kill_all(mut self) {
+        // The guardian goes last, in case the supervisor is killed meanwhile.
+        for process in self.processes() {
+            process.signal(Signal::SIGKILL);
+        }
+        // Strangers may have left orphans since the start. After a killed guardian, those look like the command's.
+        let strangers = Strangers::find(Some(self.guardian_id()));
+        if self
+            .check_guardian()
+            .is_ok_and(|exit| exit.is_none_or(|exit| exit.success()))
+        {
+            self.strangers = strangers;
+        }
+        descendants::kill_all(&self.strangers);
+    }
+}
+
+/// Readable when a report has arrived.
+impl AsFd for Launch {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.reports.as_fd()
     }
 }
 

@@ -1,15 +1,17 @@
 //! Runs a command while a lock is held, and stops the command when the lock is lost. `run` and `elect` use this.
 //!
-//! The command behaves as if it had been started directly. It has its own process group, can use the terminal, and
-//! receives the signals that are sent to the supervisor. The supervisor also adopts and reaps its orphans.
+//! The command behaves as if it had been started directly. It stays in the supervisor's process group, and so shares the
+//! terminal. Its *main process*, the one that executes it, receives the signals that are sent to the supervisor.
 //!
 //! One rule protects the lock: before it is released, every descendant of the command has ended, whatever its group or
-//! session. [`Daemons`] describes the only exception.
+//! session. [`Mode::Run`] describes the only exception.
 //!
 //! ```text
-//! lockkeeper ── guardian          own session; kills the command when lockkeeper dies or stalls
-//!      └─────── COMMAND ── ...    own process group; the terminal is lent to it
+//! supervisor ── guardian ─┬─ main process ── ...
+//!                         └─ adopted processes ── ...
 //! ```
+//!
+//! If the supervisor or the guardian dies, the other finds all of the command's processes below itself, and kills them.
 //!
 //! Call these in order, on the main thread:
 //!
@@ -23,6 +25,7 @@
 //! The child needs some preparation between fork and exec, and running code there would need `unsafe`. Instead, the
 //! child is the CLI's own executable in a [`helper()`] mode, which prepares itself and then executes the command.
 
+mod adopted;
 mod alarm;
 mod child;
 mod descendants;
@@ -32,14 +35,12 @@ mod event_loop;
 mod guardian;
 mod helper;
 mod hold;
-mod inherited;
 mod launch;
 mod moment;
+mod pipes;
 mod process;
 mod promise;
-mod remains;
 mod signals;
-mod standby;
 mod terminal;
 mod waker;
 
@@ -53,9 +54,9 @@ pub use waker::Waker;
 use crate::output::{flush_messages, print_error, print_in_background};
 use alarm::Alarm;
 use event_loop::EventLoop;
+use launch::Launch;
 use nix::sys::signal::Signal;
-use signals::Signals;
-use standby::Standby;
+use signals::{Received, Signals, Suspension};
 use std::ffi::OsString;
 use std::io;
 use std::process::ExitCode;
@@ -75,30 +76,32 @@ pub fn helper() -> Option<ExitCode> {
     }
 }
 
-/// What happens to the processes that a command leaves behind if it exits with 0 and was not asked to stop.
+/// The rules in which `run` and `elect` differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Daemons {
-    /// They keep running without the lock.
-    Allowed,
-    /// They are stopped, as after any other end of the command.
-    Stopped,
+pub enum Mode {
+    /// A command that exits with 0 by itself may leave daemons, which keep running without the lock.
+    Run,
+    /// The command is a service. SIGHUP, SIGUSR1 and SIGUSR2 make it reload, so they do not end the CLI.
+    Elect,
 }
 
-/// Supervises one command at a time.
-///
-/// Use it on the main thread, because the kernel kills the command when the *thread* that started it exits.
+/// Supervises one command at a time. Use it on the main thread, whose children it looks up.
 #[derive(Debug)]
 pub struct Supervisor {
+    mode: Mode,
+    had_terminal: bool,
     signals: Signals,
     waker: Waker,
     alarm: Alarm,
-    standby: Option<Standby>,
+    standby: Option<Launch>,
     has_launched: bool,
 }
 
 impl Drop for Supervisor {
     fn drop(&mut self) {
-        drop(self.standby.take().map(Standby::discard));
+        if let Some(launch) = self.standby.take() {
+            launch.kill_all();
+        }
     }
 }
 
@@ -112,11 +115,13 @@ impl Supervisor {
     /// # Errors
     ///
     /// A system call failed, for example for lack of file descriptors.
-    pub fn prepare() -> io::Result<Self> {
+    pub fn prepare(mode: Mode) -> io::Result<Self> {
         descendants::adopt_orphans()?;
         let signals = Signals::prepare()?;
         print_in_background()?;
         Ok(Self {
+            mode,
+            had_terminal: terminal::is_open(),
             signals,
             waker: Waker::new()?,
             alarm: Alarm::new()?,
@@ -142,7 +147,7 @@ impl Supervisor {
     ///
     /// If that fails, the run tries again and reports the error.
     pub fn stand_by(&mut self, words: &[OsString]) {
-        self.standby = Standby::start(words, &self.signals).ok();
+        self.standby = Launch::start(words, &self.signals).ok();
     }
 
     /// Waits for a value from another thread, such as the acquired lock.
@@ -190,12 +195,8 @@ impl Supervisor {
 
     /// Runs the command until it ends, by itself or because the hold was lost.
     ///
-    /// The command gets the terminal if standard input is the terminal and the supervisor is in the foreground. The run
-    /// lasts until all descendants have ended, unless `daemons` exempts them. They get:
-    ///
-    /// - each stop signal that the supervisor receives;
-    /// - SIGTERM if the lock is lost, and SIGKILL at the hold's `kill_at` or when the main process has exited;
-    /// - SIGTERM if the main process ends although no stop was requested, and SIGKILL ten seconds later.
+    /// The run lasts until all descendants have ended, unless the [`Mode`] exempts them. If the lock is lost, they all
+    /// get SIGTERM, and SIGKILL at the hold's `kill_at` or when the main process exits.
     ///
     /// # Errors
     ///
@@ -205,16 +206,26 @@ impl Supervisor {
         words: &[OsString],
         environment: &[(OsString, OsString)],
         hold: &impl Hold,
-        daemons: Daemons,
     ) -> io::Result<CommandEnd> {
-        let standby = match self.standby.take() {
-            Some(standby) => standby.repaired(words, &self.signals)?,
-            None => Standby::start(words, &self.signals)?,
+        // A helper may have been killed during the wait.
+        if let Some(dead) = self
+            .standby
+            .take_if(|launch| !matches!(launch.check_guardian(), Ok(None)))
+        {
+            dead.kill_all();
+        }
+        let launch = match self.standby.take() {
+            Some(launch) => launch,
+            None => Launch::start(words, &self.signals)?,
         };
         self.has_launched = true;
         // Earlier messages belong before the command's output.
         flush_messages();
-        let ended = EventLoop::new(self, standby, hold).run(environment, daemons)?;
+        let modes = terminal::Modes::save();
+        let ended = EventLoop::new(self, launch, environment, hold).run()?;
+        if let (Termination::Signalled(_), Some(modes)) = (&ended.termination, modes) {
+            modes.restore();
+        }
         if let (Termination::NotStarted(problem), [program, ..]) = (&ended.termination, words) {
             print_error(format_args!("cannot run {}: {problem}", program.display()));
         }
@@ -223,16 +234,25 @@ impl Supervisor {
 
     /// Returns a pending signal that should terminate the CLI while no command runs. Handles Ctrl-Z by suspending.
     fn terminating_signal(&self) -> io::Result<Option<i32>> {
-        while let Some(signal) = self.signals.next()? {
-            match signal {
-                Signal::SIGTSTP => {
-                    self.signals.stop_ourselves()?;
-                }
-                Signal::SIGCHLD => descendants::reap(&self.standby.as_ref().map(Standby::ids).unwrap_or_default()),
-                Signal::SIGCONT | Signal::SIGWINCH | Signal::SIGTTOU => {}
-                ending => return Ok(Some(ending as i32)),
+        for received in self.signals.pending()? {
+            match received.signal {
+                ending if self.is_asked_to_end(received) => return Ok(Some(ending as i32)),
+                Signal::SIGHUP | Signal::SIGUSR1 | Signal::SIGUSR2 if self.mode == Mode::Elect => {}
+                Signal::SIGWINCH => {}
+                Signal::SIGTSTP => Suspension::begin()?.wait()?,
+                Signal::SIGCHLD => descendants::reap_except(self.standby.as_ref().map(Launch::guardian_id)),
+                fatal => return Ok(Some(fatal as i32)),
             }
         }
         Ok(None)
+    }
+
+    /// Whether the signal asks the CLI to end. Under `elect`, SIGHUP does so only if the terminal has closed.
+    fn is_asked_to_end(&self, received: Received) -> bool {
+        match (received.signal, self.mode) {
+            (Signal::SIGHUP, Mode::Run) => true,
+            (Signal::SIGHUP, Mode::Elect) => self.had_terminal && (received.is_from_kernel || !terminal::is_open()),
+            _ => received.is_stop_request(),
+        }
     }
 }

@@ -3,11 +3,11 @@
 //! The kernel reuses the id of a process that has exited, so a signal to a remembered id could hit an unrelated
 //! process. This module therefore identifies a process by its id together with its start time.
 
+use crate::output::print_error;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rustix::io::Errno;
 use rustix::process::{PidfdFlags, Signal as RawSignal, pidfd_open, pidfd_send_signal};
-use std::collections::HashMap;
 use std::{fmt, fs};
 
 /// Identifies a process uniquely. The kernel reuses an id, but not within the same clock tick.
@@ -23,10 +23,10 @@ pub(super) struct Identity {
 pub(super) struct Process {
     pub(super) identity: Identity,
     pub(super) parent: Pid,
-    pub(super) group: Pid,
-    pub(super) session: Pid,
     name: String,
     state: char,
+    /// One bit for each signal.
+    ignored: u64,
 }
 
 impl Process {
@@ -38,16 +38,26 @@ impl Process {
         let (name, rest) = line.split_once('(')?.1.rsplit_once(')')?;
         let mut fields = rest.split_ascii_whitespace();
         let state = fields.next()?.chars().next()?;
-        let mut next_id = || fields.next()?.parse().ok().map(Pid::from_raw);
-        let (parent, group, session) = (next_id()?, next_id()?, next_id()?);
-        let started = fields.nth(15)?.parse().ok()?;
+        let parent = Pid::from_raw(fields.next()?.parse().ok()?);
+        let started = fields.nth(17)?.parse().ok()?;
+        let ignored = fields.nth(10)?.parse().ok()?;
         Some(Self {
             identity: Identity { id, started },
             parent,
-            group,
-            session,
             name: name.to_owned(),
             state,
+            ignored,
+        })
+    }
+
+    /// Reads a process that is known to exist. If it is hidden, as a setuid program may be, only its id is real.
+    pub(super) fn read_or_hidden(id: Pid) -> Self {
+        Self::read(id).unwrap_or_else(|| Self {
+            identity: Identity { id, started: 0 },
+            parent: Pid::from_raw(0),
+            name: "hidden".to_owned(),
+            state: '?',
+            ignored: 0,
         })
     }
 
@@ -58,11 +68,11 @@ impl Process {
         ids.map(Pid::from_raw).filter_map(Self::read).collect()
     }
 
-    pub(super) fn is_stopped(&self) -> bool {
+    pub(super) fn is_suspended(&self) -> bool {
         self.state == 'T'
     }
 
-    pub(super) fn is_zombie(&self) -> bool {
+    fn is_zombie(&self) -> bool {
         matches!(self.state, 'Z' | 'X')
     }
 
@@ -71,12 +81,26 @@ impl Process {
         !self.is_zombie() && kill(self.identity.id, None) == Err(nix::Error::EPERM)
     }
 
-    /// Whether the process was started with this `NAME=value` in its environment.
-    pub(super) fn has_variable(&self, variable: &str) -> bool {
-        let environment = fs::read(format!("/proc/{}/environ", self.identity.id)).unwrap_or_default();
-        environment
-            .split(|byte| *byte == 0)
-            .any(|entry| entry == variable.as_bytes())
+    pub(super) fn ignores(&self, signal: Signal) -> bool {
+        self.ignored >> (signal as i32 - 1) & 1 == 1
+    }
+
+    /// Lets a suspended process handle the signals that it was sent.
+    pub(super) fn resume_if_suspended(&self) {
+        if self.is_suspended() {
+            self.signal(Signal::SIGCONT);
+        }
+    }
+
+    /// Sends the signal, or prints why that is not permitted.
+    pub(super) fn signal_or_warn(&self, signal: Signal) {
+        if self.is_unsignallable() {
+            print_error(format_args!(
+                "cannot send {signal} to process {self}: it runs as another user"
+            ));
+        } else {
+            self.signal(signal);
+        }
     }
 
     /// Sends the signal, unless the process is gone or may not be signalled.
@@ -91,7 +115,7 @@ impl Process {
         // A pidfd always refers to the process that had the id when it was opened. So if the identity still matches
         // after opening, the signal cannot reach another process.
         let descriptor = pidfd_open(raw_id, PidfdFlags::empty());
-        if Self::read(id).is_none_or(|now| now.identity != self.identity) {
+        if Self::read_or_hidden(id).identity != self.identity {
             return;
         }
         // Linux before 5.3 has no pidfds, and some containers forbid them.
@@ -107,23 +131,6 @@ impl fmt::Display for Process {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ({})", self.identity.id, self.name)
     }
-}
-
-/// Selects the roots and all their descendants. Each process comes after the parent through which it was found.
-pub(super) fn trees(processes: Vec<Process>, is_root: impl Fn(&Process) -> bool) -> Vec<Process> {
-    let (mut found, others): (Vec<_>, Vec<_>) = processes.into_iter().partition(is_root);
-    let mut children_of = HashMap::<Pid, Vec<Process>>::new();
-    for process in others {
-        children_of.entry(process.parent).or_default().push(process);
-    }
-    let mut next = 0;
-    while let Some(parent) = found.get(next).map(|process| process.identity) {
-        let children = children_of.remove(&parent.id).unwrap_or_default().into_iter();
-        // A process that is older than its supposed parent is the child of an earlier process with the same id.
-        found.extend(children.filter(|child| child.identity.started >= parent.started));
-        next += 1;
-    }
-    found
 }
 
 /// Names processes for a message, as in `processes 7 (sh), 8 (sleep)`. Returns `None` if there are none.

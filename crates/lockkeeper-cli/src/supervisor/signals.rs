@@ -4,12 +4,11 @@
 //! mask. A signal that the CLI's parent has set to be ignored, as `nohup` does, stays ignored in the supervisor and in
 //! the command.
 
-use nix::errno::Errno;
-use nix::sys::signal::{SigSet, Signal, kill};
+use super::process::Process;
+use nix::libc::SI_KERNEL;
+use nix::sys::signal::{SigSet, Signal, raise};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use nix::unistd::Pid;
-use std::cell::RefCell;
-use std::collections::VecDeque;
+use nix::unistd::{getpgid, getpgrp, getpid};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 
@@ -26,34 +25,49 @@ const FORWARDED: [Signal; 9] = [
     Signal::SIGTSTP,
 ];
 
+/// The signals that a terminal sends to its whole foreground group.
+const FROM_TERMINAL: [Signal; 4] = [Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTSTP, Signal::SIGWINCH];
+
+/// A signal that the supervisor has received.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Received {
+    pub(super) signal: Signal,
+    pub(super) is_from_kernel: bool,
+}
+
+impl Received {
+    pub(super) fn is_stop_request(self) -> bool {
+        matches!(self.signal, Signal::SIGTERM | Signal::SIGINT | Signal::SIGQUIT)
+    }
+
+    /// Whether the terminal has sent this signal to `process` too, as after Ctrl-C.
+    pub(super) fn has_reached(self, process: &Process) -> bool {
+        self.is_from_kernel
+            && FROM_TERMINAL.contains(&self.signal)
+            && getpgid(Some(process.identity.id)) == Ok(getpgrp())
+    }
+}
+
 /// The source from which the supervisor reads its blocked signals.
 #[derive(Debug)]
 pub(super) struct Signals {
     descriptor: SignalFd,
     /// The signals that were blocked in addition to the inherited mask.
     added: SigSet,
-    /// Signals that were read but not yet handled.
-    set_aside: RefCell<VecDeque<Signal>>,
-    /// Whether the supervisor may suspend itself. It may not if SIGTSTP was already ignored or blocked at startup.
-    can_stop: bool,
 }
 
 impl Signals {
     /// Blocks the signals and opens the `signalfd`. Threads that start later inherit the mask.
     pub(super) fn prepare() -> io::Result<Self> {
-        let ignored = Ignored::read()?;
-        if ignored.contains(Signal::SIGCHLD) {
+        let own = Process::read(getpid()).ok_or_else(|| io::Error::other("cannot find this process in /proc"))?;
+        if own.ignores(Signal::SIGCHLD) {
             install_sigchld_handler()?;
         }
         let mut wanted = SigSet::empty();
-        for signal in FORWARDED.into_iter().filter(|signal| !ignored.contains(*signal)) {
+        for signal in FORWARDED.into_iter().filter(|signal| !own.ignores(*signal)) {
             wanted.add(signal);
         }
-        // The supervisor needs these two even if they were ignored at startup. A blocked signal is queued anyway.
         wanted.add(Signal::SIGCHLD);
-        wanted.add(Signal::SIGCONT);
-        // Blocking SIGTTOU allows reclaiming the terminal from the background. The signal is then never sent.
-        wanted.add(Signal::SIGTTOU);
         let before = SigSet::thread_get_mask()?;
         wanted.thread_block()?;
         let descriptor = SignalFd::with_flags(&wanted, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
@@ -61,12 +75,7 @@ impl Signals {
         for signal in wanted.iter().filter(|signal| !before.contains(*signal)) {
             added.add(signal);
         }
-        Ok(Self {
-            descriptor,
-            added,
-            set_aside: RefCell::default(),
-            can_stop: added.contains(Signal::SIGTSTP),
-        })
+        Ok(Self { descriptor, added })
     }
 
     /// The signals that the child must unblock to restore the inherited mask.
@@ -74,52 +83,19 @@ impl Signals {
         &self.added
     }
 
-    /// The next signal that has arrived. Several of one kind may arrive as one.
-    pub(super) fn next(&self) -> io::Result<Option<Signal>> {
-        if let Some(signal) = self.set_aside.borrow_mut().pop_front() {
-            return Ok(Some(signal));
+    /// The signals that have arrived. Several of one kind may arrive as one.
+    pub(super) fn pending(&self) -> io::Result<Vec<Received>> {
+        let mut pending = Vec::new();
+        // The bound allows for one of each kind, and keeps a flood of signals from delaying the check of the lock.
+        while pending.len() <= FORWARDED.len()
+            && let Some(arrived) = self.descriptor.read_signal()?
+        {
+            pending.push(Received {
+                signal: Signal::try_from(arrived.ssi_signo.cast_signed())?,
+                is_from_kernel: arrived.ssi_code == SI_KERNEL,
+            });
         }
-        self.read()
-    }
-
-    fn read(&self) -> io::Result<Option<Signal>> {
-        loop {
-            match self.descriptor.read_signal() {
-                Ok(None) => return Ok(None),
-                Ok(Some(arrived)) => {
-                    let number = i32::try_from(arrived.ssi_signo).unwrap_or(0);
-                    if let Ok(signal) = Signal::try_from(number) {
-                        return Ok(Some(signal));
-                    }
-                }
-                Err(Errno::EINTR) => {}
-                Err(problem) => return Err(problem.into()),
-            }
-        }
-    }
-
-    /// Stops the supervisor's process group, as Ctrl-Z does, and returns `true` after it is continued.
-    ///
-    /// Returns `false` if the stop is ignored, as in an orphaned group that no shell would continue.
-    pub(super) fn stop_ourselves(&self) -> io::Result<bool> {
-        if !self.can_stop {
-            return Ok(false);
-        }
-        let mut stop = SigSet::empty();
-        stop.add(Signal::SIGTSTP);
-        kill(Pid::from_raw(0), Signal::SIGTSTP)?;
-        // All threads stop inside this call. It returns after SIGCONT, or at once if the kernel ignores the stop.
-        stop.thread_unblock()?;
-        stop.thread_block()?;
-        let mut continued = false;
-        while let Some(signal) = self.read()? {
-            if signal == Signal::SIGCONT {
-                continued = true;
-            } else {
-                self.set_aside.borrow_mut().push_back(signal);
-            }
-        }
-        Ok(continued)
+        Ok(pending)
     }
 }
 
@@ -129,20 +105,19 @@ impl AsFd for Signals {
     }
 }
 
-/// The signals that were ignored when the CLI started, as a bit mask.
-struct Ignored(u64);
+/// A SIGTSTP that the supervisor has sent to itself, but still blocks. An early SIGCONT cancels it, and so is not missed.
+pub(super) struct Suspension(SigSet);
 
-impl Ignored {
-    fn read() -> io::Result<Self> {
-        let status = std::fs::read_to_string("/proc/self/status")?;
-        let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-        let mask = mask.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok());
-        mask.map(Self)
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "/proc/self/status has no SigIgn"))
+impl Suspension {
+    pub(super) fn begin() -> io::Result<Self> {
+        raise(Signal::SIGTSTP)?;
+        Ok(Self(Signal::SIGTSTP.into()))
     }
 
-    fn contains(&self, signal: Signal) -> bool {
-        self.0 >> (signal as i32 - 1) & 1 == 1
+    /// Suspends all threads until SIGCONT arrives. The kernel skips that if no shell could resume this process.
+    pub(super) fn wait(self) -> io::Result<()> {
+        self.0.thread_unblock()?;
+        Ok(self.0.thread_block()?)
     }
 }
 

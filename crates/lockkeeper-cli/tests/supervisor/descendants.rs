@@ -18,6 +18,8 @@ while [ -e worker ] && [ ! -e go ]; do sleep 0.02; done
 const IN_SESSION: &str = "setsid env --default-signal=INT sh work &";
 /// Starts it as an orphan, as a daemon does.
 const AS_ORPHAN: &str = "(setsid env --default-signal=INT sh work &);";
+/// Starts it as an orphan with a new environment, as after `su -`.
+const WITHOUT_VARIABLES: &str = "(setsid env -i /bin/sh work &);";
 /// Starts it below a process that leads another group.
 const UNDER_TIMEOUT: &str = "timeout 300 sh work &";
 
@@ -51,18 +53,18 @@ fn each_stop_signal_reaches_them_once_and_they_are_awaited() {
     for how in [IN_SESSION, AS_ORPHAN] {
         let stage = Stage::new(LONG_LEASE, 100);
         let (running, main, worker) = start(&stage, how);
-        running.signal(Signal::SIGHUP);
-        await_signals(&stage, "HUP\n");
+        running.signal(Signal::SIGTERM);
+        await_signals(&stage, "TERM\n");
         eventually("the end of the main process", || is_reaped(main));
         // A stopped process would never handle the signal.
         signal(worker, Signal::SIGSTOP);
         eventually("the stop", || is_stopped(worker));
         running.signal(Signal::SIGINT);
-        await_signals(&stage, "HUP\nINT\n");
+        await_signals(&stage, "TERM\nINT\n");
         stage.touch("go");
-        assert_eq!(running.code(), Some(129));
+        assert_eq!(running.code(), Some(143));
         assert!(!runs(worker), "two holders");
-        assert_eq!(stage.read("signals"), "HUP\nINT\n");
+        assert_eq!(stage.read("signals"), "TERM\nINT\n");
     }
 }
 
@@ -91,6 +93,11 @@ fn they_are_stopped_if_the_main_process_fails() {
         await_signals(&stage, "TERM\n");
         stage.touch("go");
         assert_eq!(running.code(), Some(ending.map_or(3, |ending| 128 + ending as i32)));
+        assert!(
+            stage
+                .read("stderr")
+                .contains(&format!("stopping process {worker} (sh)"))
+        );
         assert!(!runs(worker), "two holders");
     }
 }
@@ -129,22 +136,42 @@ fn a_child_that_the_command_did_not_start_is_left_alone() {
     let start_script = "env --default-signal=INT sh work & exec \"$@\"";
     let running = stage.start_through(&["sh", "-c", start_script, "sh"], &["sh", "-c", &script]);
     let (_, stranger) = await_both(&stage);
-    running.signal(Signal::SIGTERM);
-    assert_eq!(running.code(), Some(143));
+    signal(guardian(running.number()).expect("a guardian"), Signal::SIGKILL);
+    assert_eq!(running.code(), Some(137));
     signal(stranger, Signal::SIGINT);
     await_signals(&stage, "INT\n");
 }
 
 #[test]
 fn a_killed_supervisor_leaves_none() {
-    let without_variables = "setsid sh -c 'env -i /bin/sh work; :' &";
-    for how in [IN_SESSION, AS_ORPHAN, UNDER_TIMEOUT, without_variables] {
+    for how in [IN_SESSION, AS_ORPHAN, UNDER_TIMEOUT, WITHOUT_VARIABLES] {
         let stage = Stage::new(LONG_LEASE, 100);
         let (running, _, worker) = start(&stage, how);
         eventually("the guardian", || guardian(running.number()).is_some());
         running.signal(Signal::SIGKILL);
         eventually("the worker's end", || !runs(worker));
     }
+}
+
+#[test]
+fn a_killed_guardian_leaves_none() {
+    for how in [IN_SESSION, UNDER_TIMEOUT, WITHOUT_VARIABLES] {
+        let stage = Stage::new(LONG_LEASE, 100);
+        let (running, _, worker) = start(&stage, how);
+        signal(guardian(running.number()).expect("a guardian"), Signal::SIGKILL);
+        assert_eq!(running.code(), Some(137));
+        assert!(!runs(worker), "two holders: {how}");
+    }
+}
+
+#[test]
+fn a_process_that_is_adopted_later_gets_the_request_too() {
+    let stage = Stage::new(LONG_LEASE, 100);
+    let (running, _, _) = start(&stage, "sh -c 'sh work; exit' &");
+    running.signal(Signal::SIGTERM);
+    await_signals(&stage, "TERM\n");
+    stage.touch("go");
+    assert_eq!(running.code(), Some(143));
 }
 
 #[test(timed)]
@@ -157,7 +184,7 @@ fn a_stalled_supervisor_leaves_none() {
     assert_eq!(running.code(), Some(79));
 }
 
-/// The terminal signals only the command's group.
+/// The terminal signals only the supervisor's group.
 #[test]
 fn the_keys_of_the_terminal_reach_them() {
     let stage = Stage::new(LONG_LEASE, 100);

@@ -1,6 +1,6 @@
 //! Tests what happens to the command when SIGKILL ends the supervisor or its helper process, the guardian.
 
-use crate::processes::{children, eventually, guardian, is_zombie, runs};
+use crate::processes::{children, eventually, guardian, parent, runs};
 use crate::stage::{LONG_LEASE, Running, Stage};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -35,32 +35,20 @@ fn killed_it_leaves_neither_child_nor_grandchild() {
 #[test]
 fn killed_with_its_group_it_leaves_nothing_either() {
     let stage = Stage::new(LONG_LEASE, 100);
-    // `setsid` forks if it already leads a group, so the script reports the supervisor's process id.
-    let script = format!("echo $PPID >supervisor; {FAMILY}");
+    // `setsid` forks if it already leads a group, so the script reports the guardian's process id.
+    let script = format!("echo $PPID >guardian; {FAMILY}");
     let _running = stage.start_through(&["setsid", "--wait"], &["sh", "-c", &script]);
     let processes = stage.await_processes("ready");
-    let supervisor = stage.await_processes("supervisor")[0];
+    let supervisor = parent(stage.await_processes("guardian")[0]);
     eventually("the guardian", || guardian(supervisor).is_some());
     kill(Pid::from_raw(-supervisor), Signal::SIGKILL).expect("killed");
     await_end(&processes);
 }
 
 #[test]
-fn a_guardian_that_was_killed_is_replaced() {
+fn a_suspended_guardian_does_not_keep_the_lock() {
     let stage = Stage::new(LONG_LEASE, 100);
-    let (running, processes) = family(&stage);
-    let supervisor = running.number();
-    let first = guardian(supervisor).expect("a guardian");
-    kill(Pid::from_raw(first), Signal::SIGKILL).expect("killed");
-    eventually("another guardian", || {
-        guardian(supervisor).is_some_and(|now| now != first)
-    });
-    assert!(
-        !children(supervisor).into_iter().any(is_zombie),
-        "the first guardian was reaped"
-    );
-    running.signal(Signal::SIGKILL);
-    await_end(&processes);
+    assert_eq!(stage.script("kill -STOP $PPID; exit 6").code(), Some(6));
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod loss;
 mod password;
 mod pausing;
 mod processes;
+mod reloading;
 mod screen;
 mod scripts;
 mod signals;
@@ -29,11 +30,7 @@ fn main() -> ExitCode {
     }
     let words: Vec<_> = std::env::args_os().skip(1).collect();
     match words.split_first() {
-        Some((part, rest)) if part == stand_in::SUBCOMMAND => {
-            let code = stand_in::main(rest);
-            lockkeeper_cli::output::flush_messages();
-            return code;
-        }
+        Some((part, rest)) if part == stand_in::SUBCOMMAND => return stand_in::main(rest).finish(),
         Some((part, rest)) if part == screen::SUBCOMMAND => return screen::open_session(rest),
         Some((part, _)) if part == password::SUBCOMMAND => return password::show_ourselves(),
         _ => {}

@@ -20,6 +20,10 @@ fn status(process: i32) -> Option<(char, i32)> {
     Some((fields.next()?.chars().next()?, fields.next()?.parse().ok()?))
 }
 
+pub(crate) fn parent(process: i32) -> i32 {
+    status(process).expect("the process exists").1
+}
+
 /// Whether the process exists and is not a zombie.
 pub(crate) fn runs(process: i32) -> bool {
     status(process).is_some_and(|(state, _)| !matches!(state, 'Z' | 'X'))

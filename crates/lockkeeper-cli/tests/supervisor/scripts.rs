@@ -33,14 +33,15 @@ fn await_sleep(process: i32) {
 
 /// Only a supervisor that still holds the lock forwards a signal.
 fn assert_is_supervised(stage: &Stage, running: &Running) {
-    running.signal(Signal::SIGUSR2);
     eventually("a supervisor, without which there are two holders", || {
+        // The signal is lost if the supervisor has not yet learned of the script's end.
+        running.signal(Signal::SIGUSR2);
         stage.read("signals").contains("USR2")
     });
 }
 
 #[test]
-fn the_lock_is_held_until_the_group_is_empty() {
+fn the_lock_is_held_until_the_service_has_ended() {
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGUSR1] {
         let stage = Stage::new(LONG_LEASE, 100);
         let (running, script, service) = start(&stage);
@@ -86,7 +87,7 @@ fn the_wait_is_explained_and_a_second_signal_does_not_end_it() {
 }
 
 #[test]
-fn a_loss_during_the_wait_kills_the_group() {
+fn a_loss_during_the_wait_kills_the_service() {
     let stage = Stage::new(LONG_LEASE, 100);
     let (running, script, service) = start(&stage);
     running.signal(Signal::SIGTERM);
@@ -104,25 +105,30 @@ fn a_command_that_succeeds_may_leave_a_daemon() {
     assert!(runs(stage.await_processes("ready")[1]));
 }
 
-/// The terminal sends Ctrl-C to the command's group, and not to the supervisor.
 #[test]
-fn after_the_interrupt_key_the_job_waits_and_can_be_suspended() {
+fn the_interrupt_key_is_not_repeated_and_sigterm_replaces_it_where_it_is_ignored() {
     let stage = Stage::new(LONG_LEASE, 100);
+    std::fs::write(stage.path("service"), SERVICE).expect("written");
     // A shell starts its background processes with SIGINT ignored.
-    let script = "sleep 300 & echo $$ $! >ready; exec sleep 300";
-    std::fs::write(stage.path("script"), script).expect("written");
+    std::fs::write(stage.path("script"), format!("sleep 300 & echo $! >leftover; {SCRIPT}")).expect("written");
     let mut screen = Screen::shell();
     let words = stage.words(&["sh", "script"]).join(" ");
     screen.command(&format!("cd {}; {words}", stage.path("").display()));
-    let processes = stage.await_processes("ready");
-    let (script, background) = (processes[0], processes[1]);
-    await_sleep(script);
-    await_sleep(background);
+    let leftover = stage.await_processes("leftover")[0];
+    await_sleep(stage.await_processes("ready")[0]);
+    await_sleep(leftover);
     screen.type_keys("\u{3}");
-    eventually("the script's end", || is_reaped(script));
-    screen.type_keys("\u{1a}");
-    screen.expect("Stopped");
-    kill(Pid::from_raw(background), Signal::SIGKILL).expect("killed");
-    screen.command("fg");
+    eventually("the leftover's end", || !runs(leftover));
+    screen.expect("holding the lock");
+    stage.touch("go");
     screen.expect_code(130);
+    assert_eq!(stage.read("signals"), "INT\n");
+}
+
+#[test(timed)]
+fn a_log_reader_has_time_for_its_last_lines() {
+    let stage = Stage::new(LONG_LEASE, 100);
+    let script = "exec > >(read line; sleep 0.05; echo $line >log); echo last; exit 3";
+    assert_eq!(stage.start(&["bash", "-c", script]).code(), Some(3));
+    assert_in_time!(stage.read("log") == "last\n", "the reader was stopped too early");
 }

@@ -1,9 +1,8 @@
 //! Tests how the supervisor handles the signals that it receives.
 
-use crate::processes::{eventually, guardian, is_stopped, runs};
+use crate::processes::{eventually, is_stopped};
 use crate::stage::{LONG_LEASE, Stage, text};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 
 const ALL: [Signal; 8] = [
     Signal::SIGTERM,
@@ -35,13 +34,18 @@ fn signals_are_forwarded() {
 }
 
 #[test]
-fn grandchildren_get_them_too() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    let running = stage.script("sleep 300 & echo $! >grandchild; trap 'wait; exit 4' TERM; echo >ready; wait");
-    stage.await_file("ready");
-    running.signal(Signal::SIGTERM);
-    assert_eq!(running.code(), Some(4));
-    assert!(!runs(stage.await_processes("grandchild")[0]));
+fn a_service_stops_its_own_workers() {
+    // The worker's status shows whose signal came first.
+    const SERVICE: &str = "sleep 300 & trap 'kill -KILL $!; wait $!; echo $? >worker; exit' TERM; echo >ready; wait";
+    for script in ["exec sh service", "sh service; exit"] {
+        let stage = Stage::new(LONG_LEASE, 100);
+        std::fs::write(stage.path("service"), SERVICE).expect("written");
+        let running = stage.script(script);
+        stage.await_file("ready");
+        running.signal(Signal::SIGTERM);
+        running.end();
+        assert_eq!(stage.read("worker"), "137\n", "{script}");
+    }
 }
 
 #[test]
@@ -98,22 +102,11 @@ fn an_ignored_hangup_stays_ignored() {
 }
 
 #[test]
-fn a_stopped_command_without_a_terminal_keeps_its_hold() {
+fn a_suspended_command_is_resumed_for_a_stop_request() {
     let stage = Stage::new(LONG_LEASE, 100);
-    // Without a terminal no shell would continue the supervisor, so it must not stop.
-    let script = "echo $PPID $$ >ready; kill -STOP $$; exit 6";
-    let running = stage.start_through(&["setsid", "--wait"], &["sh", "-c", script]);
-    let processes = stage.await_processes("ready");
-    let (supervisor, command) = (processes[0], processes[1]);
+    let running = stage.script("trap 'exit 6' TERM; echo $$ >ready; kill -STOP $$");
+    let command = stage.await_processes("ready")[0];
     eventually("the stop", || is_stopped(command));
-    // A supervisor that had stopped would not replace its guardian.
-    eventually("the guardian", || guardian(supervisor).is_some());
-    let first = guardian(supervisor).expect("a guardian");
-    kill(Pid::from_raw(first), Signal::SIGKILL).expect("killed");
-    eventually("another guardian", || {
-        guardian(supervisor).is_some_and(|now| now != first)
-    });
-    assert!(is_stopped(command));
-    kill(Pid::from_raw(command), Signal::SIGCONT).expect("continued");
+    running.signal(Signal::SIGTERM);
     assert_eq!(running.code(), Some(6));
 }

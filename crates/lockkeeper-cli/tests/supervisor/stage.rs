@@ -6,6 +6,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs::{self, File};
 use std::io::Write;
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use tempfile::TempDir;
@@ -149,8 +150,12 @@ impl Running {
         }
     }
 
+    /// The exit code as a shell reports it. SIGINT is the only signal of which the supervisor may die.
     pub(crate) fn code(self) -> Option<i32> {
-        self.end().status.code()
+        let status = self.end().status;
+        status
+            .code()
+            .or((status.signal() == Some(Signal::SIGINT as i32)).then_some(130))
     }
 }
 

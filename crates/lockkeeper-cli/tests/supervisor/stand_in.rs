@@ -3,15 +3,15 @@
 //! Usage: `SUBCOMMAND FOLDER LEASE_MS MARGIN_MS (renewed|fixed) COMMAND...`.
 //!
 //! Files in the folder control the lock. `busy` prevents the acquisition, and `waiting` appears once the wait has
-//! begun. `lose` makes the lock lost. `pause` contains the milliseconds to wait after the command exits.
+//! begun. `lose` makes the lock lost. `pause` contains the milliseconds to wait after the command exits. `elect`
+//! selects the rules of that subcommand.
 
 use lockkeeper_cli::exit::Exit;
 use lockkeeper_cli::supervisor::{
-    Daemons, HeldName, Hold, HoldEnvironment, HoldStatus, Moment, Supervisor, Waited, Waker,
+    HeldName, Hold, HoldEnvironment, HoldStatus, Mode, Moment, Supervisor, Waited, Waker,
 };
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
@@ -65,13 +65,18 @@ impl SimulatedHold {
     }
 }
 
-pub(crate) fn main(words: &[OsString]) -> ExitCode {
-    let [folder, lease, margin, mode, command @ ..] = words else {
-        return ExitCode::from(2);
+pub(crate) fn main(words: &[OsString]) -> Exit {
+    let [folder, lease, margin, renewal, command @ ..] = words else {
+        return Exit::Usage;
     };
     let milliseconds = |word: &OsString| Duration::from_millis(word.to_str().expect("text").parse().expect("number"));
-    let (folder, renewed) = (PathBuf::from(folder), mode == "renewed");
-    let mut supervisor = Supervisor::prepare().expect("prepared");
+    let (folder, renewed) = (PathBuf::from(folder), renewal == "renewed");
+    let mode = if folder.join("elect").exists() {
+        Mode::Elect
+    } else {
+        Mode::Run
+    };
+    let mut supervisor = Supervisor::prepare(mode).expect("prepared");
 
     let (promise, outcome) = supervisor.promise();
     let (lease, margin, waker) = (milliseconds(lease), milliseconds(margin), supervisor.waker());
@@ -93,8 +98,8 @@ pub(crate) fn main(words: &[OsString]) -> ExitCode {
     });
     let hold = match supervisor.wait_for(&outcome).expect("waited") {
         Waited::Done(hold) => Shared(hold),
-        Waited::Interrupted(signal) => return Exit::Signalled(signal).into(),
-        Waited::Gone => return Exit::Failure.into(),
+        Waited::Interrupted(signal) => return Exit::Signalled(signal),
+        Waited::Gone => return Exit::Failure,
     };
 
     let deadline = Moment::now().after(hold.0.lease);
@@ -107,15 +112,15 @@ pub(crate) fn main(words: &[OsString]) -> ExitCode {
         deadline,
     };
     let ended = supervisor
-        .run(command, &environment.variables(), &hold, Daemons::Allowed)
+        .run(command, &environment.variables(), &hold)
         .expect("supervised");
     let Some(pause) = pause else {
-        return ended.exit().into();
+        return ended.exit();
     };
     match supervisor.pause_until(Moment::now().after(pause)).expect("paused") {
-        Waited::Done(()) => ended.exit().into(),
-        Waited::Interrupted(signal) => Exit::Signalled(signal).into(),
-        Waited::Gone => Exit::Lost.into(),
+        Waited::Done(()) => ended.exit(),
+        Waited::Interrupted(signal) => Exit::Signalled(signal),
+        Waited::Gone => Exit::Lost,
     }
 }
 

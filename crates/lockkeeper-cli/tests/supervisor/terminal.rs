@@ -1,6 +1,6 @@
 //! Job control on a real terminal.
 
-use crate::processes::{eventually, is_stopped, runs};
+use crate::processes::{eventually, is_stopped, parent, runs};
 use crate::screen::Screen;
 use crate::stage::{LONG_LEASE, Lease, Stage};
 
@@ -12,6 +12,13 @@ fn line(stage: &Stage, script: &str) -> String {
     let path = stage.path("script");
     std::fs::write(&path, format!("cd {}\n{script}\n", stage.path("").display())).expect("written");
     stage.words(&["sh", path.to_str().expect("text")]).join(" ")
+}
+
+/// The processes in the file `ready`, which begins with the main one, and their supervisor.
+fn await_job(stage: &Stage) -> Vec<i32> {
+    let mut processes = stage.await_processes("ready");
+    processes.push(parent(parent(processes[0])));
+    processes
 }
 
 #[test]
@@ -52,9 +59,9 @@ fn an_interrupt_key_reaches_the_command_once() {
 fn the_suspend_key_stops_the_job_and_it_can_go_on() {
     let stage = Stage::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
-    let script = "sleep 300 & echo $PPID $$ $! >ready; read word; echo \"word:$word:\"; kill $!; exit 5";
+    let script = "sleep 300 & echo $$ $! >ready; read word; echo \"word:$word:\"; kill $!; exit 5";
     screen.command(&line(&stage, script));
-    let processes = stage.await_processes("ready");
+    let processes = await_job(&stage);
     for round in 0..3 {
         screen.type_keys(SUSPEND);
         screen.expect("Stopped");
@@ -91,9 +98,9 @@ fn a_background_job_stops_when_it_reads_and_gets_the_terminal_in_front() {
     let mut screen = Screen::shell();
     screen.command(&format!(
         "{} &",
-        line(&stage, "echo $PPID $$ >ready; read word; echo \"word:$word:\"; exit 5")
+        line(&stage, "echo $$ >ready; read word; echo \"word:$word:\"; exit 5")
     ));
-    let processes = stage.await_processes("ready");
+    let processes = await_job(&stage);
     eventually("stopped for reading", || {
         processes.iter().all(|process| is_stopped(*process))
     });
@@ -114,7 +121,6 @@ fn in_a_pipeline_the_command_can_still_ask_for_the_terminal() {
     screen.expect("ready-7");
     screen.type_line("hello");
     screen.expect("both:data:hello:");
-    // Until the command accesses the terminal, Ctrl-C signals the whole pipeline, and the supervisor forwards it.
     screen.command(&format!(
         "sleep 300 | {}",
         line(&stage, "echo again-$((3 + 4)); exec sleep 300")
@@ -170,4 +176,42 @@ fn a_suspend_key_that_no_shell_would_undo_is_ignored() {
     screen.type_line("hello");
     screen.expect("word:hello:");
     screen.expect("code-5-");
+}
+
+#[test]
+fn the_interrupt_key_ends_a_calling_script() {
+    for (state, sign) in [("free", "ready"), ("busy", "waiting")] {
+        let stage = Stage::new(LONG_LEASE, 100);
+        stage.touch(state);
+        let mut screen = Screen::shell();
+        screen.command(&format!("bash -c '{}; exit 5'", line(&stage, "echo >ready; read word")));
+        eventually(sign, || stage.path(sign).exists());
+        screen.type_keys(INTERRUPT);
+        screen.expect_code(130);
+    }
+}
+
+#[test]
+fn a_pager_can_read_the_terminal_while_the_command_runs() {
+    let stage = Stage::new(LONG_LEASE, 100);
+    let mut screen = Screen::shell();
+    let pager = "(read line; echo ready-$((3 + 4)); read word </dev/tty; echo \"word:$word:\")";
+    screen.command(&format!("{} | {pager}", line(&stage, "exec yes")));
+    screen.expect("ready-7");
+    screen.type_line("hello");
+    screen.expect("word:hello:");
+    screen.expect_code(0);
+}
+
+#[test(timed)]
+fn a_nested_job_suspended_past_its_own_lease_is_killed() {
+    let (outer, inner) = (Stage::new(LONG_LEASE, 100), Stage::new(Lease::Renewed(500), 100));
+    let mut screen = Screen::shell();
+    screen.command(&line(&outer, &line(&inner, "echo $$ >ready; exec sleep 300")));
+    let command = inner.await_processes("ready")[0];
+    screen.type_keys(SUSPEND);
+    screen.expect("Stopped");
+    eventually("the end of the inner lease", || !runs(command));
+    screen.command("fg");
+    screen.expect_code(79);
 }

@@ -78,15 +78,9 @@ fn the_command_learns_about_its_hold() {
 }
 
 #[test]
-fn the_command_leads_its_own_group() {
-    let output = text(
-        &Stage::new(LONG_LEASE, 100)
-            .script("echo $$ $(cut -d ' ' -f 5 /proc/$$/stat)")
-            .end()
-            .stdout,
-    );
-    let numbers: Vec<_> = output.split_whitespace().collect();
-    assert_eq!(numbers[0], numbers[1]);
+fn the_command_stays_in_the_callers_group() {
+    let [supervised, direct] = both_ways(&["env"], &["cut", "-d", " ", "-f", "5", "/proc/self/stat"]);
+    assert_eq!(supervised, direct);
 }
 
 /// The output of a command with and without the supervisor, both started through the wrapper program `wrapper`.
@@ -147,7 +141,8 @@ fn nothing_else_is_left() {
     let command = stage.await_processes("ready")[0];
     let supervisor = running.number();
     eventually("the guardian", || guardian(supervisor).is_some());
-    let all = children(supervisor);
+    let mut all = children(supervisor);
+    all.extend(children(all[0]));
     assert_eq!(all.len(), 2, "the command and the guardian: {all:?}");
     assert!(!all.iter().any(|process| is_zombie(*process)));
     running.type_in("go\n");

@@ -76,6 +76,23 @@ fn the_command_runs_again_at_the_next_term() {
     until("nobody leads", || show(&server, "jobs")["state"] == "free");
 }
 
+#[test(wire)]
+fn a_reload_ends_neither_the_leader_nor_a_standby() {
+    let server = RedisServer::start();
+    let leader = candidate(&server, &[], "one").started();
+    let standby = candidate(&server, &["--verbose"], "two");
+    until("the standby's start", || standby.errors().contains("connecting"));
+    for signal in [Signal::SIGHUP, Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGTERM] {
+        standby.signal(signal);
+    }
+    assert_eq!(standby.ended().0.code(), Some(143));
+    leader.signal(Signal::SIGHUP);
+    leader.finish_command();
+    until("another term", || {
+        leader.errors().matches("became the leader of \"jobs\"").count() >= 2
+    });
+}
+
 #[test(timed)]
 fn a_deposed_leader_is_stopped_and_campaigns_again() {
     let server = RedisServer::start();

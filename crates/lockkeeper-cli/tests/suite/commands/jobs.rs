@@ -90,7 +90,8 @@ fn at_most_once_does_not_retry_a_failed_run() {
 #[test(wire)]
 fn a_command_that_exits_with_0_after_a_stop_signal_has_not_succeeded() {
     let server = RedisServer::start();
-    let stopped = "trap 'exit 0' TERM; kill -TERM $PPID; while :; do sleep 0.02; done";
+    // The CLI is the command's grandparent.
+    let stopped = "trap 'exit 0' TERM; kill -TERM $(cut -d ' ' -f 4 /proc/$PPID/stat); while :; do sleep 0.02; done";
     let (code, printed) = result(&call(&server, &[], stopped));
     assert!(code == 1 && printed.contains("does not count"), "{code}: {printed}");
     assert_eq!(result(&call(&server, &[], "echo ran")), (0, "ran\n".to_owned()));

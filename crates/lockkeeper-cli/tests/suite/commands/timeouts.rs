@@ -120,11 +120,11 @@ fn a_name_lookup_that_hangs_does_not_outlast_the_wait() {
 }
 
 #[test(wire)]
-fn helpers_that_are_killed_during_the_wait_are_replaced() {
+fn a_guardian_that_is_killed_during_the_wait_is_replaced() {
     let server = RedisServer::start();
     let holder = Background::start(&server, &[], "job").started();
     let waiter = Background::start(&server, &["--quiet"], "job");
-    until("both helpers", || waiter.children().len() == 2);
+    until("the guardian", || waiter.children().len() == 1);
     for pid in waiter.children() {
         nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), Signal::SIGKILL).unwrap();
         let state = || std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();

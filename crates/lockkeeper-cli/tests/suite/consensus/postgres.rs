@@ -55,8 +55,8 @@ async fn a_password_is_used_but_neither_printed_nor_inherited() {
     server.sql("ALTER ROLE postgres PASSWORD 'canary'").await;
     assert_contains(&expect(1, &server.url(), "ls"), "password");
     for url in [server.url().replace('@', ":canary@"), server.url() + "?password=canary"] {
-        // The command prints the CLI's arguments, and its own environment.
-        let script = "cat /proc/$PPID/cmdline; env";
+        // The command prints the arguments of the guardian and the CLI, and its own environment.
+        let script = "cat /proc/$PPID/cmdline /proc/$(cut -d ' ' -f 4 /proc/$PPID/stat)/cmdline; env";
         let output = run(
             "",
             &["run", "--verbose", "--url", &url, "job", "--", "sh", "-c", script],
