@@ -57,7 +57,7 @@ Exit codes:
   128+n  ended by signal n (COMMAND, or the wait for the lock)";
 
 impl Exit {
-    /// Writes the remaining messages, and returns the code for `main`. After SIGINT, the CLI dies of that signal instead.
+    /// Writes the remaining messages, and returns the code for `main`. After SIGINT, the CLI dies of it instead.
     ///
     /// Bash takes any exit code to mean that a program has handled Ctrl-C, and would go on with the calling script.
     #[must_use]

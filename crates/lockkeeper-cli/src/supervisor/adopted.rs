@@ -1,8 +1,8 @@
 //! Stops the processes that outlive the command's main process.
 //!
 //! A service must stop its own workers: Celery, for example, loses a task whose worker gets SIGTERM. So a process gets
-//! a signal only once its parent is gone and the guardian has *adopted* it. It gets only one, because many programs take
-//! a second as an order to abort.
+//! a signal only once its parent is gone and the guardian has *adopted* it. It gets only one, because many programs
+//! take a second as an order to abort.
 
 use super::moment::Moment;
 use super::process::{Identity, Process, named};

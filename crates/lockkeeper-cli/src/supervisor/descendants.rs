@@ -1,8 +1,8 @@
 //! Finds and kills the descendants of a process, in any group or session.
 //!
-//! When a process exits, its children become orphans, which `init` would normally adopt. The guardian and the supervisor
-//! register as *subreapers*, so that the nearer of them adopts these instead. No process of the command can therefore
-//! leave their tree, and all have ended once no child is left.
+//! When a process exits, its children become orphans, which `init` would normally adopt. The guardian and the
+//! supervisor register as *subreapers*, so that the nearer of them adopts these instead. So no process of the command
+//! can leave their tree, and all have ended once no child is left.
 
 use super::process::{Identity, Process};
 use nix::sys::signal::{Signal, kill};

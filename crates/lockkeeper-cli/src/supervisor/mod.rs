@@ -1,7 +1,7 @@
 //! Runs a command while a lock is held, and stops the command when the lock is lost. `run` and `elect` use this.
 //!
-//! The command behaves as if it had been started directly. It stays in the supervisor's process group, and so shares the
-//! terminal. Its *main process*, the one that executes it, receives the signals that are sent to the supervisor.
+//! The command behaves as if it had been started directly. It stays in the supervisor's process group, and so shares
+//! the terminal. Its *main process*, the one that executes it, receives the signals that are sent to the supervisor.
 //!
 //! One rule protects the lock: before it is released, every descendant of the command has ended, whatever its group or
 //! session. [`Mode::Run`] describes the only exception.

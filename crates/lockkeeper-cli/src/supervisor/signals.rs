@@ -105,7 +105,7 @@ impl AsFd for Signals {
     }
 }
 
-/// A SIGTSTP that the supervisor has sent to itself, but still blocks. An early SIGCONT cancels it, and so is not missed.
+/// A SIGTSTP that the supervisor has sent to itself, but still blocks. So a SIGCONT that comes early cancels it.
 pub(super) struct Suspension(SigSet);
 
 impl Suspension {

@@ -1,6 +1,5 @@
 //! Tests the pause that the supervisor makes after a command has exited, as `elect` does between two terms.
 
-use crate::processes::{eventually, is_reaped};
 use crate::stage::{LONG_LEASE, Running, Stage};
 use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};
@@ -8,9 +7,8 @@ use std::time::{Duration, Instant};
 /// A supervisor whose command has ended.
 fn pausing(stage: &Stage, milliseconds: u64) -> Running {
     std::fs::write(stage.path("pause"), milliseconds.to_string()).expect("written");
-    let running = stage.script("echo $$ >command; exit 5");
-    let command = stage.await_processes("command")[0];
-    eventually("the command's end", || is_reaped(command));
+    let running = stage.script("exit 5");
+    stage.await_file("pausing");
     running
 }
 

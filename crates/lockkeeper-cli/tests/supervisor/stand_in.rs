@@ -3,8 +3,8 @@
 //! Usage: `SUBCOMMAND FOLDER LEASE_MS MARGIN_MS (renewed|fixed) COMMAND...`.
 //!
 //! Files in the folder control the lock. `busy` prevents the acquisition, and `waiting` appears once the wait has
-//! begun. `lose` makes the lock lost. `pause` contains the milliseconds to wait after the command exits. `elect`
-//! selects the rules of that subcommand.
+//! begun. `lose` makes the lock lost. `pause` contains the milliseconds to wait after the command exits, and
+//! `pausing` appears then. `elect` selects the rules of that subcommand.
 
 use lockkeeper_cli::exit::Exit;
 use lockkeeper_cli::supervisor::{
@@ -83,6 +83,7 @@ pub(crate) fn main(words: &[OsString]) -> Exit {
     let pause = std::fs::read_to_string(folder.join("pause"))
         .ok()
         .map(|text| milliseconds(&text.into()));
+    let pausing = folder.join("pausing");
     thread::spawn(move || {
         acquire(&folder);
         let hold = SimulatedHold {
@@ -117,6 +118,7 @@ pub(crate) fn main(words: &[OsString]) -> Exit {
     let Some(pause) = pause else {
         return ended.exit();
     };
+    std::fs::write(pausing, "\n").expect("written");
     match supervisor.pause_until(Moment::now().after(pause)).expect("paused") {
         Waited::Done(()) => ended.exit(),
         Waited::Interrupted(signal) => Exit::Signalled(signal),

@@ -14,7 +14,7 @@ fn orphans_are_reaped_and_the_command_keeps_its_exit_code() {
     const SCRIPT: &str = "for n in $(seq 25); do (sh -c 'echo $$' &); (sh -c 'echo $$; kill -40 $$' &); done; \
                           read line; exit 7";
     let server = RedisServer::start();
-    for words in [&["run", "job"][..], &["elect", "--once", "chief"]] {
+    for words in [&["run", "job"][..], &["elect", "--once", "--quiet", "chief"]] {
         let mut command = lockkeeper(&server);
         command.args(words).args(["--", "sh", "-c", SCRIPT]);
         let mut program = Program(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
