@@ -99,10 +99,10 @@ with 0. Otherwise the next machine runs COMMAND. So a run that was cut short sta
 fails runs once on every machine. With --at-most-once, the run is recorded before COMMAND starts instead.
 
 Give --once-per the cron expression that starts lockkeeper, and --time-zone the zone in which cron reads it. A \
-duration such as 1h stands for its multiples, counted from 1970 in UTC. lockkeeper makes one call, which belongs to the \
-latest scheduled time that has passed, or is at most a second away. If a later time is already recorded, it exits with 1. \
-Without --wait, lockkeeper waits for a running job for at most one gap of the schedule, and for a failing server for \
-10s. show NAME prints the latest recorded time, and unlock --mark NAME clears it.
+duration such as 1h stands for its multiples, counted from 1970 in UTC. lockkeeper makes one call, which belongs to \
+the latest scheduled time that has passed, or is at most a second away. If a later time is already recorded, it exits \
+with 1. Without --wait, lockkeeper waits for a running job for at most one gap of the schedule, and for a failing \
+server for 10s. show NAME prints the latest recorded time, and unlock --mark NAME clears it.
 
 On PostgreSQL, etcd and ZooKeeper, a killed lockkeeper keeps its lock, or its position in the queue, until its \
 session expires. The session timeout is --lease but at least 2s. It counts from \

@@ -24,8 +24,8 @@ pub enum LossReason {
     /// The keeper was closed.
     #[error("the keeper was closed")]
     KeeperClosed,
-    /// The hold was the leadership of an election, and its candidate has resigned.
-    #[error("the candidate has resigned")]
+    /// The leader of an election has resigned, or [`Job::repeat`](crate::Job::repeat) was cancelled during a run.
+    #[error("its holder has resigned")]
     Resigned,
     /// The guard was unlocked or dropped. Only a [view](crate::HoldHandle) that outlives its guard reports this.
     #[error("it was released")]

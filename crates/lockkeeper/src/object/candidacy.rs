@@ -368,7 +368,7 @@ impl Campaign {
         self.changed.notify_waiters();
         // After a resignation or the closing of the keeper, `run` takes care of the term.
         if !matches!(reason, LossReason::KeeperClosed | LossReason::Resigned) {
-            // Work that only asks `is_leader` has no view for which the release could wait, so it gets the whole margin.
+            // Work that only asks `is_leader` has no view to wait for, so it gets the whole margin.
             core.timeout_at(core.clock_now().plus(hold.margin()), core.closes())
                 .await;
             drop(self.update(|state| state.term.take()));

@@ -24,7 +24,7 @@ use crate::service::wait_queue::GuardInner;
 ///
 /// A view does not delay an ordinary release. But after a loss, a resignation or [`close`](crate::Keeper::close), the
 /// release waits until all views are dropped, for at most the [`margin`](Self::margin). So work that needs time to stop
-/// keeps its view until it has stopped.
+/// keeps its view until it has stopped. If a multi lock loses only some of its locks, it releases the others at once.
 ///
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
@@ -143,8 +143,10 @@ impl<T> HoldHandle<T> {
     pub fn lost(&self) -> impl Future<Output = LossReason> + Send + use<T> {
         let holds = Arc::clone(&self.holds);
         async move {
-            let ends = Vec::from_iter(holds.iter().map(HoldView::loss).map(Box::pin));
-            if let (Some(reason), ..) = select_all(ends).await {
+            select_all(Vec::from_iter(holds.iter().map(HoldView::ended).map(Box::pin))).await;
+            if let HoldState::Lost(reason) = worst(holds.iter().map(HoldView::state))
+                && reason != LossReason::Released
+            {
                 return reason;
             }
             // The hold was released normally, so this future never completes. Drop the views first, because they would
@@ -214,14 +216,14 @@ impl HoldView {
         self.hold.state_here(self.core.now())
     }
 
-    /// Waits until the hold is lost (`Some`) or released (`None`).
-    async fn loss(&self) -> Option<LossReason> {
+    /// Waits until the hold is lost or released.
+    async fn ended(&self) {
         loop {
             // Register for changes before reading the state, so that no change in between is missed.
             let mut changed = pin!(self.hold.changes().notified());
             changed.as_mut().enable();
-            if let HoldState::Lost(reason) = self.state() {
-                return (reason != LossReason::Released).then_some(reason);
+            if let HoldState::Lost(_) = self.state() {
+                return;
             }
             tokio::select! {
                 biased;
@@ -237,6 +239,8 @@ impl HoldView {
 /// is doubtful while its renewal is overdue.
 pub(super) fn worst(states: impl Iterator<Item = HoldState>) -> HoldState {
     states.fold(HoldState::Held, |worst, state| match (worst, state) {
+        // A set that has lost one lock releases the others, which must not hide that loss.
+        (HoldState::Lost(LossReason::Released), state @ HoldState::Lost(_)) => state,
         // The first loss stays, and `Held` changes nothing. In all other cases the next state wins.
         (state @ HoldState::Lost(_), _) | (state, HoldState::Held) | (_, state) => state,
     })

@@ -163,7 +163,8 @@ impl Job {
     /// Writes the job's mark before the work instead of after it, for work that must not start twice.
     ///
     /// A skipped call then only means that a run has started, not that it has succeeded. The mark is never taken back.
-    /// So if the work fails, or the call ends between the write of the mark and the work, that time has no complete run.
+    /// So if the work fails, or the call ends between the write of the mark and the work, that time has no complete
+    /// run.
     ///
     /// The write of the mark does not count as waiting. It is retried while the lock is held, even beyond
     /// [`max_wait`](Self::max_wait).

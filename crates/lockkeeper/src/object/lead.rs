@@ -58,7 +58,9 @@ impl Election {
                 Err(error) => return loop_result(error),
             };
             let working = async { work(HoldHandle::of(&term.0)).await };
+            // A closing keeper can fail the work's own calls just before it cancels the work.
             if let (Some(result), end) = until_lost(&term.0, || working).await
+                && queue.core.check_open().is_ok()
                 && (result.is_err() || matches!(end, WorkEnd::Succeeded))
             {
                 term.resign().await;

@@ -17,10 +17,10 @@ use super::retries::{Retries, loop_result};
 use super::work::{WorkEnd, WorkHold, until_lost};
 use crate::base::schedule::length;
 use crate::error::{Error, LossReason, in_utc};
-use crate::service::Core;
 use crate::service::attempt::{Request, WaitTimeout};
 use crate::service::job::JobCall;
 use crate::service::wait_queue::WaitQueue;
+use crate::service::{Core, OnDrop};
 
 /// The longest sleep between two readings of the wall clock. Timers do not follow its steps.
 const WALL_CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -62,8 +62,8 @@ impl Job {
     /// apply. [Closing](crate::Keeper::close) the keeper cancels the work, and the call returns `Ok(())`.
     ///
     /// # Errors
-    /// A mistake in the set-up, such as an invalid schedule or a missing permission, but only until a call has
-    /// acquired the lock, found it busy, or skipped. A missing permission to write shows only at that first call.
+    /// A mistake in the set-up, such as an invalid schedule or a missing permission, but only until the loop has
+    /// first read the job's state. A permission that only a run needs is therefore logged, and not returned.
     ///
     /// Every other error is logged, once for each cause, and retried within a second. The work's own errors never end
     /// the loop.
@@ -72,7 +72,8 @@ impl Job {
     /// If the work panics, the lock is released and the panic continues in the caller.
     ///
     /// # Cancelling
-    /// As for [`run`](Self::run).
+    /// Unfinished work is dropped, its views report [`LossReason::Resigned`], and another replica runs the job. The
+    /// mark of work that has succeeded is written in the background.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -106,7 +107,10 @@ impl Job {
                 hold: started.handle(),
             };
             let working = async { work(run).await.map_err(|error| format!("{error:#}")) };
+            // Tasks that the work has started must also learn of its end if this future is dropped.
+            let if_cancelled = OnDrop::new(|| started.holds().mark_resigned());
             let (result, end) = until_lost(started.holds(), || working).await;
+            if_cancelled.disarm();
             repeater.finish(started, result, end).await;
         }
     }
@@ -201,6 +205,7 @@ impl<'a> Repeater<'a> {
 
     async fn duty_at_start(&mut self) -> Result<Duty, Error> {
         let found = self.call.inspect().await?;
+        self.retries.served();
         if let Err(error @ Error::MarkInFuture { .. }) = self.call.is_recorded_by(found.mark) {
             self.retries.log(&error);
         }

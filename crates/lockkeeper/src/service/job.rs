@@ -97,7 +97,7 @@ impl JobCall {
         }
     }
 
-    /// Acquires the job's lock. Returns `None` if the run of the call's time is recorded, and the caller should skip it.
+    /// Acquires the job's lock. Returns `None` if the run of the call's time is recorded.
     pub(crate) async fn acquire(&self, request: &Request) -> Result<Option<Arc<GuardInner>>, Error> {
         let core = self.core();
         // A retry deadline says when failed requests are not retried any more. Each read of the mark and the acquire

@@ -3,6 +3,7 @@
 use std::future::pending;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use lockkeeper::simulation::{Fault, Matcher};
 use lockkeeper::{Error, Keeper, Refusal};
 use tokio::task::JoinHandle;
@@ -101,4 +102,15 @@ async fn work_that_returns_because_its_term_is_lost_gets_another(store: Store) {
         Ok::<_, Error>(())
     });
     assert_eq!((timed(leading).await.0, terms), (Ok(()), 2));
+}
+
+/// On another thread, a call inside the work can fail with `Closed` before the work is cancelled.
+#[test(paused)]
+async fn work_that_fails_because_the_keeper_is_closing_ends_the_loop_cleanly() {
+    let keeper = Keeper::embedded();
+    let leading = keeper.election("jobs").lead(async |_hold| {
+        assert!(keeper.close().now_or_never().is_none());
+        keeper.mutex("row").lock().await.map(drop)
+    });
+    assert_eq!(leading.await, Ok(()));
 }

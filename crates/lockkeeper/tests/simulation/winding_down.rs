@@ -7,7 +7,7 @@ use lockkeeper::{Error, HoldHandle, HoldState, Keeper, Lease, LossReason, Unlock
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{locking, ms, secs, spawn, timed};
+use crate::fixture::{WallClock, locking, ms, secs, spawn, timed};
 
 const MARGIN: Duration = secs(2);
 
@@ -122,4 +122,29 @@ async fn the_view_of_a_released_guard_says_so(store: Store) {
         Vec::from_iter(views.iter().map(HoldHandle::state)),
         reasons.map(HoldState::Lost)
     );
+}
+
+#[test(paused, model = STORES)]
+async fn a_job_whose_loop_is_dropped_gets_time_to_stop(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let clock = WallClock::at("2027-01-10 09:00:59");
+    let [keeper, standby] = [(); 2].map(|()| fleet.process(Keeper::builder().clock(clock.clone())).1);
+    let repeating = keeper.job("job").once_per(secs(60)).repeat(async |run| {
+        stop_slowly(run.hold().clone(), ms(500));
+        pending::<Result<(), Error>>().await
+    });
+    assert!(timeout(secs(5), repeating).await.is_err());
+    assert_just_after(timed(standby.mutex("job").lock()).await.1, ms(500));
+}
+
+#[test(paused)]
+async fn the_view_of_a_set_reports_a_loss_after_its_other_locks_are_released() {
+    let keeper = Keeper::embedded();
+    let guard = keeper.multi_mutex(["a", "b"]).lock().await.unwrap();
+    let view = guard.handle();
+    keeper.force_unlock("b").await.unwrap();
+    guard.lost().await;
+    drop(guard);
+    assert_eq!(timed(view.lost()).await.0, LossReason::GoneOnServer);
+    assert_eq!(view.state(), HoldState::Lost(LossReason::GoneOnServer));
 }

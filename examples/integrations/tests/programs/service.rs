@@ -63,20 +63,19 @@ impl Deployment {
         };
         wait_until(&format!("a run on {}", self.url), TIMEOUT, async || {
             let log = self.log();
-            replicas.iter().position(|replica| log.contains(&line(replica)))
+            replicas
+                .iter()
+                .position(|replica| log.contains(&line(replica)))
+                .ok_or(log)
         })
         .await
     }
 
     /// Waits for the mark after `last`, and notes it in the log.
     async fn next_mark(&self, last: Option<SystemTime>) -> SystemTime {
-        let read = async || {
-            self.observer
-                .inspect("lock:report")
-                .await
-                .ok()?
-                .mark
-                .filter(|mark| Some(*mark) > last)
+        let read = async || match self.observer.inspect("lock:report").await.map(|found| found.mark) {
+            Ok(Some(mark)) if Some(mark) > last => Ok(mark),
+            other => Err(other),
         };
         let mark = wait_until(&format!("a mark on {}", self.url), TIMEOUT, read).await;
         let line = format!("marked {}\n", format_rfc3339(mark));

@@ -24,7 +24,10 @@ impl CronSchedule {
             .fixed_time_rule(FixedTimeRule::NoWildcard)
             .build();
         let cron = parser.parse(expression).map_err(|error| {
-            format!("{expression:?} is not a cron expression ({error}); write minute, hour, day, month and weekday, as in \"0 3 * * *\"")
+            format!(
+                "{expression:?} is not a cron expression ({error}); write minute, hour, day, month and weekday, \
+                 as in \"0 3 * * *\""
+            )
         })?;
         // The system's rules come first, because they are updated without a new build, and its cron follows them.
         let zone = TimeZone::get(time_zone).or_else(|_| TimeZoneDatabase::bundled().get(time_zone));

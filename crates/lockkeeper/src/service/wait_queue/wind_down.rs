@@ -61,7 +61,7 @@ impl WaitQueue {
 }
 
 impl GuardInner {
-    /// Tells the leader's work that its term is over. The term is released when the guard has ended too.
+    /// Tells the work of a leader or a job to stop. The hold winds down when the guard has ended too.
     pub(crate) fn mark_resigned(&self) {
         self.hold.interrupt(LossReason::Resigned, self.core().now());
     }

@@ -139,7 +139,7 @@ async fn each_replica_tries_failing_or_overlong_work_once(store: Store) {
 async fn a_missing_permission_ends_only_a_loop_that_was_never_served(store: Store) {
     let service = Service::on(store);
     let _served = service.deploy(EVERY_FIVE_MINUTES);
-    assert_eq!(service.starts_within(300).await, "09:05");
+    assert_eq!(service.starts_within(1).await, "");
     let refusing = service
         .fleet
         .network
@@ -150,7 +150,7 @@ async fn a_missing_permission_ends_only_a_loop_that_was_never_served(store: Stor
     assert_eq!(service.starts_within(120).await, "");
     assert!(refusing.times_fired() <= 4 * 60, "{}", refusing.times_fired());
     refusing.remove();
-    assert_eq!(service.starts_within(5).await, "09:10");
+    assert_eq!(service.starts_within(5).await, "09:05");
 }
 
 #[test(paused, model = STORES)]
