@@ -51,8 +51,8 @@ impl Job {
     ///
     /// - **At its start**, it catches up on the latest time if that run is unfinished: the mark is an older time of
     ///   this schedule, or there is no mark and the lock is held. Otherwise it waits for the next time, so that a new
-    ///   schedule does not run at deployment. The very first run of a job can therefore be missed, if it is interrupted
-    ///   and no other replica is up.
+    ///   schedule does not run at deployment. Until a first run has succeeded, one that is interrupted while no other
+    ///   replica is up can therefore be missed.
     /// - **It keeps trying a time** through outages and lost locks, until the next time arrives. That never cancels
     ///   running work. Afterwards only the latest time counts.
     /// - **This replica does not retry work** that has returned, or has used up [`max_hold`](Self::max_hold) or a fixed
