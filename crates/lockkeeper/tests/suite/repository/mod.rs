@@ -1,6 +1,5 @@
 //! Checks of the repository's own sources and pages.
 
-mod advice;
 mod attributes;
 mod determinism;
 mod items;

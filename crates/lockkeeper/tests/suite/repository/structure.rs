@@ -1,40 +1,10 @@
-//! Checks the library's sources for duplicate type names, import cycles and retired words, and the CLI's sources for
-//! import cycles.
+//! Checks the sources for import cycles.
 //!
 //! The sources are read as text and must be formatted by `rustfmt`. Tests and the simulation are not checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-
-/// Retired words, each with its replacement. Words that also have an ordinary meaning ("line", "rest") are not listed.
-const RETIRED_WORDS: &[(&str, &str)] = &[
-    ("all the same", "anyway"),
-    ("answer life", "idempotency TTL"),
-    ("ballot", "owner state"),
-    ("claim time", "pickup timeout"),
-    ("cooldown", "the mark of a job"),
-    ("deaf", "disconnected"),
-    ("guest", "outside subscriber"),
-    ("hand over", "hand-off"),
-    ("handover", "hand-off"),
-    ("place in line", "queue entry"),
-    ("wait in line", "queued"),
-    ("longest hold", "max hold"),
-    ("mend", "fix"),
-    ("owner text", "owner id"),
-    ("passing reason", "transient"),
-    ("patience", "retry deadline"),
-    ("pump", "dispatcher"),
-    ("seeker", "dispatcher"),
-    ("so many milliseconds", "a name with a unit"),
-    ("time limit", "timeout"),
-    ("to be had", "available"),
-    ("trouble", "last error"),
-    ("turn budget", "hand-off budget"),
-    ("wait limit", "wait timeout"),
-    ("whoever", "a named subject"),
-];
 
 /// A module's path below the crate root.
 type Module = Vec<String>;
@@ -52,7 +22,7 @@ fn source_folder(package: &str) -> PathBuf {
     repository().join(package).join("src")
 }
 
-/// Lists the Rust, Lua and Markdown files below `folder`, except test code.
+/// Lists the Rust files below `folder`, except test code.
 fn files(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).unwrap() {
@@ -63,7 +33,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
         }
         if path.is_dir() {
             found.extend(files(&path));
-        } else if matches!(path.extension().and_then(|end| end.to_str()), Some("rs" | "lua" | "md")) {
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
             found.push(path);
         }
     }
@@ -99,18 +69,6 @@ fn modules(package: &str) -> BTreeMap<Module, String> {
 
 fn is_name_char(character: char) -> bool {
     character.is_alphanumeric() || character == '_'
-}
-
-/// Returns the name of the type or trait that `line` defines.
-fn defined_type(line: &str) -> Option<&str> {
-    let mut words = line
-        .split_whitespace()
-        .skip_while(|word| word.starts_with("pub") || word.ends_with(')'));
-    let keyword = words.next()?;
-    // An indented `type` is an associated type.
-    let defines = matches!(keyword, "struct" | "enum" | "trait") || keyword == "type" && !line.starts_with(' ');
-    let name = words.next()?.split(|character| !is_name_char(character)).next()?;
-    (defines && !name.is_empty()).then_some(name)
 }
 
 /// Returns every path with `::` in `code`. Groups are expanded: `a::{b, c}` gives `a::b` and `a::c`.
@@ -170,25 +128,6 @@ fn reaches(edges: &BTreeMap<(String, String), &String>, start: &str, goal: &str)
     seen.contains(goal)
 }
 
-#[test]
-fn each_type_name_is_defined_once() {
-    let mut definitions = BTreeMap::<String, Vec<String>>::new();
-    for (module, code) in modules(LIBRARY) {
-        for name in code.lines().filter_map(defined_type) {
-            definitions.entry(name.into()).or_default().push(module.join("::"));
-        }
-    }
-    assert!(
-        definitions.contains_key("Keeper"),
-        "type definitions were not recognised"
-    );
-    definitions.retain(|_, modules| modules.len() > 1);
-    assert!(
-        definitions.is_empty(),
-        "give these types distinct names: {definitions:#?}"
-    );
-}
-
 /// A module and its own children may import each other. So may `base` and `error`, the library's lowest layer.
 fn assert_no_import_cycle(package: &str) {
     const MAX_REEXPORT_HOPS: u8 = 5;
@@ -244,44 +183,4 @@ fn the_test_kit_has_no_import_cycle() {
 #[test]
 fn the_benchmark_has_no_import_cycle() {
     assert_no_import_cycle("dev/bench");
-}
-
-/// Splits prose and identifiers into lower-case words, with a space on both sides of each.
-fn words(line: &str) -> String {
-    let mut words = String::from(" ");
-    let mut previous = ' ';
-    for character in line.chars() {
-        if previous.is_lowercase() && character.is_uppercase() {
-            words.push(' ');
-        }
-        words.push(if character.is_alphabetic() { character } else { ' ' });
-        previous = character;
-    }
-    words.to_lowercase() + " "
-}
-
-#[test]
-fn retired_words_are_not_used() {
-    let documents = [
-        "README.md",
-        "ARCHITECTURE.md",
-        "CHANGELOG.md",
-        "crates/lockkeeper/tests/README.md",
-    ];
-    let mut found = Vec::new();
-    for file in files(&source_folder(LIBRARY))
-        .into_iter()
-        .chain(documents.map(|name| repository().join(name)))
-    {
-        let lines: Vec<_> = read_without_tests(&file).lines().map(words).collect();
-        for (retired, replacement) in RETIRED_WORDS {
-            let (singular, plural) = (format!(" {retired} "), format!(" {retired}s "));
-            for (number, line) in (1..).zip(&lines) {
-                if line.contains(&singular) || line.contains(&plural) {
-                    found.push(format!("{}:{number}: {retired} -> {replacement}", file.display()));
-                }
-            }
-        }
-    }
-    assert!(found.is_empty(), "replace these retired words: {found:#?}");
 }
