@@ -4,15 +4,19 @@
 //! - `redis` runs those scripts on one server, behind Sentinel or on a cluster.
 //! - `quorum` runs them on several independent masters, of which a majority decides.
 //! - `embedded` runs the Rust model in this process.
-//! - `session` implements the objects once for etcd, ZooKeeper and PostgreSQL.
+//! - `etcd`, `zookeeper` and `postgres` provide sessions, on which `session` implements the objects once.
 //! - `kubernetes` implements only elections, on Lease objects.
 //!
 //! This file also has helpers that move a request to the keeper's runtime. Requests need tokio's timers and I/O, and a
 //! caller may use another executor.
 
 pub(crate) mod embedded;
+#[cfg(feature = "etcd")]
+pub(crate) mod etcd;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod kubernetes;
+#[cfg(feature = "postgres")]
+pub(crate) mod postgres;
 #[cfg(feature = "redis")]
 pub(crate) mod quorum;
 pub(crate) mod recipes;
@@ -20,6 +24,8 @@ pub(crate) mod recipes;
 pub(crate) mod redis;
 #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
 pub(crate) mod session;
+#[cfg(feature = "zookeeper")]
+pub(crate) mod zookeeper;
 
 #[cfg(test)]
 mod tests;

@@ -6,17 +6,17 @@
 use std::sync::Arc;
 
 use super::{Keeper, KeeperBuilder};
+#[cfg(feature = "etcd")]
+use crate::backend::etcd::EtcdCluster;
+#[cfg(feature = "postgres")]
+use crate::backend::postgres::{PostgresConfig, PostgresServers};
 use crate::backend::session::SessionEngine;
 use crate::backend::session::config::SessionConfig;
-#[cfg(feature = "etcd")]
-use crate::backend::session::etcd::EtcdCluster;
-#[cfg(feature = "postgres")]
-use crate::backend::session::postgres::{PostgresConfig, PostgresServers};
 use crate::backend::session::store::Ensemble;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 use crate::backend::session::url::UrlSyntax;
 #[cfg(feature = "zookeeper")]
-use crate::backend::session::zookeeper::ZooKeeperEnsemble;
+use crate::backend::zookeeper::ZooKeeperEnsemble;
 use crate::base::clock::Clock;
 use crate::error::Error;
 

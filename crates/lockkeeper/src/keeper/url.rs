@@ -7,10 +7,10 @@ use std::time::Duration;
 
 #[cfg(feature = "kubernetes")]
 use crate::backend::kubernetes::config::KubernetesConfig;
+#[cfg(feature = "postgres")]
+use crate::backend::postgres::PostgresConfig;
 #[cfg(feature = "redis")]
 use crate::backend::redis::Deployment;
-#[cfg(feature = "postgres")]
-use crate::backend::session::postgres::PostgresConfig;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 use crate::backend::session::{config::SessionConfig, url::UrlSyntax};
 use crate::connect::ConnectOptions;

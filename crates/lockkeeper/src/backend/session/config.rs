@@ -29,7 +29,7 @@ pub(crate) struct SessionConfig {
 
 impl SessionConfig {
     /// Creates the settings, with defaults for the fields that only some of the stores use.
-    pub(super) const fn new(members: Vec<(String, u16)>, options: ConnectOptions) -> Self {
+    pub(in crate::backend) const fn new(members: Vec<(String, u16)>, options: ConnectOptions) -> Self {
         Self {
             members,
             #[cfg(any(feature = "etcd", feature = "zookeeper"))]

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 const MAX_PASSED: usize = 1_024;
 
 /// The calls of one request.
-pub(super) trait Group {
+pub(in crate::backend) trait Group {
     type Call;
 
     /// Whether the call can join this group. An empty group must have room for any call.
@@ -29,13 +29,13 @@ pub(super) trait Group {
 
 /// The calls that wait for a sender, and the number of senders.
 #[derive(Debug)]
-pub(super) struct Grouping<C> {
-    pub(super) waiting: VecDeque<C>,
+pub(in crate::backend) struct Grouping<C> {
+    pub(in crate::backend) waiting: VecDeque<C>,
     senders: usize,
 }
 
 impl<C> Grouping<C> {
-    pub(super) const fn new() -> Self {
+    pub(in crate::backend) const fn new() -> Self {
         Self {
             waiting: VecDeque::new(),
             senders: 0,
@@ -43,7 +43,7 @@ impl<C> Grouping<C> {
     }
 
     /// Adds a call. Returns true if the caller must start a new sender, because there were fewer than `max_senders`.
-    pub(super) fn push(&mut self, call: C, max_senders: usize) -> bool {
+    pub(in crate::backend) fn push(&mut self, call: C, max_senders: usize) -> bool {
         self.waiting.push_back(call);
         let needs_sender = self.senders < max_senders;
         self.senders += usize::from(needs_sender);
@@ -51,7 +51,7 @@ impl<C> Grouping<C> {
     }
 
     /// Moves the oldest calls into a group, in order. It stops at the first call that neither fits nor may be skipped.
-    pub(super) fn fill<G: Group<Call = C>>(&mut self, mut group: G) -> G {
+    pub(in crate::backend) fn fill<G: Group<Call = C>>(&mut self, mut group: G) -> G {
         let mut passed = 0;
         while let Some(next) = self.waiting.get(passed) {
             if group.has_room_for(next) {
@@ -69,7 +69,7 @@ impl<C> Grouping<C> {
     /// must end.
     ///
     /// There can be more than `max_senders`, because a caller of `push` may pass a higher limit to start an extra one.
-    pub(super) fn keeps_sender(&mut self, max_senders: usize) -> bool {
+    pub(in crate::backend) fn keeps_sender(&mut self, max_senders: usize) -> bool {
         let is_needed = !self.waiting.is_empty() && self.senders <= max_senders;
         self.senders -= usize::from(!is_needed);
         is_needed

@@ -2,8 +2,8 @@
 //!
 //! All three stores offer sessions, ordered entries that end with their session, and watches. (On PostgreSQL,
 //! Lockkeeper's schema provides them.) The traits in [`store`] describe these features, and the folders `etcd/`,
-//! `zookeeper/` and `postgres/` implement the traits. The other modules build the objects on those traits, once for all
-//! three stores.
+//! `zookeeper/` and `postgres/` beside this one implement the traits. The modules here build the objects on those
+//! traits, once for all three stores.
 //!
 //! This file has `SessionEngine`, which receives the steps from the services and routes each one:
 //!
@@ -18,9 +18,7 @@ mod barrier;
 pub(crate) mod config;
 mod contender;
 mod draft;
-#[cfg(feature = "etcd")]
-pub(crate) mod etcd;
-mod grouping;
+pub(super) mod grouping;
 mod heartbeat;
 mod inspect;
 mod latch;
@@ -31,8 +29,6 @@ mod operation;
 pub(crate) mod path;
 mod permit_group;
 mod pool;
-#[cfg(feature = "postgres")]
-pub(crate) mod postgres;
 mod query;
 pub(crate) mod record;
 mod restore;
@@ -45,8 +41,6 @@ mod tests;
 mod timeouts;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod url;
-#[cfg(feature = "zookeeper")]
-pub(crate) mod zookeeper;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -59,7 +53,8 @@ use tokio::sync::{Notify, OnceCell, Semaphore, SetOnce, mpsc, oneshot, watch};
 use tokio::time::{self, sleep};
 
 use self::config::SessionConfig;
-use self::contender::{ContenderHandle, ContenderStep, LeaseEnd, MAX_HOLDER_CHECKS, ReplySender};
+pub(super) use self::contender::ReplySender;
+use self::contender::{ContenderHandle, ContenderStep, LeaseEnd, MAX_HOLDER_CHECKS};
 use self::operation::RecordWriters;
 use self::permit_group::MergeQueues;
 use self::pool::SessionPool;
@@ -376,7 +371,7 @@ impl SessionEngine {
 }
 
 /// Waits for the reply of a background task. Fails if the task has ended without replying.
-fn reply_of<T: Send + 'static>(reply: oneshot::Receiver<Result<T, StepError>>) -> SessionFuture<'static, T> {
+pub(super) fn reply_of<T: Send + 'static>(reply: oneshot::Receiver<Result<T, StepError>>) -> SessionFuture<'static, T> {
     reply.unwrap_or_else(|_| Err(keeper_ended())).boxed()
 }
 

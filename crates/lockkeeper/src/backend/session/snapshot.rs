@@ -210,7 +210,7 @@ impl Entry {
 }
 
 impl Snapshot {
-    pub(super) fn entry_of(&self, owner: &Owner) -> Option<&Entry> {
+    pub(in crate::backend) fn entry_of(&self, owner: &Owner) -> Option<&Entry> {
         self.entries.iter().find(|entry| entry.owner == *owner)
     }
 
@@ -233,7 +233,7 @@ impl Snapshot {
     ///
     /// A semaphore may briefly have more stored permits than its total allows. This function does not know the total,
     /// so it counts every stored permit as held.
-    pub(super) fn is_holder(&self, entry: &Entry) -> bool {
+    pub(in crate::backend) fn is_holder(&self, entry: &Entry) -> bool {
         match entry.role {
             Role::Permit => true,
             Role::Applicant(_) | Role::Participant | Role::Process => false,

@@ -27,7 +27,7 @@ use crate::base::owner::Owner;
 use crate::engine::{Cursor, Page, SessionProof, StepError};
 
 /// The most entries that one transaction adds or removes. By default etcd allows 128 operations, including the reads.
-pub(super) const MAX_ENTRIES_PER_COMMIT: usize = 100;
+pub(in crate::backend) const MAX_ENTRIES_PER_COMMIT: usize = 100;
 
 /// The future of a call to the servers.
 pub(crate) type SessionFuture<'a, T> = BoxFuture<'a, Result<T, StepError>>;
@@ -275,7 +275,7 @@ impl NameChange {
     }
 
     /// A change that writes nothing, and reads only what concerns the lock of `owner`.
-    pub(super) fn for_owner(name: &Name, owner: &Owner) -> Self {
+    pub(in crate::backend) fn for_owner(name: &Name, owner: &Owner) -> Self {
         Self {
             excerpt_for: Some(owner.clone()),
             ..Self::of(name)
@@ -284,7 +284,7 @@ impl NameChange {
 
     /// A change that reads the same name as this one, but has none of its writes and conditions.
     #[cfg(feature = "postgres")]
-    pub(super) fn only_reading(&self, must_be_durable: bool) -> Self {
+    pub(in crate::backend) fn only_reading(&self, must_be_durable: bool) -> Self {
         Self {
             must_be_durable: must_be_durable || self.must_be_durable,
             excerpt_for: self.excerpt_for.clone(),
@@ -293,7 +293,7 @@ impl NameChange {
     }
 
     /// A change that adds one entry.
-    pub(super) fn adding(name: &Name, entry: NewEntry) -> Self {
+    pub(in crate::backend) fn adding(name: &Name, entry: NewEntry) -> Self {
         Self {
             add: vec![entry],
             ..Self::of(name)

@@ -223,7 +223,7 @@ mod tests {
     use crate::backend::session::config::SessionConfig;
     use crate::backend::session::store::Ensemble;
     use crate::backend::session::url::UrlSyntax;
-    use crate::backend::session::zookeeper::ZooKeeperEnsemble;
+    use crate::backend::zookeeper::ZooKeeperEnsemble;
     use crate::base::clock::SystemClock;
 
     const HOUR: Duration = Duration::from_secs(3_600);

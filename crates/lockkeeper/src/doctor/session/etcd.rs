@@ -5,8 +5,8 @@
 //! `remedy`.
 
 use super::consensus::{MemberFacts, MemberRole};
+use crate::backend::etcd::member;
 use crate::backend::session::config::SessionConfig;
-use crate::backend::session::etcd::member;
 use crate::doctor::report::Severity::{Note, Serious, Warning};
 use crate::doctor::report::{Findings, parse_version};
 use crate::engine::StepError;

@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::consensus::{MemberFacts, MemberRole};
 use crate::backend::session::config::SessionConfig;
-use crate::backend::session::zookeeper::ZooKeeperEnsemble;
+use crate::backend::zookeeper::ZooKeeperEnsemble;
 use crate::base::clock::SystemClock;
 use crate::connect::{HostAddress, HostSearch, TlsSettings};
 use crate::doctor::report::Severity::{Note, Serious};

@@ -358,7 +358,7 @@ fn every_parameter_is_documented() {
         .filter_map(|parameter| parameter.trim_matches([' ', '`']).split('=').next())
         .collect();
     let of_zookeeper = crate::backend::session::url::UrlSyntax::ZOOKEEPER.parameters;
-    let of_postgres = &crate::backend::session::postgres::OWN_PARAMETERS[..];
+    let of_postgres = &crate::backend::postgres::OWN_PARAMETERS[..];
     assert_eq!(
         documented,
         [&COMMON_PARAMETERS[..], &url::PARAMETERS, of_zookeeper, of_postgres].concat()

@@ -53,7 +53,7 @@ const WATCH_DELAY: Duration = Duration::from_secs(1);
 /// How many holders of one keeper may start their watches at a time. A burst of such reads would delay the heartbeats.
 pub(super) const MAX_HOLDER_CHECKS: usize = 16;
 
-pub(super) type ReplySender<T> = oneshot::Sender<Result<T, StepError>>;
+pub(in crate::backend) type ReplySender<T> = oneshot::Sender<Result<T, StepError>>;
 
 /// A step for a contender, with the channel for its reply.
 #[derive(Debug)]

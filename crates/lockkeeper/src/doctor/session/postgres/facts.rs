@@ -6,8 +6,8 @@
 
 use serde::Deserialize;
 
-use crate::backend::session::postgres::PostgresServers;
-use crate::backend::session::postgres::error::malformed_reply;
+use crate::backend::postgres::PostgresServers;
+use crate::backend::postgres::error::malformed_reply;
 use crate::engine::StepError;
 
 /// The result of `facts.sql`. The fields have the names of its JSON keys.

@@ -19,7 +19,7 @@ use tokio_postgres::config::SslMode;
 
 use self::facts::{PostgresFacts, survey};
 use super::{SessionFacts, SettingsReport};
-use crate::backend::session::postgres::{PostgresConfig, PostgresServers};
+use crate::backend::postgres::{PostgresConfig, PostgresServers};
 use crate::backend::session::store::SessionFuture;
 use crate::doctor::report::Severity::{Note, Serious, Warning};
 use crate::doctor::report::{Diagnosis, Findings, Guarantee, counted};

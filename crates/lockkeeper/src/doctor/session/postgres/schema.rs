@@ -7,8 +7,8 @@
 //! (`why`) and its `remedy`.
 
 use super::facts::PostgresFacts;
-use crate::backend::session::postgres::PostgresConfig;
-use crate::backend::session::postgres::error::grants_for_role;
+use crate::backend::postgres::PostgresConfig;
+use crate::backend::postgres::error::grants_for_role;
 use crate::doctor::report::Findings;
 use crate::doctor::report::Severity::{Note, Serious, Warning};
 use crate::engine::{Cause, StepError};

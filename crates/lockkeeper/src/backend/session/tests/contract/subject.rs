@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use lockkeeper_testkit::{PostgresServer, Relay, Store, wait_until, with_parameters};
 
+use crate::backend::etcd::EtcdCluster;
+use crate::backend::postgres::{PostgresConfig, PostgresServers};
 use crate::backend::session::config::SessionConfig;
-use crate::backend::session::etcd::EtcdCluster;
-use crate::backend::session::postgres::{PostgresConfig, PostgresServers};
 use crate::backend::session::store::{Ensemble, Session};
 use crate::backend::session::url::UrlSyntax;
-use crate::backend::session::zookeeper::ZooKeeperEnsemble;
+use crate::backend::zookeeper::ZooKeeperEnsemble;
 use crate::base::clock::{Clock, Moment, SystemClock};
 use crate::simulation::{CallKind, Flavour, Matcher, Network, Rule, SessionModel, SessionOptions};
 

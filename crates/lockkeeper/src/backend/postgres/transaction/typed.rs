@@ -12,9 +12,9 @@
 use tokio_postgres::types::Type;
 
 use super::{AdditionRow, CallRow, ConditionRow, TransactReply, TransactRequest};
-use crate::backend::session::postgres::error::malformed_reply;
-use crate::backend::session::postgres::procedure::ProcedureCall;
-use crate::backend::session::postgres::rows::{EntryRow, SnapshotRow};
+use crate::backend::postgres::error::malformed_reply;
+use crate::backend::postgres::procedure::ProcedureCall;
+use crate::backend::postgres::rows::{EntryRow, SnapshotRow};
 use crate::engine::StepError;
 
 /// The roles of entries that get their fencing token as soon as they are added. An entry's *role* says what it is for,

@@ -1,7 +1,7 @@
 use futures_util::FutureExt;
 
 use super::*;
-use crate::backend::session::postgres::rows::{EntryRow, SnapshotRow};
+use crate::backend::postgres::rows::{EntryRow, SnapshotRow};
 use crate::base::name::Name;
 
 /// The watch of the entry `id` of the session 7, which waits behind a holder.

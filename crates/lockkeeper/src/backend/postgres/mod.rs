@@ -1,8 +1,8 @@
 //! Sessions, entries and watches on PostgreSQL 14 and later, for the [session engine](crate::backend::session).
 //!
-//! This folder is the client's half. The server's half is the SQL in [`crate::postgres`], where sessions and entries
-//! are rows. Each request calls a stored procedure, and keeps no state on the connection, so it also works through a
-//! pooler such as PgBouncer.
+//! The Rust files here are the client's half. The server's half is in `sql/`, which [`crate::postgres`] assembles.
+//! There sessions and entries are rows. Each request calls a stored procedure, and keeps no state on the connection, so
+//! it also works through a pooler such as PgBouncer.
 //!
 //! - `session.rs` and `database.rs` implement the traits through which the engine uses a store: `Session`, and
 //!   `NameAccess` for the calls that need no session. This file implements `Ensemble`, which opens sessions.

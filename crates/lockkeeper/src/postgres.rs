@@ -19,12 +19,12 @@ pub const DEFAULT_SCHEMA: &str = "lockkeeper";
 /// migration drops its procedures and its function `version_N`. A keeper of version N uses the schema only while that
 /// function exists.
 pub(crate) const MIGRATIONS: [&[&str]; 1] = [&[
-    include_str!("v1/tables.sql"),
-    include_str!("v1/fence.sql"),
-    include_str!("v1/queues.sql"),
-    include_str!("v1/changes.sql"),
-    include_str!("v1/steps.sql"),
-    include_str!("v1/procedures.sql"),
+    include_str!("backend/postgres/sql/v1/tables.sql"),
+    include_str!("backend/postgres/sql/v1/fence.sql"),
+    include_str!("backend/postgres/sql/v1/queues.sql"),
+    include_str!("backend/postgres/sql/v1/changes.sql"),
+    include_str!("backend/postgres/sql/v1/steps.sql"),
+    include_str!("backend/postgres/sql/v1/procedures.sql"),
 ]];
 
 /// The statement to run first in a transaction, with the lock's name (`text`) and its token (`bigint`).
@@ -86,7 +86,7 @@ pub(crate) fn script(name: &str, migrations: &[&[&str]]) -> Result<String, Error
         )
     };
     // `app` is only an example of a role. Its grants go into the opening comment, for an administrator to copy.
-    Ok(include_str!("install.sql")
+    Ok(include_str!("backend/postgres/sql/install.sql")
         .replace("{grants}", &grants(&quoted, "app"))
         .replace("{reading_grants}", &reading_grants(&quoted, "app"))
         .replace("{owner_grants}", &grants(&quoted, "pg_database_owner"))
@@ -104,7 +104,7 @@ pub(crate) fn script(name: &str, migrations: &[&[&str]]) -> Result<String, Error
 ///
 /// `name` is inserted without escaping, so it must have passed `identifier`.
 pub(crate) fn survey(name: &str) -> String {
-    include_str!("survey.sql").replace("{name}", name)
+    include_str!("backend/postgres/sql/survey.sql").replace("{name}", name)
 }
 
 /// Checks the name of a schema, and quotes it in case it is a keyword. The default name needs no quotes.

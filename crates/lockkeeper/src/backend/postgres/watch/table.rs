@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::backend::session::contender::ReplySender;
-use crate::backend::session::postgres::rows::RowKey;
+use crate::backend::postgres::rows::RowKey;
+use crate::backend::session::ReplySender;
 use crate::backend::session::store::WatchEvent;
 use crate::base::random::HashMap;
 use crate::engine::StepError;

@@ -26,8 +26,8 @@ use super::keys::KeyRoot;
 use super::messages::{RequestOp, Rpc, TxnResponse};
 use super::slots::SlotTable;
 use super::status::is_member_fault;
+use crate::backend::session::ReplySender;
 use crate::backend::session::config::SessionConfig;
-use crate::backend::session::contender::ReplySender;
 use crate::backend::session::grouping::Grouping;
 use crate::backend::session::store::SessionFuture;
 use crate::base::lease::DEFAULT_LEASE;
@@ -317,7 +317,7 @@ mod tests {
     use lockkeeper_testkit::{Ensemble, Store, with_parameters};
 
     use super::*;
-    use crate::backend::session::etcd::messages::RangeRequest;
+    use crate::backend::etcd::messages::RangeRequest;
     use crate::backend::session::url::UrlSyntax;
 
     #[test(stores)]

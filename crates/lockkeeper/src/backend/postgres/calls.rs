@@ -38,7 +38,7 @@ use super::pool::{ConnectionPool, PooledConnection, random_id};
 use super::procedure::ProcedureCall;
 use super::schema::admit;
 use super::transaction::{TransactBatch, TransactReply, TransactRequest};
-use crate::backend::session::contender::ReplySender;
+use crate::backend::session::ReplySender;
 use crate::backend::session::grouping::{Group, Grouping};
 use crate::backend::session::reply_of;
 use crate::base::timeouts::ReplyPace;
