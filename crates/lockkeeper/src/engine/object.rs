@@ -184,11 +184,6 @@ impl ObjectSpec {
         self.kind != ObjectKind::CountingSemaphore
     }
 
-    /// Whether a process has at most one hold on the object, as with an ordinary mutex.
-    pub(crate) fn has_one_hold(&self) -> bool {
-        matches!(self.local_callers, LocalCallers::OneHold | LocalCallers::HandOff)
-    }
-
     /// Whether the callers of one process wait in one queue.
     pub(crate) fn has_local_queue(&self) -> bool {
         self.local_callers != LocalCallers::Apart

@@ -107,7 +107,7 @@ impl Keeper {
             // not know of these pauses, so a waiter would stay in one forever. The two settings are the pause after the
             // hand-off budget is used up, and a waiter's extra wait after a key's expiry. The engine's *timed turns*
             // are the yield and the priority.
-            (settings.yield_time, settings.expiry_delay_ms) = (Duration::ZERO, 0);
+            (settings.fairness_pause, settings.expiry_delay_ms) = (Duration::ZERO, 0);
             engine.disable_timed_turns();
         }
         let link = Arc::new(EmbeddedLink::to(engine));

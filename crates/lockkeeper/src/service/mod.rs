@@ -172,8 +172,8 @@ pub(crate) struct Settings {
     /// How long a fair mutex keeps the queue entry of a waiter that has stopped sending requests.
     pub(crate) fair_grace: Duration,
     /// How long this process pauses its attempts on a contended lock after using up its hand-off budget, so that other
-    /// processes get the lock. This pause is local, and is not the yield that the release script makes.
-    pub(crate) yield_time: Duration,
+    /// processes get the lock.
+    pub(crate) fairness_pause: Duration,
     /// The longest sleep between two attempts of a waiter whose subscription to signals is confirmed.
     pub(crate) recheck: Duration,
     /// The longest sleep of a waiter without a confirmed subscription.
@@ -223,7 +223,7 @@ impl HandoffBudget {
 }
 
 impl Default for HandoffBudget {
-    /// The default time is well below [`Settings::yield_time`], the pause of a process that has used up its budget. So
+    /// The default time is well below [`Settings::fairness_pause`], the pause of a process that has used up its budget. So
     /// during that pause, several other processes can each have the lock for a whole budget.
     fn default() -> Self {
         Self {
@@ -245,7 +245,7 @@ impl Default for Settings {
             handoff: HandoffBudget::default(),
             pickup_timeout: Duration::from_secs(1),
             fair_grace: Duration::from_secs(5),
-            yield_time: Duration::from_millis(5),
+            fairness_pause: Duration::from_millis(5),
             recheck: Duration::from_secs(30),
             recheck_unsubscribed: Duration::from_secs(1),
             recheck_plain: Duration::from_millis(100),

@@ -6,7 +6,7 @@ use crate::backend::embedded::tests::Foreign;
 use crate::backend::recipes::message::remote_grant;
 use crate::base::name::Name;
 use crate::base::process::ProcessId;
-use crate::engine::MUTEX;
+use crate::engine::{MUTEX, RemoteGrant};
 use crate::service::executor::Executor;
 
 /// A request for the default lease.

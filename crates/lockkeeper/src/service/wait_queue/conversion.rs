@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 use std::time::Duration;
 
+use super::state::DirectRole;
 use super::{GuardInner, WaitQueue};
 use crate::base::clock::Moment;
 use crate::base::timeouts::RetryDeadline;
@@ -139,9 +140,8 @@ impl<'a> Conversion<'a> {
             (hold.max_deadline.get() < Moment::MAX).then(|| hold.max_deadline.get().since(to.core.clock_now()));
         let mut step = Acquire::new(&to.target, &owner, spec.terms.milliseconds);
         step.from = Some(hold.owner().clone());
-        // Count the step as a direct attempt, so that a closing keeper waits for it. The argument `false` says that
-        // other local callers need not wait for its outcome before they send their own attempts.
-        lock(&to.state).begin_direct(false);
+        // Count the step as a direct attempt, so that a closing keeper waits for it.
+        lock(&to.state).begin_direct();
         // A fixed lease is lengthened by the time that local hand-offs may take. A read-write lock has none.
         let handoff_time = Duration::ZERO;
         Self {
@@ -179,8 +179,7 @@ impl<'a> Conversion<'a> {
 
 impl Drop for Conversion<'_> {
     fn drop(&mut self) {
-        // This matches `begin_direct(false)` in `new`.
-        self.to.update(|state| state.end_direct(false));
+        self.to.update(|state| state.end_direct(DirectRole::Independent));
         if !self.is_resolved {
             self.to.revoke(&self.attempt);
             // Release the old hold too. Its queue counts the releases in flight, and `release_in_background` only

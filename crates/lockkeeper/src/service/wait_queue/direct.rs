@@ -9,7 +9,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{GuardInner, WaitQueue};
+use super::state::{AttemptPlan, DirectRole};
+use super::{GuardInner, WaitQueue, entry};
 use crate::base::clock::Moment;
 use crate::base::timeouts::RetryDeadline;
 use crate::engine::ConnectionKind;
@@ -22,10 +23,6 @@ impl WaitQueue {
     /// Makes a direct attempt. If the attempt is not granted, a caller that is willing to wait becomes the head of the
     /// queue.
     ///
-    /// `first` is true if the object is a mutex that no other local caller holds or awaits. Callers that arrive later
-    /// then wait for the outcome of this attempt. `started` is when the call began, and `retry_deadline` says when
-    /// failed requests are no longer retried.
-    ///
     /// Returns `None` if the caller must start over, which happens in two cases:
     ///
     /// - The reply took so long that the grant had expired when it arrived.
@@ -33,46 +30,22 @@ impl WaitQueue {
     pub(super) async fn attempt_directly(
         self: &Arc<Self>,
         request: &Request,
-        first: bool,
+        role: DirectRole,
         started: Moment,
         retry_deadline: RetryDeadline,
     ) -> Result<Option<Arc<GuardInner>>, Error> {
         let (core, settings) = (&self.core, &self.core.settings);
         let waits = request.wait_timeout != WaitTimeout::Try;
-        // Only the dispatcher reserves extra fencing tokens for local hand-offs. This attempt needs one, for its own
-        // guard.
-        let tokens = 1;
-        let mut attempt = Attempt::new(core, &self.target, request, tokens);
-        // If the object turns out to be busy, should this request also store the caller as a waiter on the server?
-        // Usually yes, with one exception: a mutex on Redis whose local callers share one hold (`hands_off_locally`).
-        // Its entry stands for the whole process, and a release drops that entry unless the process is subscribed. So
-        // the dispatcher asks for the entry later, once it has subscribed.
-        //
-        // On a store with sessions, even that mutex has an entry for each waiter (`keeps_entries`), which needs no
-        // subscription.
-        if waits && (self.target.keeps_entries() || !self.target.hands_off_locally()) {
-            attempt.request_entry(settings, started);
-        }
-        // A waiter of a fair mutex on Redis (`queues_each_caller`) may accept a remote hand-off, in which a release
-        // grants it the lock directly. Two kinds of waiter do not:
-        //
-        // - One for which the user has chosen polling, because it would not get the signal of the grant.
-        // - An occasional one that `allows_handoff` picks. The lock is briefly free when its turn comes, which gives a
-        //   chance to clients outside the queue.
-        if waits
-            && self.target.queues_each_caller()
-            && request.polling.is_none()
-            && self.target.support.hands_off_remotely
-            && self.shared().poll_order.allows_handoff()
-        {
-            attempt.accept_fair_handoff(settings);
+        let mut attempt = Attempt::new(core, &self.target, request, AttemptPlan::SINGLE.block);
+        if waits {
+            entry::request_directly(self, &mut attempt, request, started);
         }
         let attempt = Arc::new(attempt);
         // The caller may drop this future at any await. `end_direct` then tells the queue that the attempt is over, and
         // `revoke` releases whatever the server may have granted.
-        let end_direct = OnDrop::new(|| self.update(|state| state.end_direct(first)));
+        let end_direct = OnDrop::new(|| self.update(|state| state.end_direct(role)));
         let revoke = OnDrop::new(|| self.revoke_in_order(&attempt));
-        let outcome = self.send_directly(&attempt, first, retry_deadline).await;
+        let outcome = self.send_directly(&attempt, role, retry_deadline).await;
         let reply = match outcome {
             // `guard_of` returns `None` if the grant has already expired. `revoke` is then not disarmed, so it runs on
             // return and releases the lock.
@@ -117,15 +90,12 @@ impl WaitQueue {
     async fn send_directly(
         self: &Arc<Self>,
         attempt: &Arc<Attempt>,
-        first: bool,
+        role: DirectRole,
         mut retry_deadline: RetryDeadline,
     ) -> AttemptOutcome {
         let (core, name) = (&self.core, &self.target.name);
         let server = core.server_of(name);
-        // `admitted` below lists what an attempt may have to wait for. The `first` caller of a mutex skips it, unless
-        // there is a backlog of revocations, or a release of this name is in flight. The wait fails if the server stays
-        // silent until the retry deadline.
-        if !first || server.is_backlogged() || core.releases.includes(name) {
+        if role != DirectRole::First || server.is_backlogged() || core.releases.includes(name) {
             let admitted = core.wait_while_answered(name, "reply", &mut retry_deadline, self.admitted(&server));
             if let Err(failures) = Box::pin(admitted).await {
                 return AttemptOutcome::Failed(failures);
@@ -146,11 +116,7 @@ impl WaitQueue {
         // An earlier release of this process may be on another connection. An attempt that overtook it would find the
         // lock busy.
         self.core.wait_for_releases(&self.target).await;
-        // A process that locks a mutex (`has_one_hold`) again and again must not starve other processes. So after a
-        // long series of grants it pauses briefly, until the time that `yields_until` returns.
-        while self.target.spec.has_one_hold()
-            && let Some(until) = self.update(|state| state.yields_until(self.core.clock_now()))
-        {
+        while let Some(until) = self.update(|state| state.fairness_pause_end(self.core.clock_now())) {
             self.core.sleep_until(until).await;
         }
     }

@@ -5,9 +5,8 @@
 //! callers wait in the queue. One background task, the [`dispatcher`], then sends requests for the first waiter, the
 //! *head*.
 //!
-//! A process has at most one hold on an ordinary mutex, and its waiters send no requests while it has that hold. When a
-//! caller unlocks, the next waiter gets a new guard for the same hold (*local hand-off*), until the hand-off budget is
-//! used up. For most other objects, each caller gets its own hold.
+//! Objects differ in two ways: how the local callers share a hold (`state/mode/`), and how the server queues them
+//! ([`entry`]). For an ordinary mutex on Redis, read `shared_mutex.rs` and `per_process.rs` in those folders.
 //!
 //! A waiter is given its guard while its future is asleep, and *picks it up* when that future is next polled. A guard
 //! that is not picked up in time is taken back, because the future may never be polled again.
@@ -15,22 +14,17 @@
 //! The queue in this module is in memory. Many objects also have a queue on the server, and a *queue entry* always
 //! belongs to that one.
 //!
-//! A call's *retry deadline* says when it stops retrying failed requests. `RetryDeadline::end` returns the earlier of
-//! two bounds:
-//!
-//! - The field `deadline` is the end of the call's wait timeout, or `Moment::MAX` if there is none. It has nothing to
-//!   do with a guard's deadline.
-//! - The field `silence` is how long the server may stay silent. That time counts from the field `since`, which starts
-//!   as the time of the call.
-//!
 //! [`state`] makes the decisions, without I/O. The other modules carry them out.
 
 mod closing;
 mod conversion;
 mod direct;
 mod dispatcher;
+mod entry;
+mod followers;
 mod guard;
 mod poll_order;
+mod priority;
 mod registry;
 mod revocation;
 mod state;
@@ -170,7 +164,7 @@ impl WaitQueue {
             let now = retry_deadline.since;
             let guard = match self.update_at(now, |state| core.check_open().map(|()| state.arrive(request, now)))? {
                 Admission::Busy(time_left) => return Err(Error::busy(&self.target.name, time_left)),
-                Admission::Direct { first } => self.attempt_directly(request, first, started, retry_deadline).await?,
+                Admission::Direct(role) => self.attempt_directly(request, role, started, retry_deadline).await?,
                 Admission::Queued(waiter) => self.wait(&waiter, started, deadline).await?,
             };
             if let Some(guard) = guard {

@@ -19,7 +19,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::WaitQueue;
-use crate::base::kind::ObjectKind;
 use crate::service::lock;
 
 /// How long a waiter that has become first waits before it polls. In a fast queue it gets the lock before then, and
@@ -86,8 +85,7 @@ impl PollPosition {
     /// There each busy reply has the stamp of the waiter's entry. If that entry was lost and created again, it is at
     /// the back of the server's queue, and has a higher stamp. The waiter then moves to the back here too.
     pub(super) fn follow_entry(position: &mut Option<Self>, queue: &Arc<WaitQueue>, stamp: Option<u64>) {
-        let is_ordered = queue.target.is_in_session() && queue.target.spec.kind == ObjectKind::FairMutex;
-        if is_ordered && position.as_ref().map(|own| own.key.0) != stamp {
+        if position.as_ref().map(|own| own.key.0) != stamp {
             *position = stamp.map(|stamp| Self::new(queue, stamp));
         }
     }

@@ -17,11 +17,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::QueueState;
-use super::next::{DispatcherPause, LastBusyReply};
+use super::dispatching::{DispatcherPause, LastBusyReply};
 use crate::base::clock::Moment;
-use crate::base::timeouts::{NO_REPLY_AFTER, RETRY_WINDOW, RetryDeadline};
+use crate::base::timeouts::{NO_REPLY_AFTER, RetryDeadline};
 use crate::engine::{Busy, MAX_YIELD_US, Notice, Seen, StepError};
-use crate::error::{Effect, Error};
+use crate::error::Error;
 use crate::service::Settings;
 use crate::service::attempt::{Attempt, Grant, Request, WaitTimeout};
 use crate::service::hold::HoldState;
@@ -88,10 +88,7 @@ impl QueueState {
     ) {
         let since = self.busy_since().unwrap_or(now);
         self.attempt_answered(now);
-        self.end_grants_in_a_row();
-        // A process that has had the lock many times in a row pauses to let others have it. Another process has the
-        // lock now, so that count starts again.
-        self.yielding.found_busy();
+        self.mode.found_busy();
         let expires = busy.time_left.map(|left| now.plus(Duration::from_millis(left)));
         self.dispatcher.last_busy_reply = Some(LastBusyReply {
             since,
@@ -120,12 +117,9 @@ impl QueueState {
         }
     }
 
-    /// Notes that an attempt was not granted.
-    ///
-    /// The dispatcher of a semaphore sends several attempts at once, and more of them the more grants it has had in a
-    /// row. This resets that count.
-    pub(crate) const fn end_grants_in_a_row(&mut self) {
-        self.dispatcher.grants_in_a_row = 0;
+    /// Notes that the attempt for a follower was not granted. It affects no waiter.
+    pub(crate) fn follower_not_granted(&mut self) {
+        self.mode.found_busy();
     }
 
     /// Since when the dispatcher has found the object busy, without a grant in between.
@@ -141,7 +135,7 @@ impl QueueState {
         settings: &Settings,
         now: Moment,
     ) {
-        self.end_grants_in_a_row();
+        self.mode.failed(waiter, &failures);
         self.dispatcher.asks_since = None;
         if !failures.error.is_transient() {
             self.dispatcher.pause = None;
@@ -150,14 +144,7 @@ impl QueueState {
             let error = failures.error.into_error("acquiring", &self.target);
             return self.fail_waiters(&error, &|other| other.request.spec == waiter.request.spec);
         }
-        // The attempt may have taken permits of a counting semaphore, the only object without a lease. They never
-        // expire, so remember the attempt as *in doubt*.
-        if failures.error.effect == Effect::Possible && !self.target.spec.is_leased() {
-            self.in_doubt.push((Arc::clone(waiter), failures.clone()));
-            self.fail_in_doubt(now);
-        }
-        // Join this failure to the earlier ones. Waiters without a wait timeout fail if that outage has lasted too
-        // long.
+        self.fail_unretryable(now);
         let failures = failures.after(self.failures.take());
         let error = failures.error_at(now).into_error("waiting", &self.target);
         self.fail_unlimited(&error, failures.since(), settings, now);
@@ -165,19 +152,8 @@ impl QueueState {
         self.dispatcher.pause = Some(DispatcherPause::until(now.plus(self.backoff.next())));
     }
 
-    /// Fails the waiters of a counting semaphore whose unanswered attempt may be too old to undo.
-    ///
-    /// An attempt without a reply may have taken permits, which never expire. Its revocation returns them, but only
-    /// while the server still stores the attempt's result. The client can rely on that for `RETRY_WINDOW` after
-    /// sending.
-    ///
-    /// After that time, the permits may stay taken, and a further attempt would take them a second time. So the waiter
-    /// gets an error instead.
-    pub(super) fn fail_in_doubt(&mut self, now: Moment) {
-        let overdue = self
-            .in_doubt
-            .extract_if(.., |(_, failures)| now.since(failures.sent) >= RETRY_WINDOW);
-        for (waiter, failures) in Vec::from_iter(overdue) {
+    pub(super) fn fail_unretryable(&mut self, now: Moment) {
+        for (waiter, failures) in self.mode.take_unretryable(now) {
             self.leave(&waiter);
             let error = failures.error_at(now).into_error("waiting", &self.target);
             self.commands.fail.push((waiter, error));

@@ -7,53 +7,42 @@
 //! - This file handles callers that arrive and leave, holds, local hand-offs and releases.
 //! - `attempts.rs` handles attempts that were not granted.
 //! - `next.rs` decides what the dispatcher does next.
-//!
-//! Some terms recur:
-//!
-//! - The *head* is the first waiter.
-//! - The *shared hold* is this process's one hold on a mutex, which its callers use one after another.
-//! - A waiter *picks up* the guard that it was given when its future is next polled.
-//! - A *fixed lease* is one that is never renewed.
-//! - `max_hold` is a caller's option that limits the total time of a hold, including its renewals.
-//! - A hold is *doubtful* while a renewal is overdue or after a failover, until the server confirms it.
-//! - To *yield* here means that this process sends no attempt for a while, so that other processes get the lock. It is
-//!   separate from the yield on the server that `ARCHITECTURE.md` describes.
+//! - `mode/` has the rules that differ between objects.
 
 mod attempts;
+mod dispatching;
+mod mode;
 mod next;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) use self::next::{DispatcherPause, DispatcherStep};
-use self::next::{DispatcherState, Yielding};
+use self::dispatching::DispatcherState;
+pub(super) use self::dispatching::{AttemptPlan, DispatcherPause, DispatcherStep};
+use self::mode::{LocalMode, QueueView};
 use super::waiter::LocalWaiter;
 use crate::base::clock::Moment;
 use crate::base::timeouts::Backoff;
 use crate::base::token::Token;
-use crate::engine::object::LocalCallers;
 use crate::engine::{Released, Target};
 use crate::error::Error;
 use crate::service::Settings;
 use crate::service::attempt::{Attempt, Request, WaitTimeout};
-use crate::service::hold::{Hold, HoldState};
+use crate::service::hold::Hold;
 use crate::service::retry::FailureStreak;
 
 /// Everything that one wait queue knows about its waiters, its holds and its requests in flight.
 #[derive(Debug)]
 pub(super) struct QueueState {
     target: Arc<Target>,
+    mode: Box<dyn LocalMode>,
     /// The waiters, in the order in which they are served.
     waiters: VecDeque<Arc<LocalWaiter>>,
     /// The holds of this process. A mutex has at most one, the *shared hold*.
     holds: Vec<Arc<Hold>>,
     /// Former shared holds that are lost, but not yet released. A closing keeper gives their work time to stop too.
     lost_holds: Vec<Arc<Hold>>,
-    /// The number of guards that the shared hold has had. Each has used one of its reserved fencing tokens.
-    tokens_used: u32,
-    /// The start of the hand-off budget of the shared hold.
-    budget_since: Moment,
     /// The waiters that may not have picked up their guard yet, each with the time at which it was given the guard.
     ///
     /// A future that is never polled again would keep the lock forever. So the dispatcher takes such a guard back after
@@ -62,11 +51,6 @@ pub(super) struct QueueState {
     dispatcher: DispatcherState,
     /// The number of direct attempts in flight.
     direct_attempts: u32,
-    /// When the *first direct attempt* began, while it is in flight. That is the attempt of a caller which found no
-    /// other local caller holding or awaiting the mutex.
-    ///
-    /// Later callers wait for its outcome instead of sending requests of their own. Tries do not wait.
-    first_direct: Option<Moment>,
     /// The number of releases in flight.
     releasing: u32,
     /// Since when at least one release has been in flight without a break.
@@ -77,20 +61,8 @@ pub(super) struct QueueState {
     last_busy: Moment,
     /// The failed requests since the last grant or busy reply.
     failures: Option<FailureStreak>,
-    /// For a counting semaphore: the waiters whose attempt has failed, but may have taken permits.
-    ///
-    /// Those permits never expire, so the client must return them. It can do that only while the server still stores
-    /// the attempt's result. After that time `fail_in_doubt` fails the waiter, because a further attempt could take the
-    /// permits a second time.
-    in_doubt: Vec<(Arc<LocalWaiter>, FailureStreak)>,
     /// The pauses after failed attempts.
     backoff: Backoff,
-    /// Whether a caller has had to wait for another local caller since the queue was last empty.
-    ///
-    /// Attempts then reserve a block of tokens, so that the hold can be handed off locally.
-    is_contended: bool,
-    /// Makes this process yield after a long series of grants.
-    yielding: Yielding,
     pub(super) commands: QueueCommands,
 }
 
@@ -108,38 +80,51 @@ pub(super) struct QueueCommands {
 /// The decision for a caller that has just arrived.
 #[derive(Debug)]
 pub(super) enum Admission {
-    /// The caller makes a direct attempt. With `first`, later callers wait for its outcome (`first_direct`).
-    Direct { first: bool },
+    /// The caller makes a direct attempt.
+    Direct(DirectRole),
     /// The caller waits in the queue.
     Queued(Arc<LocalWaiter>),
     /// A `try` call fails without a request. The value is the holder's remaining time, if known.
     Busy(Option<Duration>),
 }
 
+/// What a direct attempt means to the other local callers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DirectRole {
+    /// No other caller held or awaited the mutex. Later ones wait for this outcome instead of sending requests.
+    First,
+    Independent,
+}
+
 impl QueueState {
     pub(super) fn new(target: Arc<Target>) -> Self {
         Self {
+            mode: mode::of(&target),
             target,
             waiters: VecDeque::new(),
             holds: Vec::new(),
             lost_holds: Vec::new(),
-            tokens_used: 0,
-            budget_since: Moment::from_nanos(0),
             not_picked_up: VecDeque::new(),
             dispatcher: DispatcherState::default(),
             direct_attempts: 0,
-            first_direct: None,
             releasing: 0,
             releasing_since: Moment::from_nanos(0),
             last_release: None,
             last_busy: Moment::ZERO,
             failures: None,
-            in_doubt: Vec::new(),
             backoff: Backoff::new(),
-            is_contended: false,
-            yielding: Yielding::default(),
             commands: QueueCommands::default(),
         }
+    }
+
+    fn with_mode<T>(&mut self, rule: impl FnOnce(&mut dyn LocalMode, &QueueView<'_>) -> T) -> T {
+        let queue = QueueView {
+            waiters: &self.waiters,
+            holds: &self.holds,
+            dispatcher: &self.dispatcher,
+            releasing_since: self.is_releasing().then_some(self.releasing_since),
+        };
+        rule(&mut *self.mode, &queue)
     }
 
     // Callers.
@@ -147,49 +132,14 @@ impl QueueState {
     /// Decides whether a new caller sends a request, waits or fails at once.
     pub(super) fn arrive(&mut self, request: &Request, now: Moment) -> Admission {
         self.forget_lost(now);
-        let is_try = request.wait_timeout == WaitTimeout::Try;
-        let is_idle = self.waiters.is_empty() && !self.dispatcher.is_running;
-        // Earlier failures concerned callers that have left.
-        if is_idle {
-            self.failures = None;
-            self.in_doubt.clear();
+        if self.waiters.is_empty() && !self.dispatcher.is_running {
+            self.forget_failures();
         }
-        // Each branch either returns, or falls through to queue the caller. There are three cases:
-        //
-        // - The first branch: each caller needs its own hold, as at a semaphore.
-        // - The second branch: the object is a mutex, and this process holds it.
-        // - All other branches: the object is a mutex, and this process does not hold it.
-        if !self.target.spec.has_one_hold() {
-            if is_try || is_idle {
-                return self.begin_direct(false);
+        if let Some(admission) = self.with_mode(|mode, queue| mode.admit(queue, request, now)) {
+            if let Admission::Direct(_) = admission {
+                self.begin_direct();
             }
-        } else if let Some(hold) = self.shared_hold() {
-            if is_try {
-                return match hold.state(now) {
-                    HoldState::Held => Admission::Busy(Some(hold.deadline().since(now))),
-                    // Only the server knows whether a doubtful hold still exists.
-                    _ => self.begin_direct(false),
-                };
-            }
-            self.is_contended = true;
-        } else if is_try
-            && self.has_waiters()
-            && let Some(busy) = self.dispatcher.last_busy_reply
-            && now < busy.fresh_until
-        {
-            // The dispatcher has just found the lock busy, so the try gets the same reply. A request of its own could
-            // succeed only by overtaking the waiters.
-            return Admission::Busy(busy.expires.map(|expires| expires.since(now)));
-        } else if is_idle && self.first_direct.is_none() && self.yields_until(now).is_none() {
-            // No other local caller is ahead, and the process is not yielding. So this is the first direct attempt.
-            self.first_direct = Some(now);
-            return self.begin_direct(true);
-        } else if is_try {
-            return self.begin_direct(false);
-        } else {
-            // The caller will be queued. If another local caller is releasing or acquiring right now, that shows local
-            // contention.
-            self.is_contended |= self.releasing > 0 || self.first_direct.is_some();
+            return admission;
         }
         // A running dispatcher has nothing to do for a caller behind another waiter or a local holder.
         if !self.dispatcher.is_running || (self.waiters.is_empty() && self.shared_hold().is_none()) {
@@ -202,15 +152,14 @@ impl QueueState {
     }
 
     /// Counts a direct attempt as in flight until [`end_direct`](Self::end_direct).
-    pub(super) const fn begin_direct(&mut self, first: bool) -> Admission {
+    pub(super) const fn begin_direct(&mut self) {
         self.direct_attempts += 1;
-        Admission::Direct { first }
     }
 
-    pub(super) const fn end_direct(&mut self, first: bool) {
+    pub(super) fn end_direct(&mut self, role: DirectRole) {
         self.direct_attempts -= 1;
-        if first {
-            self.first_direct = None;
+        if role == DirectRole::First {
+            self.mode.first_direct_ended();
             self.wake_dispatcher();
         }
     }
@@ -283,7 +232,7 @@ impl QueueState {
 
     /// The hold on a mutex, which local callers use one after another.
     fn shared_hold(&self) -> Option<&Arc<Hold>> {
-        self.holds.first().filter(|_| self.target.spec.has_one_hold())
+        self.mode.shared_hold(&self.holds)
     }
 
     /// The shared hold, if its deadline has passed but it is not yet marked as lost.
@@ -298,64 +247,49 @@ impl QueueState {
             .shared_hold()
             .is_some_and(|hold| hold.is_lost(now) && !hold.is_released())
         {
-            self.lost_holds.append(&mut self.holds);
-            self.not_picked_up.clear();
+            self.retire_shared_hold();
         }
+    }
+
+    fn retire_shared_hold(&mut self) -> Option<Arc<Hold>> {
+        let hold = Arc::clone(self.shared_hold()?);
+        self.lost_holds.append(&mut self.holds);
+        self.not_picked_up.clear();
+        Some(hold)
     }
 
     /// Adds a new hold. Returns the previous shared hold, which the new grant proves to be gone from the server.
     pub(super) fn install(&mut self, hold: &Arc<Hold>, now: Moment) -> Option<Arc<Hold>> {
-        let mut replaced = None;
-        if self.target.spec.has_one_hold() {
-            replaced = self.holds.pop();
-            self.lost_holds.extend(replaced.clone());
-            self.tokens_used = 0;
-            // When the hand-off budget starts depends on the lease:
-            //
-            // - With a renewed lease, it starts when the grant arrives, so that a slow network does not use it up.
-            // - With a fixed lease, it starts when the lease does (`grant.since`). The key expires one lease plus one
-            //   budget after that. If the budget started later, the last local hand-off would leave its caller less
-            //   than a full lease.
-            self.budget_since = if hold.is_renewed() { now } else { hold.grant.since };
-            self.not_picked_up.clear();
-        }
+        let replaced = self.retire_shared_hold();
         self.holds.push(Arc::clone(hold));
         self.attempt_answered(now);
         self.last_release = None;
-        self.dispatcher.grants_in_a_row = self.dispatcher.grants_in_a_row.saturating_add(1);
-        self.yielding.count_grant(now);
+        self.mode.granted(hold, now);
         replaced
     }
 
     /// Forgets the outcome of earlier attempts, after a grant or a busy reply.
     fn attempt_answered(&mut self, now: Moment) {
-        // First fail the waiters whose attempts are too old to undo, because `in_doubt` is cleared below.
-        self.fail_in_doubt(now);
+        self.fail_unretryable(now);
         self.last_busy = now;
         self.dispatcher.asks_since = None;
-        self.failures = None;
-        self.in_doubt.clear();
+        self.forget_failures();
         self.backoff.reset();
         self.dispatcher.last_busy_reply = None;
         self.dispatcher.pause = None;
     }
 
+    fn forget_failures(&mut self) {
+        self.failures = None;
+        self.mode.forget_failures();
+    }
+
     /// Takes the fencing token for the next guard of `hold`.
     pub(super) fn next_token(&mut self, hold: &Hold) -> Token {
-        let token = hold.grant.first_token + u64::from(self.tokens_used);
-        // Only a shared hold has several guards. For other objects `tokens_used` stays 0.
-        self.tokens_used += u32::from(self.target.spec.has_one_hold());
-        Token::new(token)
+        self.mode.next_token(hold)
     }
 
     /// Removes the head of the queue if it may use `hold`, and returns it with its fencing token.
-    ///
-    /// The head must want a hold with the same properties. For the first guard of a hold, that is all. Each later guard
-    /// is a local hand-off, which has three more conditions:
-    ///
-    /// - One of the reserved fencing tokens is unused.
-    /// - The hand-off budget has time left.
-    /// - The hold has no `max_hold`, of which the next caller would get only the rest.
     pub(super) fn hand_off(
         &mut self,
         hold: &Arc<Hold>,
@@ -365,18 +299,13 @@ impl QueueState {
         if self.waiters.front()?.request.spec != *hold.spec() || self.position_of(hold).is_none() {
             return None;
         }
-        if self.tokens_used > 0 {
-            let is_in_budget =
-                self.tokens_used < hold.grant.block && now.since(self.budget_since) <= settings.handoff.time;
-            if !is_in_budget || hold.spec().max_hold.is_some() {
-                return None;
-            }
-            self.yielding.count_grant(now);
+        let token = self.mode.token_for_waiter(hold, settings, now)?;
+        if self.shared_hold().is_some() {
             self.not_picked_up.clear();
         }
         let next = self.waiters.pop_front()?;
         self.not_picked_up.push_back((Arc::clone(&next), now));
-        Some((next, self.next_token(hold)))
+        Some((next, token))
     }
 
     fn position_of(&self, hold: &Arc<Hold>) -> Option<usize> {
@@ -399,11 +328,11 @@ impl QueueState {
         let Some(index) = self.position_of(hold) else {
             return self.lost_holds.retain(|other| !Arc::ptr_eq(other, hold));
         };
-        self.holds.swap_remove(index);
-        self.last_busy = now;
-        if self.target.spec.has_one_hold() {
+        if self.shared_hold().is_some() {
             self.not_picked_up.clear();
         }
+        self.holds.swap_remove(index);
+        self.last_busy = now;
     }
 
     /// The holds whose release has not begun, whether they are valid or lost.
@@ -420,7 +349,7 @@ impl QueueState {
             self.releasing_since = now;
         }
         self.releasing += 1;
-        self.yielding.begin_release(self.dispatcher.signals());
+        self.mode.release_began(&self.dispatcher);
     }
 
     /// Handles the reply to a release, or `None` if the client stopped trying.
@@ -434,29 +363,15 @@ impl QueueState {
             None => Some(ReleaseOutcome::Unconfirmed),
         };
         if let Some(Released::Freed { receivers }) = reply {
-            // `Concurrent` means a semaphore, which many local callers can hold at once.
-            if self.target.spec.local_callers == LocalCallers::Concurrent && self.dispatcher.is_running {
-                self.dispatcher.freed = self.dispatcher.freed.saturating_add(1);
-                // This process has freed permits itself, so its waiters need not wait for the release's signal, which
-                // may come much later. End the dispatcher's pause early if both of these hold:
-                // - This is at least the second such release since the dispatcher's last attempt (`freed`).
-                // - The pause is a wait for a signal (`seen` is set).
-                if self.dispatcher.freed > 1 {
-                    self.dispatcher.pause.take_if(|pause| pause.seen.is_some());
-                }
-            }
-            // `receivers` counts the subscribers that got the release's signal, which may include this process. If
-            // others are among them, they are waiting, and this process may have to yield.
-            let is_subscribed = self.dispatcher.live_channel().is_some();
-            self.yielding.freed(receivers, is_subscribed, settings, now);
+            self.mode.freed(receivers, &mut self.dispatcher, settings, now);
         }
-        self.is_contended &= self.has_waiters();
+        self.with_mode(|mode, queue| mode.release_ended(queue));
         self.wake_dispatcher();
     }
 
     /// Until when this process leaves the lock to other processes. `None` if it may acquire now.
-    pub(super) fn yields_until(&mut self, now: Moment) -> Option<Moment> {
-        self.yielding.until(self.dispatcher.signals(), now)
+    pub(super) fn fairness_pause_end(&mut self, now: Moment) -> Option<Moment> {
+        self.mode.fairness_pause_end(&self.dispatcher, now)
     }
 
     /// Whether an attempt may still be granted. A running dispatcher counts, because it may have a request in flight or

@@ -17,7 +17,7 @@ use crate::engine::{
 use crate::error::LossReason;
 use crate::service::hold::Hold;
 use crate::service::retry::FailureStreak;
-use crate::service::wait_queue::state::{Admission, DispatcherPause, DispatcherStep};
+use crate::service::wait_queue::state::{Admission, DirectRole, DispatcherPause, DispatcherStep};
 use crate::service::wait_queue::waiter::LocalWaiter;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -63,7 +63,7 @@ enum Task {
 
 /// An attempt in flight.
 enum Sent {
-    Direct { first: bool, waits: bool },
+    Direct { role: DirectRole, waits: bool },
     Dispatched(Arc<LocalWaiter>, u32, Seen),
 }
 
@@ -118,7 +118,7 @@ impl Model {
     }
 
     fn holds_mutex(&self) -> bool {
-        self.bench.target.spec.has_one_hold() && self.guards.iter().any(|hold| hold.is_live())
+        self.bench.target.spec != &SEMAPHORE && self.guards.iter().any(|hold| hold.is_live())
     }
 
     fn allows(&self, event: Event) -> bool {
@@ -187,10 +187,10 @@ impl Model {
 
     fn arrive(&mut self, waits: bool) {
         match self.bench.arrive(&if waits { waiting() } else { trying() }) {
-            Admission::Direct { first } => {
+            Admission::Direct(role) => {
                 self.check(!self.holds_mutex(), "no request is sent for a held mutex");
                 self.check(!waits || self.waiters.is_empty(), "a new waiter does not overtake");
-                self.sent.push_back(Sent::Direct { first, waits });
+                self.sent.push_back(Sent::Direct { role, waits });
             }
             Admission::Queued(waiter) => {
                 self.check(waits, "a try is never queued");
@@ -214,11 +214,11 @@ impl Model {
                 self.bench.state.subscribed(topic, channel);
                 Task::Ready
             }
-            DispatcherStep::Attempt { waiter, block, .. } => {
-                let is_releasing = self.bench.target.spec.has_one_hold() && self.releases > 0;
+            DispatcherStep::Attempt(waiter, plan) => {
+                let is_releasing = self.bench.target.spec != &SEMAPHORE && self.releases > 0;
                 self.check(!self.holds_mutex() && !is_releasing, "attempts follow the release");
                 self.sent
-                    .push_back(Sent::Dispatched(waiter, block, channel.seen(false)));
+                    .push_back(Sent::Dispatched(waiter, plan.block, channel.seen(false)));
                 Task::AwaitingReply
             }
         };
@@ -227,8 +227,8 @@ impl Model {
     fn reply(&mut self, event: Event) {
         let now = self.bench.now();
         let (waiter, seen) = match self.sent.pop_front().unwrap() {
-            Sent::Direct { first, waits } => {
-                self.bench.state.end_direct(first);
+            Sent::Direct { role, waits } => {
+                self.bench.state.end_direct(role);
                 if event == Event::Grant {
                     let hold = self.grant(1);
                     let token = self.bench.state.next_token(&hold);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 
-use super::state::{Admission, DispatcherStep, QueueState};
+use super::state::{Admission, DirectRole, DispatcherStep, QueueState};
 use super::waiter::LocalWaiter;
 use crate::backend::embedded::EmbeddedEngine;
 use crate::base::clock::Moment;
@@ -79,7 +79,7 @@ impl Bench {
     /// Expects an attempt as the dispatcher's next step, and returns its waiter.
     fn attempted(&mut self) -> Arc<LocalWaiter> {
         match self.next() {
-            DispatcherStep::Attempt { waiter, .. } => waiter,
+            DispatcherStep::Attempt(waiter, _) => waiter,
             other => panic!("{other:?}"),
         }
     }
@@ -130,7 +130,7 @@ fn polling(polling: Polling) -> Request {
 #[test]
 fn the_first_caller_asks_and_later_ones_wait_for_the_outcome() {
     let mut bench = Bench::new(&MUTEX);
-    assert!(matches!(bench.arrive(&waiting()), Admission::Direct { first: true }));
+    assert!(matches!(bench.arrive(&waiting()), Admission::Direct(DirectRole::First)));
     assert!(matches!(bench.arrive(&waiting()), Admission::Queued(_)));
     assert!(bench.state.commands.start_dispatcher);
     assert!(bench.is_pausing());
@@ -146,14 +146,17 @@ fn a_try_does_not_ask_while_this_process_holds_the_lock() {
     assert!(matches!(bench.arrive(&trying()), Admission::Busy(Some(_))));
     // A doubtful hold needs a request.
     bench.now += 15_000;
-    assert!(matches!(bench.arrive(&trying()), Admission::Direct { first: false }));
+    assert!(matches!(
+        bench.arrive(&trying()),
+        Admission::Direct(DirectRole::Independent)
+    ));
 }
 
 #[test]
 fn a_try_does_not_overtake_waiters() {
     let mut bench = Bench::new(&FENCED_MUTEX);
-    assert!(matches!(bench.arrive(&waiting()), Admission::Direct { .. }));
-    bench.state.end_direct(true);
+    assert!(matches!(bench.arrive(&waiting()), Admission::Direct(_)));
+    bench.state.end_direct(DirectRole::First);
     let hold = bench.grant(&waiting());
     let waiter = bench.queued(&waiting());
     bench.state.release_hold(&hold, bench.now());
@@ -166,13 +169,16 @@ fn a_try_does_not_overtake_waiters() {
     bench.find_busy(&waiter);
     assert!(matches!(bench.arrive(&trying()), Admission::Busy(_)));
     bench.now += 200;
-    assert!(matches!(bench.arrive(&trying()), Admission::Direct { first: false }));
+    assert!(matches!(
+        bench.arrive(&trying()),
+        Admission::Direct(DirectRole::Independent)
+    ));
 }
 
 #[test]
 fn a_busy_reply_concerns_only_the_caller_who_asked() {
     let mut bench = Bench::new(&SEMAPHORE);
-    assert!(matches!(bench.arrive(&waiting()), Admission::Direct { .. }));
+    assert!(matches!(bench.arrive(&waiting()), Admission::Direct(_)));
     let greedy = bench
         .state
         .enqueue_first(&waiting().with_permits(5), bench.now())
@@ -357,8 +363,8 @@ fn only_a_semaphore_asks_for_as_many_waiters_as_were_just_granted_or_released() 
             }
             let subscription = crate::engine::Engine::subscribe(&*CORE.engine, &bench.target, &Topic::CHANGE);
             bench.state.subscribed(Topic::CHANGE, subscription.channel());
-            if let DispatcherStep::Attempt { followers, .. } = bench.next() {
-                found.push(followers);
+            if let DispatcherStep::Attempt(_, plan) = bench.next() {
+                found.push(plan.followers);
             }
         }
         assert_eq!(found, expected, "{spec}");

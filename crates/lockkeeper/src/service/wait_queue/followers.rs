@@ -1,0 +1,37 @@
+//! The attempts that a semaphore makes for the waiters behind the head (`state/mode/leased_permits.rs`).
+
+use std::sync::Arc;
+
+use super::WaitQueue;
+use super::state::AttemptPlan;
+use crate::service::attempt::{Attempt, AttemptOutcome, Request};
+use crate::service::traffic::RequestClass;
+use crate::service::{OnDrop, lock};
+
+impl WaitQueue {
+    /// Makes an additional attempt for a semaphore, beside that of the head. It has no queue entry, and reports no
+    /// error.
+    ///
+    /// Every grant goes to the current head of the queue, so the order of the replies does not matter.
+    pub(super) async fn attempt_for_follower(self: &Arc<Self>, request: &Request) {
+        let retry_deadline = lock(&self.state).retry_deadline(request, &self.core.settings, self.core.clock_now());
+        let attempt = Arc::new(Attempt::new(
+            &self.core,
+            &self.target,
+            request,
+            AttemptPlan::SINGLE.block,
+        ));
+        let cancelled = OnDrop::new(|| self.revoke_in_order(&attempt));
+        let outcome = attempt
+            .run_in_turn(&self.core, RequestClass::Waiter, retry_deadline)
+            .await;
+        cancelled.disarm();
+        if let AttemptOutcome::Granted(grant) = outcome {
+            return self.serve_head(grant, self.core.now());
+        }
+        lock(&self.state).follower_not_granted();
+        if attempt.needs_revocation() {
+            self.revoke(&attempt);
+        }
+    }
+}

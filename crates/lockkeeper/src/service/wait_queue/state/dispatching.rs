@@ -1,0 +1,100 @@
+//! What the queue's state knows about its dispatcher, and the instructions that it gives to it.
+
+use std::sync::Arc;
+
+use crate::base::clock::Moment;
+use crate::engine::{Channel, Seen, Topic};
+use crate::service::attempt::Attempt;
+use crate::service::hold::Hold;
+use crate::service::wait_queue::waiter::LocalWaiter;
+
+/// The part of the queue's state that is reset when the dispatcher stops.
+#[derive(Debug, Default)]
+pub(super) struct DispatcherState {
+    /// Always true while the queue has waiters.
+    pub(super) is_running: bool,
+    /// The pause before the next attempt.
+    pub(super) pause: Option<DispatcherPause>,
+    /// When the attempt in flight began. A waiter that times out uses this to tell an unreachable server from a busy
+    /// object.
+    pub(super) asks_since: Option<Moment>,
+    pub(super) last_busy_reply: Option<LastBusyReply>,
+    /// The attempt whose owner id waits in the server's queue. The dispatcher runs this same attempt again, so that the
+    /// process keeps its position there.
+    pub(super) entry: Option<Arc<Attempt>>,
+    pub(super) subscription: Option<(Topic, Arc<Channel>)>,
+}
+
+impl DispatcherState {
+    pub(super) fn channel(&self) -> Option<&Channel> {
+        self.subscription.as_ref().map(|(_, channel)| &**channel)
+    }
+
+    /// The subscribed channel, if the server has confirmed the subscription.
+    pub(super) fn live_channel(&self) -> Option<&Channel> {
+        self.channel().filter(|channel| channel.is_live())
+    }
+
+    /// The number of signals received; 0 without a confirmed subscription.
+    pub(super) fn signals(&self) -> u64 {
+        self.live_channel().map_or(0, Channel::count)
+    }
+}
+
+/// The server's latest reply that the object is busy.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LastBusyReply {
+    /// When the first busy reply since the last grant arrived.
+    pub(super) since: Moment,
+    /// When the holder's lease expires, if known.
+    pub(super) expires: Option<Moment>,
+    /// Until when a local try is told that the object is busy, without sending a request of its own.
+    pub(super) fresh_until: Moment,
+    /// Whether the object is a semaphore whose number of permits is not set.
+    pub(super) is_unset: bool,
+}
+
+/// A pause of the dispatcher. It ends at `until`, or earlier if a signal arrives.
+///
+/// `seen` is the number of signals that had arrived before, so that only a further one ends the pause. If it is `None`,
+/// signals do not end the pause.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::service::wait_queue) struct DispatcherPause {
+    pub(crate) until: Moment,
+    pub(crate) seen: Option<Seen>,
+}
+
+impl DispatcherPause {
+    pub(super) const fn until(until: Moment) -> Self {
+        Self { until, seen: None }
+    }
+}
+
+/// An instruction for the dispatcher.
+#[derive(Debug)]
+pub(in crate::service::wait_queue) enum DispatcherStep {
+    /// Stop, and revoke the attempt that has an entry in the server's queue, if there is one. The state already counts
+    /// that revocation as a release in flight.
+    Stop(Option<Arc<Attempt>>),
+    /// Take back the guard that this waiter did not pick up.
+    TakeBack(Arc<LocalWaiter>),
+    /// Sleep until the pause ends, or until the given shared hold is lost.
+    Pause(DispatcherPause, Option<Arc<Hold>>),
+    /// Subscribe to the topic.
+    Subscribe(Topic),
+    /// Try to acquire for this waiter.
+    Attempt(Arc<LocalWaiter>, AttemptPlan),
+}
+
+/// What the dispatcher asks for in one round.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::service::wait_queue) struct AttemptPlan {
+    /// How many fencing tokens the head's attempt reserves.
+    pub(crate) block: u32,
+    /// How many waiters behind the head get an attempt at the same time.
+    pub(crate) followers: usize,
+}
+
+impl AttemptPlan {
+    pub(crate) const SINGLE: Self = Self { block: 1, followers: 0 };
+}

@@ -1,0 +1,146 @@
+//! How the callers of one process share an object. A queue chooses its mode once, when it is made.
+//!
+//! | mode | objects | what it adds |
+//! |---|---|---|
+//! | [`SharedMutex`] | the ordinary and the fenced mutex | one hold for the whole process, and its local hand-offs |
+//! | [`LeasedPermits`] | the semaphore | attempts for several waiters at once |
+//! | [`CountedPermits`] | the counting semaphore | care for permits that never expire |
+//! | [`SeparateHolds`] | all others | nothing |
+
+mod counted_permits;
+mod fairness_pause;
+mod leased_permits;
+mod shared_mutex;
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::Arc;
+
+use self::counted_permits::CountedPermits;
+use self::leased_permits::LeasedPermits;
+use self::shared_mutex::SharedMutex;
+use super::dispatching::{AttemptPlan, DispatcherPause, DispatcherState};
+use super::{Admission, DirectRole};
+use crate::base::clock::Moment;
+use crate::base::token::Token;
+use crate::engine::Target;
+use crate::engine::object::LocalCallers;
+use crate::service::Settings;
+use crate::service::attempt::{Request, WaitTimeout};
+use crate::service::hold::Hold;
+use crate::service::retry::FailureStreak;
+use crate::service::wait_queue::waiter::LocalWaiter;
+
+pub(super) fn of(target: &Target) -> Box<dyn LocalMode> {
+    match target.spec.local_callers {
+        LocalCallers::OneHold | LocalCallers::HandOff => Box::new(SharedMutex::of(target)),
+        LocalCallers::Concurrent => Box::<LeasedPermits>::default(),
+        LocalCallers::Queued if !target.spec.is_leased() => Box::<CountedPermits>::default(),
+        LocalCallers::Queued | LocalCallers::Apart => Box::new(SeparateHolds),
+    }
+}
+
+/// What a mode may read of its queue.
+pub(super) struct QueueView<'a> {
+    pub(super) waiters: &'a VecDeque<Arc<LocalWaiter>>,
+    pub(super) holds: &'a [Arc<Hold>],
+    pub(super) dispatcher: &'a DispatcherState,
+    /// Since when at least one release has been in flight.
+    pub(super) releasing_since: Option<Moment>,
+}
+
+impl QueueView<'_> {
+    pub(super) fn is_idle(&self) -> bool {
+        self.waiters.is_empty() && !self.dispatcher.is_running
+    }
+}
+
+/// Why this process itself keeps the dispatcher from making an attempt.
+pub(super) enum Obstacle {
+    Held {
+        deadline: Moment,
+    },
+    Pause(DispatcherPause),
+    /// A release is in flight, and the server has replied to nothing for too long.
+    Outage {
+        since: Moment,
+    },
+}
+
+/// The rules in which the modes differ. The defaults are those of an object whose callers each have their own hold.
+pub(super) trait LocalMode: fmt::Debug + Send {
+    // Decisions.
+
+    /// The hold that the local callers use one after another.
+    fn shared_hold<'a>(&self, _holds: &'a [Arc<Hold>]) -> Option<&'a Arc<Hold>> {
+        None
+    }
+
+    /// What a new caller does instead of waiting in the queue.
+    fn admit(&mut self, queue: &QueueView<'_>, request: &Request, _now: Moment) -> Option<Admission> {
+        let is_try = request.wait_timeout == WaitTimeout::Try;
+        (is_try || queue.is_idle()).then_some(Admission::Direct(DirectRole::Independent))
+    }
+
+    /// `answered` is when the server last replied to any request of the keeper.
+    fn obstacle(
+        &mut self,
+        _queue: &QueueView<'_>,
+        _settings: &Settings,
+        _answered: Moment,
+        _now: Moment,
+    ) -> Option<Obstacle> {
+        None
+    }
+
+    /// Until when this process leaves the object to other processes.
+    fn fairness_pause_end(&mut self, _dispatcher: &DispatcherState, _now: Moment) -> Option<Moment> {
+        None
+    }
+
+    fn plan_attempt(&mut self, _waiters: &VecDeque<Arc<LocalWaiter>>, _settings: &Settings) -> AttemptPlan {
+        AttemptPlan::SINGLE
+    }
+
+    /// Takes the fencing token for the next guard of `hold`.
+    fn next_token(&mut self, hold: &Hold) -> Token {
+        Token::new(hold.grant.first_token)
+    }
+
+    /// Like [`next_token`](Self::next_token), unless the hold may have no further guard.
+    fn token_for_waiter(&mut self, hold: &Hold, _settings: &Settings, _now: Moment) -> Option<Token> {
+        Some(self.next_token(hold))
+    }
+
+    /// Takes the waiters for which no further attempt may be made, each with the failure that it must report.
+    fn take_unretryable(&mut self, _now: Moment) -> Vec<(Arc<LocalWaiter>, FailureStreak)> {
+        Vec::new()
+    }
+
+    // Events.
+
+    fn first_direct_ended(&mut self) {}
+
+    fn granted(&mut self, _hold: &Hold, _now: Moment) {}
+
+    fn found_busy(&mut self) {}
+
+    fn failed(&mut self, _waiter: &Arc<LocalWaiter>, _failures: &FailureStreak) {}
+
+    /// The earlier failures no longer matter, because the server has replied or their callers have left.
+    fn forget_failures(&mut self) {}
+
+    fn release_began(&mut self, _dispatcher: &DispatcherState) {}
+
+    /// A release has freed the object, and signalled `receivers` subscribers.
+    fn freed(&mut self, _receivers: u64, _dispatcher: &mut DispatcherState, _settings: &Settings, _now: Moment) {}
+
+    fn release_ended(&mut self, _queue: &QueueView<'_>) {}
+
+    fn dispatcher_stopped(&mut self, _queue: &QueueView<'_>) {}
+}
+
+#[derive(Debug)]
+struct SeparateHolds;
+
+impl LocalMode for SeparateHolds {}
