@@ -1,4 +1,4 @@
-//! The attempts that a semaphore makes for the waiters behind the head (`state/mode/leased_permits.rs`).
+//! The attempts that a semaphore makes for the waiters behind the head (`state/mode/concurrent_permits.rs`).
 
 use std::sync::Arc;
 

@@ -3,21 +3,21 @@
 //! | mode | objects | what it adds |
 //! |---|---|---|
 //! | [`SharedMutex`] | the ordinary and the fenced mutex | one hold for the whole process, and its local hand-offs |
-//! | [`LeasedPermits`] | the semaphore | attempts for several waiters at once |
+//! | [`ConcurrentPermits`] | the semaphore | attempts for several waiters at once |
 //! | [`CountedPermits`] | the counting semaphore | care for permits that never expire |
 //! | [`SeparateHolds`] | all others | nothing |
 
+mod concurrent_permits;
 mod counted_permits;
 mod fairness_pause;
-mod leased_permits;
 mod shared_mutex;
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 
+use self::concurrent_permits::ConcurrentPermits;
 use self::counted_permits::CountedPermits;
-use self::leased_permits::LeasedPermits;
 use self::shared_mutex::SharedMutex;
 use super::dispatching::{AttemptPlan, DispatcherPause, DispatcherState};
 use super::{Admission, DirectRole};
@@ -34,7 +34,7 @@ use crate::service::wait_queue::waiter::LocalWaiter;
 pub(super) fn of(target: &Target) -> Box<dyn LocalMode> {
     match target.spec.local_callers {
         LocalCallers::OneHold | LocalCallers::HandOff => Box::new(SharedMutex::of(target)),
-        LocalCallers::Concurrent => Box::<LeasedPermits>::default(),
+        LocalCallers::Concurrent => Box::<ConcurrentPermits>::default(),
         LocalCallers::Queued if !target.spec.is_leased() => Box::<CountedPermits>::default(),
         LocalCallers::Queued | LocalCallers::Apart => Box::new(SeparateHolds),
     }

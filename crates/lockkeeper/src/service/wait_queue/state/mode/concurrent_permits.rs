@@ -18,14 +18,14 @@ use crate::service::wait_queue::waiter::LocalWaiter;
 const MAX_CONCURRENT_ATTEMPTS: usize = 100;
 
 #[derive(Debug, Default)]
-pub(super) struct LeasedPermits {
+pub(super) struct ConcurrentPermits {
     /// While all attempts are granted, this doubles their number in each round.
     grants_in_a_row: usize,
     /// The holds that this process has released since the last attempt.
     freed: usize,
 }
 
-impl LocalMode for LeasedPermits {
+impl LocalMode for ConcurrentPermits {
     fn plan_attempt(&mut self, waiters: &VecDeque<Arc<LocalWaiter>>, _settings: &Settings) -> AttemptPlan {
         let likely = std::mem::take(&mut self.freed).max(self.grants_in_a_row);
         let behind = waiters.iter().take(likely.min(MAX_CONCURRENT_ATTEMPTS)).skip(1);
