@@ -4,11 +4,11 @@
 //! next one. It keeps no other state, so there is no queue of missed times.
 
 use std::fmt::Display;
-use std::future::pending;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use super::hold_handle::HoldHandle;
@@ -155,9 +155,10 @@ impl<'a> Repeater<'a> {
         Box::pin(async move {
             let core = &self.queue.core;
             loop {
+                core.check_open()?;
                 let step = tokio::select! {
                     biased;
-                    () = core.closes() => return Err(Error::Closed),
+                    () = core.closes().then(|()| core.linger_if_closing()) => return Err(Error::Closed),
                     () = wall_clock_leaves(core, self.call.gap.clone()) => self.follow_clock().map(|()| None),
                     step = self.attempt_duty() => step,
                 };
@@ -183,10 +184,13 @@ impl<'a> Repeater<'a> {
         Ok(())
     }
 
-    /// Makes one attempt at the current duty. Without a duty, it never completes.
+    /// Makes one attempt at the current duty. Without a duty, it waits until the keeper closes.
     async fn attempt_duty(&mut self) -> Result<Option<StartedJob>, Error> {
         match self.duty {
-            Duty::Nothing => pending().await,
+            Duty::Nothing => {
+                self.queue.core.closes().await;
+                Err(Error::Closed)
+            }
             Duty::FindOut => {
                 self.duty = self.duty_at_start().await?;
                 Ok(None)

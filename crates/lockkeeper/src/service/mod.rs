@@ -57,7 +57,7 @@ use crate::base::lock;
 use crate::base::name::{Name, Prefix};
 use crate::base::owner::OwnerSource;
 use crate::base::process::ProcessId;
-use crate::base::timeouts::{RESPONSE_TIMEOUT, RetryDeadline, UNREACHABLE_AFTER, timeout_after};
+use crate::base::timeouts::{NO_REPLY_AFTER, RESPONSE_TIMEOUT, RetryDeadline, UNREACHABLE_AFTER, timeout_after};
 use crate::engine::{Engine, Layout, StepError, Target};
 use crate::error::Error;
 
@@ -396,6 +396,15 @@ impl Core {
     pub(crate) fn mark_closed(&self) {
         // Closing twice is allowed.
         let _ = self.closed.set(());
+    }
+
+    /// If the keeper is closing, gives a request in flight the time to get its reply before it is cancelled.
+    ///
+    /// A cancelled acquire may still run until its use-by, and `close` would have to wait for that long.
+    pub(crate) async fn linger_if_closing(&self) {
+        if self.closed.initialized() {
+            self.executor.sleep(NO_REPLY_AFTER).await;
+        }
     }
 
     /// Waits until the keeper closes.

@@ -148,3 +148,24 @@ async fn the_view_of_a_set_reports_a_loss_after_its_other_locks_are_released() {
     assert_eq!(timed(view.lost()).await.0, LossReason::GoneOnServer);
     assert_eq!(view.state(), HoldState::Lost(LossReason::GoneOnServer));
 }
+
+/// The keeper closes during each request of a standby's call in turn.
+#[test(paused, model = STORES)]
+async fn closing_is_quick_whichever_request_is_in_flight(store: Store) {
+    for delay in (0..30).map(ms) {
+        let fleet = Fleet::on(store, 1);
+        let clock = WallClock::at("2027-01-10 09:00:00");
+        let [holder, standby] = [(); 2].map(|()| fleet.process(Keeper::builder().clock(clock.clone())).1);
+        let _guard = holder.mutex("job").lock().await.unwrap();
+        let repeating = spawn(
+            standby
+                .job("job")
+                .once_per(secs(60))
+                .repeat(async |_| Ok::<_, Error>(())),
+        );
+        sleep(delay).await;
+        let ((_, result), took) = timed(async { tokio::join!(standby.close(), repeating) }).await;
+        assert_eq!(result.unwrap(), Ok(()));
+        assert!(took < ms(300), "{took:?} after {delay:?}");
+    }
+}

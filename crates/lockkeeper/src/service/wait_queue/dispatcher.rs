@@ -12,6 +12,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::{Either, select};
 
 use super::entry::{self, EntryMode};
@@ -144,7 +145,7 @@ impl Dispatcher {
         let outcome = tokio::select! {
             biased;
             outcome = attempt.run_in_turn(core, RequestClass::Waiter, retry_deadline) => outcome,
-            () = self.queue.empties() => return queue.revoke_in_order(&attempt),
+            () = queue.empties().then(|()| core.linger_if_closing()) => return queue.revoke_in_order(&attempt),
         };
         let now = core.now();
         self.entry.attempt_ended(&attempt, &outcome, releases);
