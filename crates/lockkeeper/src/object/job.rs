@@ -17,7 +17,7 @@ use super::options::{Options, QueueRef, lease_options};
 use super::work::{WorkEnd, WorkHold, carry_under, run_under};
 use crate::base::schedule::Schedule;
 use crate::engine::Layout;
-use crate::error::{Error, LossReason};
+use crate::error::{Error, LossReason, in_utc};
 use crate::keeper::Keeper;
 use crate::service::attempt::Request;
 use crate::service::job::JobCall;
@@ -347,8 +347,8 @@ async fn write_mark_and_release(call: JobCall, guard: Arc<GuardInner>) -> Result
         reason
     };
     let written = write_mark(&call, &guard, lost).await.map_err(|error| {
-        let name = &guard.hold.target().name;
-        tracing::warn!(%name, %error, "a job has finished, but may run again, because its mark was not written");
+        let (name, due) = (&guard.hold.target().name, in_utc(call.due()));
+        tracing::warn!(%name, %due, %error, "a job has finished, but may run again, because its mark was not confirmed");
         Error::Unrecorded {
             name: name.to_string(),
             detail: error.to_string(),

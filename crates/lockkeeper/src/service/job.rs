@@ -5,7 +5,7 @@
 //! mark is before the call's own scheduled time. `object/job.rs` has the public API, and runs the work.
 //!
 //! The mark is written before the mutex is released, and the next holder reads it after its own grant. So a run whose
-//! mark was written never happens twice. If a run ends without writing the mark, the next holder runs the job.
+//! mark was confirmed never happens twice. After any other run, the next holder may run the job.
 
 use std::cmp::Ordering;
 use std::ops::Range;

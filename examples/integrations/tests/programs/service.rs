@@ -149,6 +149,14 @@ fn check_order(log: &str) {
     }
     for (position, prefix) in log.match_indices("marked ") {
         let (due, later) = log[position + prefix.len()..].split_once('\n').unwrap();
+        // The outage can delay a mark until its writer has lost the lock, and has warned that the job may run again.
+        // The mark may then arrive just after the next holder has looked for it.
+        let is_unconfirmed = |line: &str| line.contains("may run again") && line.contains(due);
+        if log[..position].lines().any(is_unconfirmed) {
+            let runs = log.matches(&format!("page 1 of the report {due}")).count();
+            assert!(runs <= 2, "{due} ran {runs} times:\n{log}");
+            continue;
+        }
         assert!(
             !later.contains(&format!("the report {due}")),
             "{due} ran after its mark:\n{log}"

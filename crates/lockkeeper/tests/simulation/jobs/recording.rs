@@ -94,6 +94,17 @@ async fn a_success_that_cannot_be_recorded_says_that_it_may_run_again(store: Sto
 }
 
 #[test(paused, model = STORES)]
+async fn a_mark_that_arrives_after_its_lock_was_lost_leaves_the_next_run_alone(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let (first, second) = (fleet.replica(), fleet.replica());
+    let _late = first.link.on(mark_writes()).inject(Fault::DelayRequest(secs(40)));
+    assert!(matches!(runs(&first.job).await, Err(Error::Unrecorded { .. })));
+    let outlasting = |_| succeeding(tokio::time::sleep(secs(60)));
+    assert_eq!(second.job.run(outlasting).await, Ok(Some(())));
+    assert_eq!(runs(&fleet.replica().job).await, Ok(false));
+}
+
+#[test(paused, model = STORES)]
 async fn a_run_that_is_recorded_while_its_keeper_closes_has_succeeded(store: Store) {
     let fleet = Fleet::on(store, 1);
     let replica = fleet.replica();
