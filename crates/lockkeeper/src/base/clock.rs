@@ -73,6 +73,11 @@ impl Moment {
     pub(crate) const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
+
+    /// This moment, or `limit` if there is one and it is earlier.
+    pub(crate) fn or_earlier(self, limit: Option<Self>) -> Self {
+        limit.map_or(self, |limit| self.min(limit))
+    }
 }
 
 /// A [`Moment`] that threads share without a lock.

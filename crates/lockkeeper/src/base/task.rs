@@ -1,4 +1,4 @@
-//! Helpers that spawn and join futures without adding much compiled code.
+//! Helpers that spawn, join and wait without adding much compiled code.
 //!
 //! Tokio's task code is compiled once for each type of future. These helpers box every future, so that all share one
 //! type.
@@ -8,7 +8,7 @@ use std::pin::Pin;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, maybe_done};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 /// Starts a detached task.
 pub(crate) fn spawn(runtime: &Handle, work: impl Future<Output = ()> + Send + 'static) {
@@ -45,4 +45,16 @@ pub(crate) fn join_all<'a, T: Send + 'a>(
 
 fn run_all(futures: Vec<BoxFuture<'_, ()>>) -> BoxFuture<'_, Vec<()>> {
     futures_util::future::join_all(futures).boxed()
+}
+
+/// Waits until `condition` holds, and checks it again after each `notify_waiters`.
+pub(crate) async fn notified_until(changed: &Notify, condition: impl Fn() -> bool) {
+    loop {
+        // The future receives `notify_waiters` from its creation on, even before it is polled.
+        let notified = changed.notified();
+        if condition() {
+            return;
+        }
+        notified.await;
+    }
 }

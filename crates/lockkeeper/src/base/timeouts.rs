@@ -68,9 +68,9 @@ pub(crate) struct RetryDeadline {
     /// The start of the current silence. At first it is the start of the call.
     pub(crate) since: Moment,
     /// The longest silence that the call tolerates.
-    pub(crate) silence: Duration,
-    /// The fixed end of the call, or [`Moment::MAX`] if it has none.
-    pub(crate) deadline: Moment,
+    pub(crate) silence: Option<Duration>,
+    /// The fixed end of the call.
+    pub(crate) deadline: Option<Moment>,
 }
 
 impl RetryDeadline {
@@ -78,19 +78,23 @@ impl RetryDeadline {
     pub(crate) const fn for_silence(silence: Duration, since: Moment) -> Self {
         Self {
             since,
-            silence,
-            deadline: Moment::MAX,
+            silence: Some(silence),
+            deadline: None,
         }
     }
 
     /// A retry deadline that ends at `deadline`, whether or not the server replies to other requests.
     pub(crate) fn until(deadline: Moment, now: Moment) -> Self {
-        Self::for_silence(Duration::MAX, now).at_most(deadline)
+        Self {
+            since: now,
+            silence: None,
+            deadline: Some(deadline),
+        }
     }
 
     /// Moves the fixed end to `deadline`, if that is earlier.
     pub(crate) fn at_most(mut self, deadline: Moment) -> Self {
-        self.deadline = self.deadline.min(deadline);
+        self.deadline = Some(deadline.or_earlier(self.deadline));
         self
     }
 
@@ -99,9 +103,28 @@ impl RetryDeadline {
         self.since = self.since.max(answered);
     }
 
+    /// Notes that a request which must not run twice may have run. The server recognises its retries only for a while.
+    pub(crate) fn note_unknown_outcome(&mut self, sent: Moment) {
+        *self = self.at_most(sent.plus(RETRY_WINDOW));
+    }
+
+    /// Notes that a request has timed out while the server replied to others.
+    ///
+    /// Each such reply restarts the silence, so a call without a fixed end could retry forever. It therefore gets one.
+    pub(crate) fn note_overtaken(&mut self, now: Moment) {
+        self.deadline.get_or_insert(now.plus(RETRY_WINDOW));
+    }
+
+    /// Whether the call has reached its fixed end.
+    pub(crate) fn has_timed_out(&self, now: Moment) -> bool {
+        self.deadline.is_some_and(|deadline| now >= deadline)
+    }
+
     /// When the call gives up, unless a reply restarts the silence first.
     pub(crate) fn end(&self) -> Moment {
-        self.since.plus(self.silence).min(self.deadline)
+        self.since
+            .plus(self.silence.unwrap_or(Duration::MAX))
+            .or_earlier(self.deadline)
     }
 }
 

@@ -21,11 +21,9 @@ pub(crate) fn no_reply(missing: &str, silence: Duration) -> String {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StepError {
     pub(crate) cause: Cause,
-    /// Whether the step may have run.
     pub(crate) effect: Effect,
 }
 
-/// The reason why a step failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// No connection, or a broken one.

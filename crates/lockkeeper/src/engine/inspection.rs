@@ -248,9 +248,9 @@ impl Inspection {
 
     /// Adds the mark of a job. Every store keeps the mark apart from the job's lock, so it is read separately.
     ///
-    /// `mark` is a Unix time in milliseconds, or a negative number if the name has no mark.
-    pub(crate) fn with_mark(self, mark: i64) -> Self {
-        let mark = mark_time(mark);
+    /// `mark` is a Unix time in milliseconds.
+    pub(crate) fn with_mark(self, mark: Option<i64>) -> Self {
+        let mark = mark.and_then(mark_time);
         let kind = self.kind.or(mark.map(|_| ObjectKind::Job));
         Self { kind, mark, ..self }
     }

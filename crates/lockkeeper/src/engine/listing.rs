@@ -12,7 +12,6 @@ use super::StepError;
 /// The names that one request found, and the cursor for the next request. The cursor is `None` after the last page.
 pub(crate) type Page = (Vec<String>, Option<Cursor>);
 
-/// The future of one page.
 pub(crate) type Listing<'a> = BoxFuture<'a, Result<Page, StepError>>;
 
 /// The position of a scan. The default value is the start.

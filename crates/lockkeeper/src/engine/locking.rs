@@ -5,8 +5,9 @@
 //! object.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use super::{InFlightRequests, RemovalNotice, SessionProof, Target};
+use super::{InFlightRequests, RemovalNotice, SessionProof, Target, UseBy};
 use crate::base::clock::Moment;
 use crate::base::owner::Owner;
 
@@ -20,9 +21,6 @@ pub(crate) struct Acquire {
     /// The lease in milliseconds.
     pub(crate) lease: u64,
     /// The part of `lease` that was added for local hand-offs, in milliseconds.
-    ///
-    /// A caller that gets the lock by a local hand-off expects a full lease. But if the lease is fixed, no renewal
-    /// extends the key for that caller. So the acquire asks for the caller's lease plus the hand-off budget.
     ///
     /// A store with sessions needs the caller's own lease to choose a session, and subtracts this field to get it.
     #[cfg_attr(
@@ -41,22 +39,7 @@ pub(crate) struct Acquire {
     ///
     /// The step sets this total first, even if the semaphore then turns out to be busy.
     pub(crate) total_permits: Option<u32>,
-    /// Set if the caller will wait when the object is busy. Some objects then store the waiter on the server.
-    pub(crate) waiting: Option<Waiting>,
-    /// Whether the caller lets other waiters go first.
-    ///
-    /// During a yield or a priority (see `ARCHITECTURE.md`), the server keeps a free mutex or permit for certain
-    /// waiters. If this is set, the caller gets a busy reply during that time. Otherwise it may acquire anyway.
-    pub(crate) yields: bool,
-    /// For how many milliseconds after a busy reply the server should assume that this caller polls for the mutex. 0
-    /// for a caller that does not poll.
-    ///
-    /// A contended mutex is handed from one queued waiter to the next, so a caller that polls would never find it free.
-    /// While the server knows of such a caller, releases therefore occasionally leave the mutex free (the yield).
-    pub(crate) polls_for: u64,
-    /// Set to ask the server for the priority, because other processes have long been winning the race for the object.
-    /// Only objects without a queue on the server have priorities.
-    pub(crate) starving: Option<Starving>,
+    pub(crate) if_busy: IfBusy,
     /// The candidate's description, which observers of an election see.
     pub(crate) candidate: Option<Arc<str>>,
     /// Tracks the requests that were sent for this owner id, so that a clean-up knows what may still reach the server.
@@ -76,10 +59,7 @@ impl Acquire {
             block: 1,
             permits: 1,
             total_permits: None,
-            waiting: None,
-            yields: false,
-            polls_for: 0,
-            starving: None,
+            if_busy: IfBusy::GIVE_UP,
             candidate: None,
             requests: Arc::new(InFlightRequests::new()),
         }
@@ -87,22 +67,51 @@ impl Acquire {
 
     /// Whether the step shows no sign of contention. Redis may then use a cheaper script.
     pub(crate) const fn is_uncontended(&self) -> bool {
-        self.block <= 1 && self.waiting.is_none() && self.polls_for == 0 && self.starving.is_none()
+        let IfBusy {
+            entry,
+            polls_for,
+            starving,
+            ..
+        } = self.if_busy;
+        self.block <= 1 && entry.is_none() && polls_for.is_none() && starving.is_none()
     }
 
     /// The entry that this step adds to the server's queue if the mutex is busy. `None` without remote hand-offs.
     pub(crate) fn queue_entry(&self) -> Option<QueueEntry> {
-        let waiting = self.waiting.filter(|_| self.target.hands_off_remotely())?;
+        let entry = self.if_busy.entry.filter(|_| self.target.hands_off_remotely())?;
         Some(QueueEntry {
-            life: waiting.grace.clamp(1, self.lease.max(1)),
+            life: entry.grace.clamp(1, self.lease.max(1)),
             block: self.block.max(1),
         })
     }
 }
 
-/// The details of a caller that will wait.
+/// How a caller goes on if the object is busy, so that the server can give it a turn.
+///
+/// The parts combine. For example, a waiter for a plain mutex can yield, poll and starve at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Waiting {
+pub(crate) struct IfBusy {
+    pub(crate) entry: Option<EntryRequest>,
+    /// Whether the caller accepts a busy reply while a yield or a priority keeps the free object for others.
+    pub(crate) yields: bool,
+    /// For how many milliseconds the server should assume that this caller polls, and so needs yields.
+    pub(crate) polls_for: Option<u64>,
+    /// Asks for the priority. Only objects without a queue on the server have one.
+    pub(crate) starving: Option<Starving>,
+}
+
+impl IfBusy {
+    pub(crate) const GIVE_UP: Self = Self {
+        entry: None,
+        yields: false,
+        polls_for: None,
+        starving: None,
+    };
+}
+
+/// Asks the server to store a waiter, if the object has a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct EntryRequest {
     /// How long the caller has waited so far, in milliseconds.
     pub(crate) waited: u64,
     /// How long the server waits for this waiter if it stops sending requests, in milliseconds.
@@ -118,10 +127,6 @@ pub(crate) struct Starving {
     /// A random number that identifies the process. It is the same in all attempts of one wait.
     pub(crate) id: u32,
     /// How long the process claims to have found the object busy, in milliseconds. The longest wait gets the priority.
-    ///
-    /// At first this is the true time. But the longest waiter may never manage to acquire, for example because its
-    /// requests arrive too late. With true times it would keep the priority forever. So after a long wait each process
-    /// claims a random time, which lets the priority move among them.
     pub(crate) waited: u64,
 }
 
@@ -154,10 +159,7 @@ pub(crate) struct Release {
     pub(crate) queue_entry: Option<QueueEntry>,
     /// Whether a cheaper release may do, because the acquire showed no sign of other waiters. A retry clears this.
     pub(crate) is_uncontended: bool,
-    /// The earlier requests of the owner id, if some of them are unanswered and may still run.
-    ///
-    /// Such a request could acquire the lock after this release. The engine reports in `Answer::open_for` for how long
-    /// that is still possible, and the release must then be retried after that time.
+    /// The earlier requests of the owner id, if some of them are unanswered and may still run ([`Finality`]).
     pub(crate) unanswered: Option<Arc<InFlightRequests>>,
 }
 
@@ -170,6 +172,19 @@ impl Release {
             queue_entry: None,
             is_uncontended: false,
             unanswered: None,
+        }
+    }
+
+    /// Whether an unanswered request can still follow this release, which ran at `server_time` on Redis.
+    pub(crate) fn finality_at(&self, server_time: Option<u64>) -> Finality {
+        match (
+            self.unanswered.as_ref().and_then(|requests| requests.open_until()),
+            server_time,
+        ) {
+            (None, _) => Finality::Final,
+            (Some(UseBy::At(use_by)), Some(now)) if use_by < now => Finality::Final,
+            (Some(UseBy::At(use_by)), Some(now)) => Finality::OpenFor(Duration::from_micros(use_by - now)),
+            (Some(_), _) => Finality::Open,
         }
     }
 
@@ -190,6 +205,7 @@ pub(crate) struct ForceRelease(pub(crate) Arc<Target>);
 pub(crate) struct Renew {
     pub(crate) target: Arc<Target>,
     pub(crate) owner: Owner,
+    pub(crate) kind: RenewalKind,
     /// The new TTL in milliseconds. If more time is left already, the server keeps that, up to `longest`.
     pub(crate) lease: u64,
     /// The longest TTL that was ever requested for this hold, in milliseconds. It exceeds `lease` if the holder has
@@ -200,6 +216,15 @@ pub(crate) struct Renew {
     pub(crate) longest: u64,
     /// The same value as `Acquire::requests` of this hold.
     pub(crate) requests: Arc<InFlightRequests>,
+}
+
+/// Why a hold is renewed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RenewalKind {
+    /// It is due. A store with sessions sends no request, because the heartbeats keep the hold alive.
+    Scheduled,
+    /// The holder has asked for it, so every store checks that the hold still exists.
+    Requested,
 }
 
 /// The reply to an [`Acquire`].
@@ -251,6 +276,8 @@ pub(crate) struct Busy {
     pub(crate) retry_after: Option<u64>,
     /// Whether the object is a semaphore whose number of permits is not set.
     pub(crate) is_unset: bool,
+    /// On a store with sessions: the position of the waiter's entry, if a watch will announce its turn.
+    pub(crate) position: Option<u64>,
 }
 
 impl Busy {
@@ -266,6 +293,7 @@ impl Busy {
             time_left,
             retry_after: None,
             is_unset: false,
+            position: None,
         }
     }
 }
@@ -280,6 +308,34 @@ pub(crate) enum Renewed {
 }
 
 /// The reply to a [`Release`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ReleaseReply {
+    pub(crate) outcome: Released,
+    pub(crate) finality: Finality,
+}
+
+impl From<Released> for ReleaseReply {
+    fn from(outcome: Released) -> Self {
+        Self {
+            outcome,
+            finality: Finality::Final,
+        }
+    }
+}
+
+/// Whether a delayed request of the owner id can still acquire the lock after a release. The services repeat the
+/// release until it is final.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Finality {
+    Final,
+    OpenFor(Duration),
+    /// For an unknown time, as on a quorum, whose masters have no common clock.
+    Open,
+    /// Only on a minority of a quorum's masters, where a leftover key cannot block the lock.
+    OpenOnMinority,
+}
+
+/// What a [`Release`] has found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Released {
     /// Released. `receivers` subscribers got the signal.

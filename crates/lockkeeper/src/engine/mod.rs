@@ -4,9 +4,6 @@
 //! once, within a timeout. It returns a reply, or a [`StepError`] that says whether the step may have run. It also
 //! delivers signals. Retrying, waiting, clean-up and guards belong to the services, so they are the same for every
 //! store.
-//!
-//! A *stamp* is a number that orders the replies of a store ([`Answer::stamp`]). On Redis it is the server's time. On a
-//! store with sessions it is a waiter's position in the queue.
 
 mod failure;
 mod inspection;
@@ -38,8 +35,8 @@ pub(crate) use inspection::public_count;
 pub use inspection::{Holder, Inspection, NodeInspection};
 pub(crate) use listing::{Cursor, Listing, Page};
 pub(crate) use locking::{
-    Acquire, Acquired, Busy, ForceRelease, MAX_YIELD_US, QUEUE_POLL_INTERVAL, QueueEntry, Release, Released, Renew,
-    Renewed, Starving, Waiting,
+    Acquire, Acquired, Busy, EntryRequest, Finality, ForceRelease, IfBusy, MAX_YIELD_US, QUEUE_POLL_INTERVAL,
+    QueueEntry, Release, ReleaseReply, Released, Renew, RenewalKind, Renewed, Starving,
 };
 pub use object::Layout;
 pub(crate) use object::{
@@ -48,15 +45,14 @@ pub(crate) use object::{
 };
 pub(crate) use operation::{
     Action, BarrierAction, BarrierSeat, BarrierState, IDEMPOTENCY_TTL, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED,
-    MARK_LIMIT, NO_MARK, Operation, Outcome, ParticipantState, mark_time,
+    MARK_LIMIT, Operation, Outcome, ParticipantState, mark_time,
 };
 pub(crate) use peek::{Occupied, PEEK_BATCH, Peeks, peek_in_batches};
 pub(crate) use process::{KnownProcess, ProcessFuture, ProcessList, ProcessRequest};
 pub(crate) use proof::{RemovalNotice, SessionProof};
-pub(crate) use requests::{InFlightRequests, RenewalStatus};
-pub(crate) use signal::{Channel, Notice, RemoteGrant, Seen, SignalChange, SignalTable, Subscription, Topic};
+pub(crate) use requests::{InFlightRequests, RenewalStatus, UseBy};
+pub(crate) use signal::{Audience, Channel, Notice, RemoteGrant, Seen, SignalChange, SignalTable, Subscription, Topic};
 
-/// A boxed future of an engine call.
 pub(crate) type StepFuture<'a> = BoxFuture<'a, Result<Answer, StepError>>;
 
 /// A backend that stores the objects and performs atomic steps on them.
@@ -97,20 +93,21 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// Finds out which of these mutexes are free. It changes nothing, and reserves none of them.
     ///
-    /// `timeout` applies to each read. With [`ConnectionKind::Background`], the result may miss a recent release.
-    fn peek<'a>(&'a self, connection_kind: ConnectionKind, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
-        // By default, inspect each name with a step of its own, so each batch has one name.
+    /// `timeout` applies to each read.
+    fn peek<'a>(
+        &'a self,
+        connection_kind: ConnectionKind,
+        _: Freshness,
+        names: &'a [Name],
+        timeout: Duration,
+    ) -> Peeks<'a> {
         peek_in_batches(names, 1, move |batch| async move {
             let answer = self
                 .perform(connection_kind, Inspect(batch[0].clone()).into(), timeout)
                 .await?;
             let found = answer.of::<Inspect>()?.reply;
-            // The outer `Option` is `None` if the mutex is free. The inner one is `None` if its hold has no known
-            // expiry.
-            let time_left = found.holders.first().map(|holder| holder.time_left);
-            Ok(vec![
-                time_left.map(|left| Occupied::until(left.map(whole_milliseconds))),
-            ])
+            let occupied = |holder: &Holder| Occupied::until(holder.time_left.map(whole_milliseconds));
+            Ok(vec![found.holders.first().map(occupied)])
         })
     }
 
@@ -208,23 +205,22 @@ impl dyn Engine {
     }
 }
 
-/// Says whether a step is a caller's own request, or part of the keeper's background work.
-///
-/// On Redis this selects the connection that carries the step. Other engines use it to relax three rules for
-/// `Background`:
-///
-/// - Timeouts. If a step needs several requests, they normally share its timeout. On Kubernetes, each request of a
-///   background step gets the whole timeout, or a renewal might never finish on a slow server.
-/// - Consistency. On a store with sessions, a background [`Engine::peek`] may read from a server that lags behind, and
-///   so miss a recent release. A caller that has subscribed gets that release's signal later, and reads again.
-/// - Renewals. On a store with sessions, a background renewal sends no request, because the session's heartbeats keep
-///   the hold alive. A foreground renewal also checks on the servers that the hold still exists.
+/// Whose future awaits a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConnectionKind {
-    /// The connection on the caller's runtime. It carries acquire and unlock without a thread switch.
+    /// The caller's own. The engine avoids a thread switch if it can, and must return within the timeout.
     Foreground,
-    /// The connection on the keeper's thread. It carries renewals, clean-up and the dispatcher's requests.
+    /// That of a task on the keeper's thread: a renewal, a clean-up or a dispatcher.
     Background,
+}
+
+/// Which writes a read must see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Freshness {
+    /// Every write that was confirmed before the read began.
+    Current,
+    /// The result may be outdated, because a signal or a later read corrects it.
+    MayLag,
 }
 
 /// The reply to a step, with the times at which the step was sent and ran.
@@ -233,41 +229,22 @@ pub(crate) struct Answer<R = Reply> {
     pub(crate) reply: R,
     /// When the client sent the request that got this reply, by the engine's [`Clock`].
     pub(crate) sent: Moment,
-    /// A number that orders the replies of the store. 0 if this reply has none.
-    ///
-    /// - On Redis and the embedded engine, it is the server's time when the step ran.
-    /// - On a store with sessions, it is higher for waiters further back in the name's queue. Only the reply to an
-    ///   acquire that leaves its owner id queued can have one.
-    /// - The replies of a quorum and of Kubernetes have none.
-    ///
-    /// The unit differs between stores, so the services may compare stamps and pass them back to the engine, but must
-    /// never compute with them.
-    pub(crate) stamp: u64,
-    /// For a release: how much longer an [unanswered](Release::unanswered) request of the owner id may still run.
-    ///
-    /// A delayed acquire could grant the lock again during that time, so the release must be retried after it. `None`
-    /// if no such request can run any more, which makes the release final.
-    pub(crate) open_for: Option<Duration>,
-    /// For a release on a quorum: whether a majority of the masters certainly has no key with this owner id.
-    ///
-    /// A release on a quorum returns without waiting for all masters. A slow one may still have the owner id's key, or
-    /// create it when a delayed acquire arrives. Such keys are the *leftovers*, and the client retries the release
-    /// until they are gone.
-    ///
-    /// If this field is true, the leftovers are on a minority of the masters, where they cannot block the lock. So the
-    /// next acquire need not wait for those retries.
-    pub(crate) outvotes_leftovers: bool,
+    /// When the step ran, in microseconds on the server's clock. Only Redis and the embedded engine report that.
+    pub(crate) server_time: Option<u64>,
 }
 
 impl Answer {
-    pub(crate) const fn new(reply: Reply, sent: Moment, stamp: u64) -> Self {
+    pub(crate) const fn new(reply: Reply, sent: Moment) -> Self {
         Self {
             reply,
             sent,
-            stamp,
-            open_for: None,
-            outvotes_leftovers: false,
+            server_time: None,
         }
+    }
+
+    pub(crate) const fn ran_at(mut self, server_time: u64) -> Self {
+        self.server_time = Some(server_time);
+        self
     }
 
     /// Converts the reply to the reply type of step `S`.
@@ -275,9 +252,7 @@ impl Answer {
         Ok(Answer {
             reply: S::reply(self.reply)?,
             sent: self.sent,
-            stamp: self.stamp,
-            open_for: self.open_for,
-            outvotes_leftovers: self.outvotes_leftovers,
+            server_time: self.server_time,
         })
     }
 }
@@ -314,27 +289,18 @@ impl Step {
         let Self::Operate(Operation { action, .. }) = self else {
             return false;
         };
-        // The server recognises a retry in one of two ways:
-        //
-        // - For most such actions, it has stored the result under the idempotency key. `is_change` is true for these.
-        // - For an arrival at a barrier, it finds the participant's seat. No result is stored, so `is_change` is false.
-        //   But a seat expires too, so the retries of an arrival must also stop in time.
+        // An arrival stores no result, but is recognised by its seat, which expires too.
         action.is_change() || matches!(action, Action::Barrier(BarrierAction::Arrive { .. }))
     }
 
-    /// The lease that the step requests or renews, or [`Duration::MAX`] if the step has none.
-    ///
-    /// The services use it to cap the timeout of a request. On a slow server they lengthen that timeout, but only up to
-    /// a fraction of the lease, so that several retries still fit into the lease. For a batch of renewals, this is the
-    /// longest lease that was ever requested for its first hold.
-    pub(crate) fn lease(&self) -> Duration {
-        let lease = match self {
+    /// The lease that the step requests or renews. For a batch of renewals, it is the longest one of the first hold.
+    pub(crate) fn lease(&self) -> Option<Duration> {
+        match self {
             Self::Acquire(step) => Some(Duration::from_millis(step.lease)),
             Self::Renew(holds) => holds.first().map(|hold| Duration::from_millis(hold.longest)),
             Self::Operate(step) => step.action.lease(),
             _ => None,
-        };
-        lease.unwrap_or(Duration::MAX)
+        }
     }
 }
 
@@ -373,7 +339,7 @@ macro_rules! typed_steps {
 typed_steps! {
     Acquire(Acquire) => Acquired(Acquired),
     Renew(Vec<Renew>) => Renewed(Vec<Result<Renewed, StepError>>),
-    Release(Release) => Released(Released),
+    Release(Release) => Released(ReleaseReply),
     ForceRelease(ForceRelease) => ForceReleased(bool),
     Operate(Operation) => Operated(Outcome),
     Inspect(Inspect) => Inspected(Box<Inspection>),
@@ -416,7 +382,7 @@ pub(crate) enum Reply {
     Acquired(Acquired),
     /// One result per entry. Entries fail independently.
     Renewed(Vec<Result<Renewed, StepError>>),
-    Released(Released),
+    Released(ReleaseReply),
     /// Whether the object was held.
     ForceReleased(bool),
     Operated(Outcome),
@@ -425,6 +391,11 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
+    /// The reply to a release that is final.
+    pub(crate) fn released(outcome: Released) -> Self {
+        Self::Released(outcome.into())
+    }
+
     /// The error for a reply that does not match the kind of its step.
     fn to_another_step(&self) -> StepError {
         StepError::possible(Cause::Unreachable(format!(

@@ -63,7 +63,6 @@ pub(crate) static ELECTION: ObjectSpec = ObjectSpec::new(ObjectKind::Election);
 pub(crate) static LATCH: ObjectSpec = ObjectSpec::new(ObjectKind::Latch);
 pub(crate) static BARRIER: ObjectSpec = ObjectSpec::new(ObjectKind::Barrier);
 
-/// The specs of all objects.
 pub(crate) fn all_specs() -> impl Iterator<Item = &'static ObjectSpec> {
     let mutexes = [&MUTEX, &PLAIN_MUTEX, &FENCED_MUTEX, &FAIR_MUTEX];
     let locks = [&READER, &WRITER];
@@ -71,7 +70,6 @@ pub(crate) fn all_specs() -> impl Iterator<Item = &'static ObjectSpec> {
     mutexes.into_iter().chain(locks).chain(others)
 }
 
-/// The spec of the ordinary mutex in this layout.
 pub(crate) const fn mutex_in(layout: Layout) -> &'static ObjectSpec {
     match layout {
         Layout::Redisson => &MUTEX,

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::{InFlightRequests, Target};
+use super::{Freshness, InFlightRequests, Target};
 use crate::base::owner::Owner;
 use crate::base::timeouts::RETRY_WINDOW;
 
@@ -28,11 +28,6 @@ pub(crate) const LATCH_REMOVED: i64 = -1;
 ///
 /// For example, another library such as Redisson has opened or removed it.
 pub(crate) const LATCH_GONE: i64 = -2;
-
-/// The reply to [`Action::ReadMark`] if the job has no mark. It is lower than every mark.
-///
-/// A job's *mark* is the latest scheduled time whose run has succeeded.
-pub(crate) const NO_MARK: i64 = -1;
 
 /// The upper bound of a job's mark, which is a Unix time in milliseconds. The bound is in the year 5138.
 pub(crate) const MARK_LIMIT: i64 = 100_000_000_000_000;
@@ -56,8 +51,8 @@ pub(crate) enum Action {
     ///
     /// A latch may open and be set again between two requests of a waiter. From the count alone, the waiter would miss
     /// that opening. So `since` says when the waiter last saw the latch closed, and the reply reports any later end.
-    /// The value comes from the previous reply (see [`Outcome::Latch`]), and is 0 in the first request.
-    AwaitLatch { since: u64 },
+    /// The value comes from the previous reply (see [`Outcome::Latch`]).
+    AwaitLatch { since: Option<u64> },
     /// Deletes a latch whatever its count. Returns 1 if it existed, else 0.
     RemoveLatch,
     /// Tells one master of a quorum which fencing token a new hold has got. Returns that token.
@@ -86,11 +81,8 @@ pub(crate) enum Action {
     CountPermits,
     /// Deletes a semaphore and its held permits. Returns 1 if it existed, else 0.
     RemovePermits,
-    /// Returns the mark of a job, or [`NO_MARK`].
-    ///
-    /// `holds_lock` says that the caller holds the job's mutex, and will run the job if the mark is before its time.
-    /// The read must then include every confirmed write, because a stale mark would make the job run twice.
-    ReadMark { holds_lock: bool },
+    /// Returns the mark of a job. The read that decides about a run must be current, or the job could run twice.
+    ReadMark(Freshness),
     /// Raises the mark of a job to `start`, and lets it expire after `ttl_ms`. A higher mark stays. Returns 0.
     ///
     /// A lost mark would make the job run again. So the store makes this write as durable as the grant of a lock.
@@ -106,7 +98,7 @@ impl Action {
                 | Self::CountPermits
                 | Self::AwaitLatch { .. }
                 | Self::Barrier(BarrierAction::Query)
-                | Self::ReadMark { .. }
+                | Self::ReadMark(_)
         )
     }
 
@@ -164,6 +156,8 @@ impl Operation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Number(i64),
+    /// The mark of a job, as a Unix time in milliseconds.
+    Mark(Option<i64>),
     /// For a waiter of a latch: the count or how the latch ended, and its TTL in milliseconds if it has one.
     Latch {
         count: i64,
@@ -171,7 +165,7 @@ pub(crate) enum Outcome {
         /// The value for `since` in the waiter's next [`Action::AwaitLatch`].
         ///
         /// A store with sessions gives the version of the latch's stored state. With `None`, the waiter uses
-        /// `Answer::stamp` instead, which on Redis is the server's time of this step.
+        /// `Answer::server_time` instead.
         version: Option<u64>,
     },
     /// For a participant of a barrier.
@@ -193,11 +187,18 @@ impl Outcome {
         }
     }
 
-    /// The number that most actions return. The outcomes of a barrier have none, and give 0.
+    pub(crate) fn mark(&self) -> Option<SystemTime> {
+        match self {
+            Self::Mark(mark) => mark.and_then(mark_time),
+            _ => None,
+        }
+    }
+
+    /// The number that most actions return. A mark and the outcomes of a barrier have none, and give 0.
     pub(crate) const fn number(&self) -> i64 {
         match self {
             Self::Number(number) | Self::Latch { count: number, .. } => *number,
-            Self::ParticipantState(_) | Self::Barrier(_) => 0,
+            Self::ParticipantState(_) | Self::Barrier(_) | Self::Mark(_) => 0,
             Self::Permits { available, .. } => *available,
         }
     }

@@ -44,7 +44,6 @@ pub(crate) struct KnownProcess {
     pub(crate) is_listable: bool,
 }
 
-/// The future of a [`ProcessRequest`].
 pub(crate) type ProcessFuture<'a> = BoxFuture<'a, Result<ProcessList, StepError>>;
 
 impl ProcessList {

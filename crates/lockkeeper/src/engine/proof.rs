@@ -85,7 +85,6 @@ impl SessionProof {
         if self.is_gone() {
             Duration::ZERO
         } else {
-            // The time from `now` until the earliest moment at which the session can expire.
             self.since().plus(self.timeout).since(now)
         }
     }

@@ -4,9 +4,6 @@
 //! clean up. The acquire may only be delayed, run after that release, and create a lock that no caller uses. So the
 //! client must know whether any request can still run, and until when.
 //!
-//! For that purpose a request can have a *use-by*, after which the server no longer runs it. On Redis, a use-by is a
-//! time on the server's clock. On Kubernetes, it is a version of the Lease.
-//!
 //! The engines note each request in [`InFlightRequests`] before they send it. `service/wait_queue/revocation.rs` reads
 //! from there which requests may still run. A noted request is in one of three states:
 //!
@@ -21,7 +18,6 @@
 //!
 //! [`RenewalStatus`], at the end of this file, serves only error messages.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex};
 
 use super::{Cause, StepError};
@@ -30,31 +26,37 @@ use crate::base::lock;
 use crate::base::timeouts::ReplyPace;
 use crate::error::Effect;
 
+/// The point after which the server no longer runs a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum UseBy {
+    /// On Redis, a time on the server's clock in microseconds. On Kubernetes, a version of the Lease.
+    At(u64),
+    Never,
+}
+
+#[derive(Debug, Default)]
+struct RequestSummary {
+    first_sent: Option<Moment>,
+    latest_use_by: Option<UseBy>,
+    in_flight: u32,
+    has_abandoned: bool,
+    has_unusable_grant: bool,
+    /// Whether some ended or abandoned request may have changed something on the server. Even a busy reply counts,
+    /// because the acquire may have added a queue entry.
+    may_have_written: bool,
+    is_retired: bool,
+}
+
+impl RequestSummary {
+    const fn has_unanswered(&self) -> bool {
+        self.in_flight > 0 || self.has_abandoned
+    }
+}
+
 /// A summary of the requests that were sent under one owner id, or for one operation.
-///
-/// A release is *final* if no earlier request can run after it. To decide that, the Redis engine compares the latest
-/// use-by (`open_until`) with the server's time at which the release ran. If the use-by is still ahead, the engine
-/// reports the time until then in [`Answer::open_for`](super::Answer::open_for), and the client must release again
-/// after that time. `None` in that field means that the release is final.
 #[derive(Debug)]
 pub(crate) struct InFlightRequests {
-    /// When the oldest request was sent, in nanoseconds. `u64::MAX` if there is none.
-    first_sent: AtomicU64,
-    /// The latest use-by of any request. `u64::MAX` if some request has no use-by, and so could run at any time.
-    latest_use_by: AtomicU64,
-    /// The number of requests in flight.
-    in_flight: AtomicU32,
-    /// Whether some request was abandoned. This is never reset.
-    abandoned: AtomicBool,
-    /// The server granted some request, but the client cannot use the grant and must release it.
-    to_undo: AtomicBool,
-    /// Whether some ended or abandoned request may have changed something on the server.
-    ///
-    /// Only a request that failed with `Effect::None` does not count. Even a busy reply counts, because the acquire may
-    /// have added an entry to the server's queue, which a release has to remove.
-    touched: AtomicBool,
-    /// The owner id is being released, so it must not be granted again.
-    is_retired: AtomicBool,
+    summary: Mutex<RequestSummary>,
     /// The last moment at which the engine may send the current acquire or operation.
     ///
     /// The server recognises a retry only for a limited time, for example while it keeps an operation's result.
@@ -68,16 +70,16 @@ pub(crate) struct InFlightRequests {
     pub(crate) pace: ReplyPace,
 }
 
+impl Default for InFlightRequests {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl InFlightRequests {
-    pub(crate) const fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
-            first_sent: AtomicU64::new(u64::MAX),
-            latest_use_by: AtomicU64::new(0),
-            in_flight: AtomicU32::new(0),
-            abandoned: AtomicBool::new(false),
-            to_undo: AtomicBool::new(false),
-            touched: AtomicBool::new(false),
-            is_retired: AtomicBool::new(false),
+            summary: Mutex::default(),
             send_by: AtomicMoment::new(Moment::MAX),
             pace: ReplyPace::new(),
         }
@@ -88,33 +90,31 @@ impl InFlightRequests {
     /// Call [`InFlightRequest::answered`] when its reply arrives. A request that is dropped before it has ended is
     /// abandoned.
     pub(crate) fn sending(&self, now: Moment) -> InFlightRequest<'_> {
-        self.sending_until(now, u64::MAX)
+        self.add(&mut lock(&self.summary), now, UseBy::Never)
     }
 
     /// Like [`sending`](Self::sending), for a request that has no effect after its use-by, `last`.
     pub(crate) fn sending_until(&self, now: Moment, last: u64) -> InFlightRequest<'_> {
-        self.first_sent.fetch_min(now.as_nanos(), Ordering::AcqRel);
-        self.latest_use_by.fetch_max(last, Ordering::AcqRel);
-        self.in_flight.fetch_add(1, Ordering::SeqCst);
-        InFlightRequest {
-            requests: self,
-            has_ended: false,
-        }
+        self.add(&mut lock(&self.summary), now, UseBy::At(last))
     }
 
-    /// Like [`sending_until`](Self::sending_until), for an acquire. Fails if the owner id is [retired](Self::retire).
-    ///
-    /// Another thread may retire the id at the same time. This call notes the request and then checks the flag, while
-    /// that thread sets the flag and then looks for requests. So either that thread sees the request, or this call
-    /// fails. In the opposite order, both could miss each other.
-    pub(crate) fn acquiring(&self, now: Moment, last: u64) -> Result<InFlightRequest<'_>, StepError> {
-        let request = self.sending_until(now, last);
-        if self.is_retired.load(Ordering::SeqCst) {
-            // The request will not be sent, so it counts as ended without effect.
-            request.ended_with_error(Effect::None);
+    /// Like [`sending`](Self::sending), for an acquire. Fails if the owner id is [retired](Self::retire).
+    pub(crate) fn acquiring(&self, now: Moment, use_by: UseBy) -> Result<InFlightRequest<'_>, StepError> {
+        let mut summary = lock(&self.summary);
+        if summary.is_retired {
             return Err(StepError::none(Cause::Revoked));
         }
-        Ok(request)
+        Ok(self.add(&mut summary, now, use_by))
+    }
+
+    fn add(&self, summary: &mut RequestSummary, now: Moment, use_by: UseBy) -> InFlightRequest<'_> {
+        summary.first_sent = Some(now.or_earlier(summary.first_sent));
+        summary.latest_use_by = summary.latest_use_by.max(Some(use_by));
+        summary.in_flight += 1;
+        InFlightRequest {
+            requests: self,
+            ended_with: None,
+        }
     }
 
     /// Resets [`first_sent`](Self::first_sent) if all requests have ended.
@@ -123,24 +123,22 @@ impl InFlightRequests {
     /// that a waiter has got only busy replies for 20 seconds, and is then granted a lease of 30. Without this reset,
     /// its hold would have only 10 seconds left. Call this only if none of the requests so far was granted.
     pub(crate) fn forget_answered(&self) {
-        if self.open_until() == 0 {
-            self.first_sent.store(u64::MAX, Ordering::Release);
+        let mut summary = lock(&self.summary);
+        if !summary.has_unanswered() {
+            summary.first_sent = None;
         }
     }
 
     /// When the oldest request was sent.
     pub(crate) fn first_sent(&self) -> Option<Moment> {
-        match self.first_sent.load(Ordering::Acquire) {
-            u64::MAX => None,
-            nanos => Some(Moment::from_nanos(nanos)),
-        }
+        lock(&self.summary).first_sent
     }
 
     /// Notes a grant that the client cannot use, such as one that too few replicas confirmed.
     ///
     /// The owner id must then be revoked.
     pub(crate) fn undo(&self) {
-        self.to_undo.store(true, Ordering::Release);
+        lock(&self.summary).has_unusable_grant = true;
     }
 
     /// Forbids all further acquires under this owner id. Call it before the id is released.
@@ -148,21 +146,19 @@ impl InFlightRequests {
     /// A later acquire would race with that release. If the release ran last, it would end the hold that the acquire
     /// has just been granted. If it ran first, the grant would stay on the server, and nothing would release it.
     pub(crate) fn retire(&self) {
-        self.is_retired.store(true, Ordering::SeqCst);
-        // The caller reads `in_flight` next. The fence keeps that read after the store, which `acquiring` relies on.
-        fence(Ordering::SeqCst);
+        lock(&self.summary).is_retired = true;
     }
 
     /// Whether the server may have, or may still make, a grant that no caller knows of.
     ///
     /// That is the case if some request is unanswered (in flight or abandoned), or after [`undo`](Self::undo).
     pub(crate) fn is_open(&self) -> bool {
-        self.open_until() > 0 || self.to_undo.load(Ordering::Acquire)
+        let summary = lock(&self.summary);
+        summary.has_unanswered() || summary.has_unusable_grant
     }
 
-    /// Whether some request was abandoned.
     pub(crate) fn has_abandoned(&self) -> bool {
-        self.abandoned.load(Ordering::Acquire)
+        lock(&self.summary).has_abandoned
     }
 
     /// Returns this summary if it [is open](Self::is_open). A release carries the result in
@@ -173,18 +169,16 @@ impl InFlightRequests {
 
     /// Whether nothing was sent, or every request has failed with `Effect::None`. There is then nothing to release.
     pub(crate) fn had_no_effect(&self) -> bool {
-        self.in_flight.load(Ordering::Acquire) == 0 && !self.touched.load(Ordering::Acquire)
+        let summary = lock(&self.summary);
+        summary.in_flight == 0 && !summary.may_have_written
     }
 
-    /// The use-by after which no unanswered request can run. 0 if all requests have ended.
+    /// The use-by after which no unanswered request can run, if there is such a request.
     ///
     /// The summary keeps only the latest use-by of all requests, so the result may be that of one that has ended.
-    pub(crate) fn open_until(&self) -> u64 {
-        if self.in_flight.load(Ordering::Acquire) > 0 || self.has_abandoned() {
-            self.latest_use_by.load(Ordering::Acquire)
-        } else {
-            0
-        }
+    pub(crate) fn open_until(&self) -> Option<UseBy> {
+        let summary = lock(&self.summary);
+        summary.latest_use_by.filter(|_| summary.has_unanswered())
     }
 }
 
@@ -193,33 +187,28 @@ impl InFlightRequests {
 #[must_use = "a dropped request counts as never answered"]
 pub(crate) struct InFlightRequest<'a> {
     requests: &'a InFlightRequests,
-    has_ended: bool,
+    ended_with: Option<Effect>,
 }
 
 impl InFlightRequest<'_> {
     /// Notes that the request has ended with a reply. It can have no further effect.
     pub(crate) fn answered(mut self) {
-        self.has_ended = true;
-        self.requests.touched.store(true, Ordering::Release);
+        self.ended_with = Some(Effect::Possible);
     }
 
     /// Notes that the request ended with an error, and cannot run later. `effect` says if it may have changed
     /// something.
     pub(crate) fn ended_with_error(mut self, effect: Effect) {
-        match effect {
-            Effect::None => self.has_ended = true,
-            Effect::Possible => self.answered(),
-        }
+        self.ended_with = Some(effect);
     }
 }
 
 impl Drop for InFlightRequest<'_> {
     fn drop(&mut self) {
-        if !self.has_ended {
-            self.requests.abandoned.store(true, Ordering::Release);
-            self.requests.touched.store(true, Ordering::Release);
-        }
-        self.requests.in_flight.fetch_sub(1, Ordering::AcqRel);
+        let mut summary = lock(&self.requests.summary);
+        summary.in_flight -= 1;
+        summary.has_abandoned |= self.ended_with.is_none();
+        summary.may_have_written |= self.ended_with != Some(Effect::None);
     }
 }
 
@@ -263,13 +252,13 @@ mod tests {
         requests.sending_until(Moment::from_nanos(5), 100).answered();
         assert_eq!(
             (requests.first_sent(), requests.open_until()),
-            (Some(Moment::from_nanos(5)), 0)
+            (Some(Moment::from_nanos(5)), None)
         );
         drop(requests.sending_until(Moment::from_nanos(7), 200));
         requests.sending_until(Moment::from_nanos(9), 300).answered();
         assert_eq!(
             (requests.first_sent(), requests.open_until()),
-            (Some(Moment::from_nanos(5)), 300)
+            (Some(Moment::from_nanos(5)), Some(UseBy::At(300)))
         );
     }
 
@@ -302,8 +291,8 @@ mod tests {
         let renewal = requests.sending_until(Moment::from_nanos(5), 100);
         let extension = requests.sending_until(Moment::from_nanos(6), 150);
         renewal.answered();
-        assert_eq!(requests.open_until(), 150);
+        assert_eq!(requests.open_until(), Some(UseBy::At(150)));
         extension.answered();
-        assert_eq!(requests.open_until(), 0);
+        assert_eq!(requests.open_until(), None);
     }
 }

@@ -13,7 +13,7 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -24,6 +24,7 @@ use tokio::sync::Notify;
 use crate::base::lock;
 use crate::base::owner::Owner;
 use crate::base::random::HashMap;
+use crate::base::task::notified_until;
 
 /// The signals that this process has received on one topic, as a rising count.
 ///
@@ -38,15 +39,12 @@ pub(crate) struct Channel {
     name: Arc<str>,
     /// The number of signals of all kinds.
     count: AtomicU64,
-    /// The last message, or `NO_NUMBER`.
-    last: AtomicI64,
-    /// The number of messages.
+    /// The last message, if it was a number.
+    last: Mutex<Option<i64>>,
     messages: AtomicU64,
     /// The number of messages that were 0.
     zeros: AtomicU64,
-    /// The number of signals that concern the waiters in the server's queue: all except those that announce a yield.
-    ///
-    /// A yield leaves the lock free only for clients outside that queue.
+    /// The number of signals for [`Audience::Queue`].
     for_queue: AtomicU64,
     notices: Mutex<VecDeque<Notice>>,
     live: AtomicBool,
@@ -57,21 +55,26 @@ pub(crate) struct Channel {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seen {
     count: u64,
-    /// Whether `count` was read from `Channel::for_queue` instead of `Channel::count`.
-    in_queue: bool,
+    audience: Audience,
+}
+
+/// Which signals wake a waiter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Audience {
+    All,
+    /// A waiter with a queue entry sleeps through the start of a yield, which is for clients outside the queue.
+    Queue,
 }
 
 /// How many unread notices a channel keeps. The oldest is dropped first.
 const MAX_UNREAD_NOTICES: usize = 8;
 
-/// Stored as the last message if there was none, or if it was not a number.
-const NO_NUMBER: i64 = i64::MIN;
+const RELEASE_MESSAGE: i64 = 0;
 
 impl Channel {
     fn new(name: &Arc<str>) -> Self {
         Self {
             name: Arc::clone(name),
-            last: AtomicI64::new(NO_NUMBER),
             ..Self::default()
         }
     }
@@ -85,14 +88,14 @@ impl Channel {
     }
 
     /// Takes a snapshot of the signal count, to wait for a change.
-    ///
-    /// `in_queue` says that the waiter has an entry in the server's queue for a mutex. The start of a yield does not
-    /// wake such a waiter, because the lock is then left free for clients outside that queue.
-    pub(crate) fn seen(&self, in_queue: bool) -> Seen {
-        let counter = if in_queue { &self.for_queue } else { &self.count };
+    pub(crate) fn seen(&self, audience: Audience) -> Seen {
+        let counter = match audience {
+            Audience::All => &self.count,
+            Audience::Queue => &self.for_queue,
+        };
         Seen {
             count: counter.load(Ordering::Acquire),
-            in_queue,
+            audience,
         }
     }
 
@@ -108,9 +111,8 @@ impl Channel {
         }
     }
 
-    /// Returns the last message, if it was a number.
     pub(crate) fn last_message(&self) -> Option<i64> {
-        Some(self.last.load(Ordering::Acquire)).filter(|message| *message != NO_NUMBER)
+        *lock(&self.last)
     }
 
     /// Counts messages. Unlike [`count`](Self::count), it excludes notices and changes of liveness.
@@ -132,18 +134,22 @@ impl Channel {
         self.signal();
     }
 
+    /// Notes the message that a release publishes.
+    pub(crate) fn released(&self) {
+        self.message(Some(RELEASE_MESSAGE));
+    }
+
     fn note_message(&self, message: Option<i64>) {
         if message == Some(0) {
             self.zeros.fetch_add(1, Ordering::AcqRel);
         }
-        self.last.store(message.unwrap_or(NO_NUMBER), Ordering::Release);
+        *lock(&self.last) = message;
         self.messages.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Notes the start of a yield. It wakes only the waiters without a queue entry, for which the lock was left free.
     pub(crate) fn outside_turn(&self) {
-        // It counts as a release, which is the message 0. Unlike `signal`, this leaves `for_queue` unchanged.
-        self.note_message(Some(0));
+        self.note_message(Some(RELEASE_MESSAGE));
         self.count.fetch_add(1, Ordering::AcqRel);
         self.changed.notify_waiters();
     }
@@ -173,32 +179,20 @@ impl Channel {
 
     /// Waits until the count differs from `seen`.
     pub(crate) async fn changed(&self, seen: u64) {
-        self.until(|| self.count() != seen).await;
+        notified_until(&self.changed, || self.count() != seen).await;
     }
 
     /// Waits for a signal that is newer than the snapshot.
     pub(crate) async fn signalled(&self, seen: Seen) {
-        self.until(|| !self.is_unchanged(seen)).await;
+        notified_until(&self.changed, || !self.is_unchanged(seen)).await;
     }
 
     pub(crate) fn is_unchanged(&self, seen: Seen) -> bool {
-        self.seen(seen.in_queue) == seen
+        self.seen(seen.audience) == seen
     }
 
-    /// Waits until the subscription is live.
     pub(crate) async fn becomes_live(&self) {
-        self.until(|| self.is_live()).await;
-    }
-
-    async fn until(&self, condition: impl Fn() -> bool) {
-        loop {
-            // The future receives `notify_waiters` from its creation on, even before it is polled.
-            let notified = self.changed.notified();
-            if condition() {
-                return;
-            }
-            notified.await;
-        }
+        notified_until(&self.changed, || self.is_live()).await;
     }
 }
 
@@ -243,15 +237,8 @@ pub(crate) struct RemoteGrant {
     pub(crate) life: Duration,
     /// When the provisional lease ends, by the store's clock (in milliseconds on Redis). Only `outlasts` interprets it.
     pub(crate) ends: u64,
-    /// Computes how long the grant lasts, counted from the waiter's last request that found the lock busy.
-    ///
-    /// A deadline must count from when a request was sent, but the waiter sent none for this grant. So it uses its last
-    /// request instead:
-    ///
-    /// 1. The waiter sends an acquire, and gets a busy reply. The reply's *stamp*, the store's time when the acquire
-    ///    ran, is this function's second argument.
-    /// 2. The holder releases. The store hands the lock off, and sets `ends` to, say, 3 seconds after the stamp.
-    /// 3. The function returns 3 seconds. The grant lasts at least that long after the waiter sent its acquire.
+    /// Computes how long the grant lasts after the given server time, at which the waiter last found the lock busy
+    /// (`service/attempt/handoff.rs`).
     ///
     /// The function returns `None` if the grant looks stale or forged. A request must then confirm it.
     pub(crate) outlasts: fn(&Self, u64) -> Option<Duration>,

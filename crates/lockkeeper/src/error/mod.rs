@@ -323,6 +323,14 @@ pub enum Effect {
     Possible,
 }
 
+/// What has kept a call waiting until its timeout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TimeoutCause {
+    Busy,
+    PermitsNotSet,
+    SlowServer,
+}
+
 impl Error {
     pub(crate) fn lost(name: &impl ToString, reason: LossReason) -> Self {
         let name = name.to_string();

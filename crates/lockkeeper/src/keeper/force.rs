@@ -211,7 +211,10 @@ impl Keeper {
     /// Ends the hold of one owner id. Returns whether that hold existed.
     async fn end_hold(&self, target: &Arc<Target>, owner: &Owner) -> Result<bool, Error> {
         let step = Release::new(target, owner);
-        match ask_once(&self.core, step, DOING, &target.name, target.spec.kind).await? {
+        match ask_once(&self.core, step, DOING, &target.name, target.spec.kind)
+            .await?
+            .outcome
+        {
             Released::Unclear => Err(Error::outcome_unknown(
                 "the hold has ended, but a reply was lost, so this call may not be the cause",
             )),

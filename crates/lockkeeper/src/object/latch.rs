@@ -191,10 +191,8 @@ impl CountDownLatch {
                 core.check(target)?;
                 watch.subscribe_first();
             }
-            // `since` is the point in the store's order of events at which this waiter last saw the latch closed, or 0
-            // before the first read. With it, the server can report that the latch has opened even if it was set again
-            // since. `closed` has the signal counts from just before that read, if the waiter was subscribed by then.
-            let mut since = 0;
+            let mut since = None;
+            // The signal counts from just before the last read that found the latch closed.
             let mut closed: Option<SignalCounts> = None;
             loop {
                 let heard = watch.signal_counts();
@@ -211,9 +209,7 @@ impl CountDownLatch {
                     (LATCH_REMOVED, _) => return Ok(LatchEnd::Removed),
                     (LATCH_GONE, Some(closed)) => return self.end_from_messages(&watch, closed).await,
                     _ => {
-                        // The latch is still closed. Without a version, the time at which the store ran the read (its
-                        // stamp) serves as one.
-                        since = version.unwrap_or(answer.stamp);
+                        since = version.or(answer.server_time);
                         closed = heard;
                     }
                 }

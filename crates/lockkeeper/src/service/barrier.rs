@@ -26,7 +26,7 @@ use crate::base::timeouts::{NO_REPLY_AFTER, RetryDeadline};
 use crate::engine::{
     Action, BarrierAction, BarrierSeat, Busy, Cause, ConnectionKind, Operation, ParticipantState, StepError,
 };
-use crate::error::{Error, InvalidInput};
+use crate::error::{Error, InvalidInput, TimeoutCause};
 
 /// A caller's handle on its participation in one round. Dropping it leaves the barrier.
 pub(crate) struct BarrierParticipant {
@@ -110,7 +110,7 @@ impl BarrierParticipant {
             let end = self.started.plus(core.settings.response_timeout);
             core.timeout_at(end, self.reaches(|now| !matches!(now, Arriving))).await;
         }
-        let end = timeout.map_or(Moment::MAX, |timeout| self.started.plus(timeout));
+        let end = timeout.map(|timeout| self.started.plus(timeout));
         let decided = self.reaches(|now| matches!(now, Acting(_) | Ended(_)));
         match core.timeout_at(end, decided).await {
             Some(Acting(seat)) => return Ok(BarrierEvent::Acting(seat)),
@@ -122,10 +122,7 @@ impl BarrierParticipant {
         let progress = core.timeout_at(core.clock_now().plus(NO_REPLY_AFTER), left).await;
         match progress {
             Some(Ended(result)) => result.map(BarrierEvent::Opened),
-            // The server has confirmed that the participant left, so this is an ordinary timeout. The arguments say
-            // that no failed request is to blame (`None`), and that the caller was kept waiting by the barrier, not by
-            // a slow server (`true`).
-            Some(_) => Err(core.deadline_error(target, "waiting", self.started, None, true)),
+            Some(_) => Err(core.deadline_error(target, "waiting", self.started, None, TimeoutCause::Busy)),
             // The server has not replied, so the round may or may not have opened.
             None => {
                 let cause = Cause::no_reply("reply", &core.settings.servers, core.clock_now().since(self.started));
@@ -214,13 +211,10 @@ impl BarrierHeartbeat {
     /// Arrives, then sends heartbeats until the round ends.
     async fn participate(&self, report: &watch::Sender<RoundProgress>) -> Result<BarrierSeat, Error> {
         let (core, target, lease) = (&self.core, &self.arrival.target, self.lease.milliseconds);
-        // `watch` serves to sleep until the barrier's next signal. It needs no wait timeout (`None`). At that timeout
-        // the caller sets `should_leave`, and `run` then drops this future.
+        // At its wait timeout the caller sets `should_leave`, and `run` then drops this future.
         let mut watch = Watch::new(core, target, None);
         let mut operation = self.arrival.clone();
         loop {
-            // Count the signals before the request, so that the pause below ends on any signal from now on. The round
-            // may end right after the server has replied, and its signal may even overtake that reply.
             let seen = watch.signal_counts();
             let sent = core.clock_now();
             let state = self.ask(&operation).await;
@@ -242,8 +236,6 @@ impl BarrierHeartbeat {
                 ParticipantState::Acting(seat) => (RoundProgress::Acting(seat), None),
             };
             report.send_replace(progress);
-            // An admitted participant sends heartbeats from here on. `Full` means that the round already has all its
-            // participants, and is running its action. This participant must then arrive again, for the next round.
             if !matches!(state, ParticipantState::Full { .. }) {
                 operation.action = Action::Barrier(BarrierAction::Heartbeat { lease });
             }
@@ -264,17 +256,11 @@ impl BarrierHeartbeat {
     /// Sends an operation, and retries it until the server replies or the retry deadline passes.
     async fn ask(&self, operation: &Operation) -> Result<ParticipantState, StepError> {
         let core = &self.core;
-        // Choose when the retries end:
-        // - A caller with a wait timeout ends them itself, by leaving. So they get no end of their own
-        //   (`Duration::MAX`).
-        // - Otherwise they end once the server has been silent for `unreachable_after`. That is the rule for any call
-        //   without a wait timeout (`Unlimited`).
-        let wait_timeout = if self.has_timeout {
-            WaitTimeout::Within(Duration::MAX)
-        } else {
-            WaitTimeout::Unlimited
-        };
-        let retry_deadline = core.settings.retry_deadline(wait_timeout, core.clock_now());
+        let mut retry_deadline = core.settings.retry_deadline(WaitTimeout::Unlimited, core.clock_now());
+        if self.has_timeout {
+            // Such a caller ends the retries itself, by leaving.
+            retry_deadline.silence = None;
+        }
         let answer = operate_until(core, ConnectionKind::Background, operation.clone(), retry_deadline).await;
         let answer = answer.map_err(|failures| failures.error_at(core.clock_now()))?;
         Ok(answer.reply.participant_state())

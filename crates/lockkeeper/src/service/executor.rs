@@ -36,7 +36,6 @@ impl Executor {
     /// Starts a thread with its own runtime. The thread ends when the executor is dropped.
     pub(crate) fn thread() -> Result<Self, Error> {
         let started = Self::on(thread::Builder::new().name("lockkeeper".to_owned()));
-        // The detour through `StepError` reports a failure as `Error::Unreachable`, without effect.
         started
             .map_err(|error| StepError::not_sent(error.to_string()).into_nameless_error("starting the keeper's thread"))
     }
@@ -92,8 +91,6 @@ impl Executor {
     /// sent (`service/flush.rs`). It may do so only if this is true. On a shared runtime, the blocked thread might be
     /// the very one that has to send the releases.
     pub(super) const fn sends_from_own_thread(&self) -> bool {
-        // `stop` exists only if the executor has its own thread. The embedded engine may have a thread too, but has no
-        // server.
         self.stop.is_some() && !self.is_embedded
     }
 

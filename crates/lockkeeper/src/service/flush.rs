@@ -56,7 +56,6 @@ impl Drop for FlushAtThreadEnd {
 pub(crate) struct Flush {
     /// How long after its start a release is waited for.
     timeout: Duration,
-    /// Detects that this process is a forked child.
     fork: forkguard::Guard,
     state: Mutex<FlushState>,
     changed: Condvar,
@@ -145,8 +144,6 @@ impl Flush {
         let mut state = lock(&self.state);
         let time_left = |(_, end): (&u64, &Instant)| end.checked_duration_since(Instant::now());
         state.blocked_threads += 1;
-        // Sleep while any of these releases is pending and not yet overdue. Each finished release wakes this thread to
-        // check again.
         while !state.has_given_up
             && let Some(left) = state.pending.range(..=serial).rev().find_map(time_left)
         {

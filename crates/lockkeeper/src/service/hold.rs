@@ -3,15 +3,6 @@
 //! A [`Hold`] knows its deadline, and so can say by the local clock alone whether it is still valid. The wait queue
 //! creates it from a grant. `service/renewal.rs` moves its deadline with each confirmed renewal, and the guards read
 //! its state.
-//!
-//! This file uses these terms:
-//!
-//! - A *fixed* lease is one that is never renewed.
-//! - The *margin* is a time at the end of the lease that the holder does not use. Work that is cancelled at the
-//!   deadline can stop in that time, while the lock is still on the server.
-//! - The *trusted* time of a grant or renewal is the part of its lease on which the holder may rely: the lease minus
-//!   the margin and an allowance for clock drift.
-//! - `max_hold` is the user's optional cap on the total time of a hold, including renewals.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -25,7 +16,7 @@ use super::meters::{Counted, Meters};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::owner::Owner;
 use crate::base::timeouts::{RETRY_WINDOW, ReplyPace};
-use crate::engine::{Release, Renew, RenewalStatus, Target};
+use crate::engine::{Release, Renew, RenewalKind, RenewalStatus, Target};
 use crate::error::LossReason;
 
 /// The state of a hold, judged by the local clock without a request.
@@ -62,8 +53,7 @@ pub(crate) struct Hold {
     pub(super) grant: Grant,
     /// Breaks ties between holds whose renewals are due at the same time, so that simulations replay exactly.
     pub(super) serial: u64,
-    /// When `max_hold` is reached. [`Moment::MAX`] if the hold has no `max_hold`.
-    pub(super) max_deadline: AtomicMoment,
+    max_deadline: Option<AtomicMoment>,
     /// Whether the hold began with the short lease of a remote hand-off, and needs an early first renewal.
     pub(super) is_provisional: bool,
     /// Whether the caller has received its guard. False while the guard waits for the caller's future to be polled.
@@ -77,9 +67,7 @@ pub(crate) struct Hold {
     pub(super) is_converting: AtomicBool,
     /// When the next renewal is due. The renewal schedule is sorted by this time, and uses it to find the hold.
     pub(super) renewal_due: AtomicMoment,
-    /// Why the renewals are failing, so that the report of a loss can name the cause.
     pub(super) renewals: RenewalStatus,
-    /// The keeper's metrics, which count a loss.
     pub(super) meters: Arc<Meters>,
     /// Detects a forked child, which inherits the memory, but not the lock.
     fork: forkguard::Guard,
@@ -105,7 +93,7 @@ impl Hold {
         // A grant normally has the trusted time of the whole lease. If a renewed one has less, it must come from a
         // remote hand-off, which starts with only a part of the lease.
         let is_provisional = is_renewed && grant.trusted < spec.terms.trusted();
-        let max_deadline = spec.max_hold.map_or(Moment::MAX, |span| since.plus(span));
+        let max_deadline = spec.max_hold.map(|span| since.plus(span));
         let doubtful_from = if is_provisional {
             since.plus(grant.trusted / 2)
         } else {
@@ -113,7 +101,7 @@ impl Hold {
         };
         Self {
             serial: NEXT_SERIAL.fetch_add(1, Ordering::Relaxed),
-            max_deadline: AtomicMoment::new(max_deadline),
+            max_deadline: max_deadline.map(AtomicMoment::new),
             is_provisional,
             is_picked_up: AtomicBool::new(true),
             is_converting: AtomicBool::new(false),
@@ -121,7 +109,7 @@ impl Hold {
             renewals: RenewalStatus::default(),
             meters,
             fork: forkguard::new(),
-            deadline: AtomicMoment::new(since.plus(grant.trusted).min(max_deadline)),
+            deadline: AtomicMoment::new(since.plus(grant.trusted).or_earlier(max_deadline)),
             doubtful_from: AtomicMoment::new(doubtful_from),
             longest_lease_ms: AtomicU64::new(grant.attempt.step.lease),
             users: HoldUsers::default(),
@@ -155,14 +143,13 @@ impl Hold {
 
     /// The state at `now`. If the deadline has passed, this call marks the hold as lost.
     pub(crate) fn state(&self, now: Moment) -> HoldState {
-        if now >= self.max_deadline.get() {
+        if self.max_deadline().is_some_and(|end| now >= end) {
             self.lose(LossReason::MaxHoldReached);
         } else if now >= self.deadline() && self.is_live() {
             self.lose(self.why_expired(now));
         }
         let mut doubtful_from = self.doubtful_from.get();
-        // On a store with sessions, the hold is also doubtful once the session's heartbeat is overdue. That is half a
-        // session timeout after `session.since()`, the latest time at which the session was proven to be alive.
+        // The hold is also doubtful once the heartbeat of its session is overdue.
         if let Some((session, _)) = &self.grant.session {
             doubtful_from = doubtful_from.min(session.since().plus(session.timeout / 2));
             if session.is_gone() {
@@ -176,11 +163,7 @@ impl Hold {
         }
     }
 
-    /// Explains why the deadline has passed.
-    ///
-    /// - If a fixed lease has run out, the reason is `DeadlinePassed`. It would have ended even without any failure.
-    /// - Otherwise, if renewals or the session's heartbeats have been failing, it is `RenewalFailed` with their error.
-    /// - Without such a failure, it is `DeadlinePassed` too.
+    /// Explains why the deadline has passed. A fixed lease that has run out would have ended even without a failure.
     #[cold]
     fn why_expired(&self, now: Moment) -> LossReason {
         // Whether a fixed lease has run out. This reads the field `deadline` and not the method, so it is false if only
@@ -207,6 +190,11 @@ impl Hold {
             Some((session, terms)) => self.deadline.get().min(session.since().plus(terms.trusted())),
             None => self.deadline.get(),
         }
+    }
+
+    /// When `max_hold` is reached.
+    pub(super) fn max_deadline(&self) -> Option<Moment> {
+        self.max_deadline.as_ref().map(AtomicMoment::get)
     }
 
     /// The time after the deadline that is reserved for cancelled work to stop.
@@ -292,7 +280,7 @@ impl Hold {
     /// The deadline never moves back. A lost hold stays lost, because its holder may already have been told.
     pub(crate) fn confirm(&self, sent: Moment, trusted: Duration, now: Moment) {
         if !self.is_lost(now) {
-            let deadline = sent.plus(trusted).min(self.max_deadline.get());
+            let deadline = sent.plus(trusted).or_earlier(self.max_deadline());
             self.deadline.raise(deadline);
             self.doubtful_from.set(renewal_overdue(self.spec(), sent));
             self.renewals.confirmed();
@@ -305,15 +293,16 @@ impl Hold {
     /// A set of locks calls this for a lock that it keeps while it waits for others, so that the wait does not use up
     /// `max_hold`.
     pub(super) fn restart_max_hold(&self, now: Moment) {
-        if let Some(span) = self.spec().max_hold.filter(|_| !self.is_lost(now)) {
-            self.max_deadline.set(now.plus(span));
+        if let (Some(span), Some(end)) = (self.spec().max_hold, &self.max_deadline)
+            && !self.is_lost(now)
+        {
+            end.set(now.plus(span));
         }
     }
 
     /// Makes the hold doubtful until its next confirmed renewal, because the server may have lost it, as in a failover.
     pub(super) fn doubt(&self) {
-        // This moment is always in the past.
-        self.doubtful_from.set(Moment::from_nanos(0));
+        self.doubtful_from.set(self.grant.since);
     }
 
     /// Notified when the hold ends or its deadline moves.
@@ -336,40 +325,33 @@ impl Hold {
         self.longest_lease_ms.load(Ordering::Acquire)
     }
 
-    /// How long the hold's previous request has waited. After a long wait, the next request gets a longer timeout, so
-    /// that it can succeed on a slow server.
     pub(super) fn pace(&self) -> &ReplyPace {
         &self.grant.attempt.step.requests.pace
     }
 
-    /// The timeout for the next request of this hold.
     pub(super) fn request_timeout(&self, response_timeout: Duration) -> Duration {
         self.pace()
             .timeout(response_timeout, self.spec().terms.lease.duration())
     }
 
     /// Builds the step that renews this hold for `lease_ms`, and remembers the longest lease requested so far.
-    pub(crate) fn renew_step(&self, lease_ms: u64) -> Renew {
+    pub(crate) fn renew_step(&self, lease_ms: u64, kind: RenewalKind) -> Renew {
         self.longest_lease_ms.fetch_max(lease_ms, Ordering::AcqRel);
         Renew {
             target: Arc::clone(self.target()),
             owner: self.owner().clone(),
+            kind,
             lease: lease_ms,
             longest: self.longest_lease_ms(),
             requests: Arc::clone(&self.grant.attempt.step.requests),
         }
     }
 
-    /// Builds the step that releases this hold.
     pub(super) fn release_step(&self) -> Release {
         let step = &self.grant.attempt.step;
         Release {
-            // The lock is granted, but an earlier, unanswered acquire may still arrive and add this process to the
-            // server's queue of waiters. If that is possible, the release removes that entry too.
             queue_entry: step.queue_entry().filter(|_| self.grant.may_enqueue_late),
-            // If the acquire showed no sign of other waiters, Redis may use a cheaper release.
             is_uncontended: step.is_uncontended(),
-            // The requests that may still run. The release is final only once none of them can.
             unanswered: step.requests.if_open(),
             ..Release::new(self.target(), self.owner())
         }

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
 
+use crate::base::task::notified_until;
 use crate::base::token::Token;
 
 /// The guards and views of one hold.
@@ -64,21 +65,11 @@ impl HoldUsers {
 
     /// Waits until no guard or view is left. Call [`begin_wait`](Self::begin_wait) first.
     pub(super) async fn gone(&self) {
-        self.until(|| self.are_gone()).await;
+        notified_until(&self.changed, || self.are_gone()).await;
     }
 
     /// Waits while a job that has succeeded under the hold is writing its mark.
     pub(super) async fn mark_write_ended(&self) {
-        self.until(|| !self.is_writing_mark.load(Ordering::SeqCst)).await;
-    }
-
-    async fn until(&self, condition: impl Fn() -> bool) {
-        loop {
-            let changed = self.changed.notified();
-            if condition() {
-                return;
-            }
-            changed.await;
-        }
+        notified_until(&self.changed, || !self.is_writing_mark.load(Ordering::SeqCst)).await;
     }
 }

@@ -62,7 +62,6 @@ impl Core {
         self.executor.spawn(async move {
             let timeout = core.settings.response_timeout;
             if let Ok(mut answer) = core.engine.ask(ConnectionKind::Background, step, timeout).await {
-                // Add the host, program and pid of the holders that the error will name.
                 core.describe(answer.reply.named_holders()).await;
                 let _ = held_by.set(answer.reply.held_by());
             }

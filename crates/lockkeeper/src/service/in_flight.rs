@@ -13,6 +13,7 @@ use tokio::sync::{Notify, SetOnce};
 use super::{Core, OnDrop, lock};
 use crate::base::clock::Moment;
 use crate::base::name::Name;
+use crate::base::task::notified_until;
 use crate::engine::Target;
 
 /// The releases that await their first reply, by name. Later retries of a release are not tracked.
@@ -33,7 +34,7 @@ pub(super) struct InFlightReleases {
 #[derive(Debug)]
 struct ReleaseEvents {
     /// When attempts stop waiting for this release.
-    overdue: Moment,
+    overdue: Option<Moment>,
     ended: SetOnce<()>,
 }
 
@@ -43,7 +44,7 @@ impl InFlightReleases {
     /// Attempts wait for the release only until `overdue`. An `unlock` sends its release from the caller's future. If
     /// the caller keeps that future but never polls it again, the registration stays, and would otherwise block the
     /// name forever.
-    pub(super) fn begin(self: &Arc<Self>, target: &Arc<Target>, overdue: Moment) -> PendingRelease {
+    pub(super) fn begin(self: &Arc<Self>, target: &Arc<Target>, overdue: Option<Moment>) -> PendingRelease {
         let serial = self.next_serial.fetch_add(1, Ordering::AcqRel);
         let events = Arc::new(ReleaseEvents {
             overdue,
@@ -127,12 +128,6 @@ impl TaskCount {
 
     /// Waits until no task is running.
     pub(crate) async fn wait_until_idle(&self) {
-        loop {
-            let idle = self.idle.notified();
-            if *lock(&self.count) == 0 {
-                return;
-            }
-            idle.await;
-        }
+        notified_until(&self.idle, || self.running() == 0).await;
     }
 }

@@ -19,12 +19,11 @@ use super::holder_lookup::lookup_time;
 use super::operation::operate_in_turn;
 use super::wait_queue::{GuardInner, WaitQueue};
 use super::{Core, OnDrop};
-use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
 use crate::base::schedule::{EARLY_TIMER_ALLOWANCE, Schedule, length};
 use crate::base::timeouts::{MIN_POLL_PAUSE, RetryDeadline};
-use crate::engine::{Action, Cause, ConnectionKind, Inspect, Inspection, JOB, Operation, StepError, Target, mark_time};
-use crate::error::{Error, Refusal};
+use crate::engine::{Action, Cause, ConnectionKind, Freshness, Inspect, Inspection, JOB, Operation, StepError, Target};
+use crate::error::{Error, Refusal, TimeoutCause};
 
 /// A mark lasts for this many gaps of its schedule.
 ///
@@ -35,11 +34,6 @@ const GAPS_PER_MARK: u32 = 3;
 /// The shortest TTL of a mark. With gaps of one second, a delayed caller can easily be more than three gaps late. It
 /// must still find the mark, or it would run the job again.
 const MIN_MARK_TTL: Duration = Duration::from_secs(10 * 60);
-
-/// Reads the mark only to save the caller a wait or an error, so the result may be stale.
-const EARLY_READ: Action = Action::ReadMark { holds_lock: false };
-/// Reads the mark to decide whether the job runs.
-const DECIDING_READ: Action = Action::ReadMark { holds_lock: true };
 
 const READING: &str = "reading the mark of";
 
@@ -100,19 +94,14 @@ impl JobCall {
     /// Acquires the job's lock. Returns `None` if the run of the call's time is recorded.
     pub(crate) async fn acquire(&self, request: &Request) -> Result<Option<Arc<GuardInner>>, Error> {
         let core = self.core();
-        // A retry deadline says when failed requests are not retried any more. Each read of the mark and the acquire
-        // get their own, from this closure:
-        // - With a wait timeout, `deadline` is the end of that timeout, and all of them share it.
-        // - Without one, and for a try, `deadline` is `Moment::MAX`. Each then retries until the server has been silent
-        //   for too long.
-        let deadline = core.settings.retry_deadline(request.wait_timeout, core.now()).deadline;
-        let retry_deadline = || {
-            core.settings
-                .retry_deadline(request.wait_timeout, core.now())
-                .at_most(deadline)
+        // The reads of the mark and the acquire share the wait timeout, but each tolerates a silence of its own.
+        let whole_call = core.settings.retry_deadline(request.wait_timeout, core.now());
+        let retry_deadline = || RetryDeadline {
+            since: core.now(),
+            ..whole_call
         };
         // Without this read, a late caller would wait for the lock, perhaps behind the next run.
-        if self.is_done(EARLY_READ, retry_deadline()).await? {
+        if self.is_done(Freshness::MayLag, retry_deadline()).await? {
             return Ok(None);
         }
         let locked = tokio::select! {
@@ -121,13 +110,13 @@ impl JobCall {
             busy = self.stays_busy(), if request.wait_timeout == WaitTimeout::Unlimited => Err(busy),
         };
         match locked {
-            Ok(guard) => Ok((!self.is_done(DECIDING_READ, retry_deadline()).await?).then_some(guard)),
+            Ok(guard) => Ok((!self.is_done(Freshness::Current, retry_deadline()).await?).then_some(guard)),
             // The lock is busy, but its holder need not be running this time's job. That run may have written its
             // mark since the first read. So read the mark once more, to skip the job in that case instead of failing.
             //
-            // Only a call without a wait timeout (`Moment::MAX`) does this. Any other has used up its time.
-            Err(busy) if busy.is_busy() && deadline == Moment::MAX => {
-                match self.is_done(EARLY_READ, retry_deadline()).await {
+            // Only a call without a wait timeout does this. Any other has used up its time.
+            Err(busy) if busy.is_busy() && whole_call.deadline.is_none() => {
+                match self.is_done(Freshness::MayLag, retry_deadline()).await {
                     Ok(true) => Ok(None),
                     Err(later @ (Error::Superseded { .. } | Error::MarkInFuture { .. })) => Err(later),
                     _ => Err(busy),
@@ -149,8 +138,6 @@ impl JobCall {
         core.look_up_holder(&self.mark.name);
         core.sleep_until(deadline).await;
         loop {
-            // Ask the queue which error a timeout would give now. It says whether the lock is busy or the server is the
-            // cause.
             let error = self.queue.deadline_error(started);
             if error.is_busy() {
                 let waited = core.now().since(started);
@@ -198,14 +185,14 @@ impl JobCall {
     }
 
     /// Reads whether the run of the call's time is recorded.
-    async fn is_done(&self, read: Action, retry_deadline: RetryDeadline) -> Result<bool, Error> {
+    async fn is_done(&self, freshness: Freshness, retry_deadline: RetryDeadline) -> Result<bool, Error> {
         let core = self.core();
-        let read = Operation::new(&self.mark, read, &core.owners.next());
+        let read = Operation::new(&self.mark, Action::ReadMark(freshness), &core.owners.next());
         match operate_in_turn(core, read, retry_deadline).await {
-            Ok(answer) => self.is_recorded_by(mark_time(answer.reply.number())),
-            Err(failures) if core.now() >= retry_deadline.deadline => {
-                let (started, was_busy) = (retry_deadline.since, false);
-                Err(core.deadline_error(&self.mark, READING, started, Some(failures), was_busy))
+            Ok(answer) => self.is_recorded_by(answer.reply.mark()),
+            Err(failures) if retry_deadline.has_timed_out(core.now()) => {
+                let started = retry_deadline.since;
+                Err(core.deadline_error(&self.mark, READING, started, Some(failures), TimeoutCause::SlowServer))
             }
             Err(failures) => Err(failures.error_at(core.now()).into_error(READING, &self.mark)),
         }

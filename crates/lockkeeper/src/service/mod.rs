@@ -2,14 +2,6 @@
 //!
 //! The handles in `object/` call these services, and the services send steps to the engine. [`Core`] holds their state
 //! for one keeper. To follow a lock call, start at [`WaitQueue::acquire`](wait_queue::WaitQueue::acquire).
-//!
-//! The services use these terms:
-//!
-//! - A *try* is a call that does not wait for a busy object, such as `try_lock`.
-//! - The *wait timeout* is how long a caller is willing to wait for the object.
-//! - The *retry deadline* is when a call stops retrying failed requests (`base/timeouts.rs`).
-//! - The *deadline clock* is the clock on which all deadlines are measured (`base/clock.rs`). A `Moment` is a reading
-//!   of it.
 
 pub(crate) mod attempt;
 pub(crate) mod barrier;
@@ -33,6 +25,7 @@ pub(crate) mod waiting;
 pub(crate) mod watch;
 
 use std::fmt;
+use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -82,7 +75,6 @@ pub(crate) struct Core {
     pub(crate) barrier_waits: Arc<TaskCount>,
     /// Delays the exit of the process until the background releases are answered.
     pub(crate) flush: Arc<Flush>,
-    /// Controls the task that writes this keeper's process record.
     pub(crate) process_record_task: Arc<ProcessRecordTask>,
     /// The process records of other keepers that were read from the server.
     process_cache: Mutex<ProcessCache>,
@@ -101,7 +93,6 @@ pub(crate) struct Core {
     releases: Arc<InFlightReleases>,
     /// Limits the requests in flight to each server.
     traffic: Arc<TrafficTable>,
-    /// Generates owner ids.
     owners: OwnerSource,
     pub(crate) meters: Arc<Meters>,
     closed: Arc<SetOnce<()>>,
@@ -181,7 +172,6 @@ pub(crate) struct Settings {
     /// The longest sleep of a waiter for a mutex in the plain layout. Other libraries release such a lock without a
     /// signal, so only a retry finds it free.
     pub(crate) recheck_plain: Duration,
-    /// Whether the keeper writes its process record.
     pub(crate) writes_process_record: bool,
     /// How long after the holder's TTL has run out a waiter retries. Redis keeps a key through its last millisecond, so
     /// a retry exactly at that time would still find the lock busy.
@@ -262,7 +252,6 @@ impl Core {
         Self::in_time(time, id, engine, executor, settings)
     }
 
-    /// Creates a core with the given source of time.
     pub(crate) fn in_time(
         time: Arc<dyn Timebase>,
         id: ProcessId,
@@ -321,15 +310,22 @@ impl Core {
         UNIX_EPOCH + self.time.unix_time()
     }
 
-    /// Sleeps until the deadline clock reaches `moment`, never less. Works on any thread.
-    pub(crate) async fn sleep_until(&self, moment: Moment) {
+    /// Sleeps until the deadline clock reaches `moment`, never less, or forever without one. Works on any thread.
+    pub(crate) async fn sleep_until(&self, moment: impl Into<Option<Moment>>) {
+        let Some(moment) = moment.into() else {
+            return pending().await;
+        };
         while self.clock_now() < moment {
             self.time.timer(moment, &self.executor).await;
         }
     }
 
     /// Runs `work` until the deadline clock reaches `moment`. A result that is ready wins over the timeout.
-    pub(crate) async fn timeout_at<T>(&self, moment: Moment, work: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn timeout_at<T>(
+        &self,
+        moment: impl Into<Option<Moment>>,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
         tokio::select! {
             biased;
             output = work => Some(output),

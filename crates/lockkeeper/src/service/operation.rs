@@ -47,10 +47,6 @@ pub(crate) async fn operate(
 type OperationFuture<'a> = BoxFuture<'a, Result<Answer<Outcome>, FailureStreak>>;
 
 /// Like [`operate_until`], but respects the limit on requests in flight (`service/traffic.rs`).
-///
-/// Each request needs a *slot*, a permit that counts against that limit. Normally one of the *direct slots* is free,
-/// which are for requests that callers send from their own futures. In a burst none is free, and the operation
-/// *overflows*: it moves to the keeper's thread, and waits for a slot there (`Core::turn`).
 #[inline]
 pub(super) fn operate_in_turn(
     core: &Arc<Core>,

@@ -66,7 +66,6 @@ fn park_on(executor: &Executor, core: Option<&Core>, poll: &mut dyn FnMut(&mut C
         is_polling: AtomicBool::new(true),
     });
     if let Some(core) = core {
-        // Let virtual time see whether this thread is busy. In real time this does nothing.
         core.time.add_thread(&parked);
     }
     let waker = Waker::from(Arc::clone(&parked));

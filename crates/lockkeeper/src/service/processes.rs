@@ -187,8 +187,6 @@ impl Core {
             .await;
         let check = |id| {
             let listed = list.processes.get(&id);
-            // On Redis, the list recognises a process by the names of its connections. If the server did not let it set
-            // those names, it is not `is_listable`, and is missing from the list even while it is connected.
             let known = listed.or(absent.get(&id)).filter(|known| known.is_listable)?;
             Some(Process {
                 connected: Some(listed.is_some()),

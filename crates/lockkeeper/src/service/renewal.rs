@@ -10,9 +10,6 @@
 //! After a failover, the new server may lack some holds. So all holds become *doubtful*, a state which tells their
 //! holders that the lock may be gone. They are then *confirmed*: a renewal is sent at once to find out which still
 //! exist.
-//!
-//! A *fixed lease* is one that the user has chosen not to renew. It gets a request only to confirm it after a failover,
-//! and that request does not extend it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,7 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::join;
+use futures_util::future::{OptionFuture, join};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -29,7 +26,7 @@ use super::traffic::TrafficTable;
 use super::{CLOCK_CHECK_INTERVAL, Timebase, lock};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::random::HashMap;
-use crate::engine::{Answer, ConnectionKind, Engine, Renew, Renewed, StepError};
+use crate::engine::{Answer, ConnectionKind, Engine, Renew, RenewalKind, Renewed, StepError};
 use crate::error::LossReason;
 
 /// The most holds in one renewal step. The engine may split the step into several scripts.
@@ -42,6 +39,16 @@ const BATCH_WINDOW: Duration = Duration::from_millis(20);
 ///
 /// Without it, a proxy that closes every connection would cause renewals without a pause.
 const DISCONNECTION_PAUSE: Duration = Duration::from_secs(1);
+
+/// A renewal never shortens a lease, so this one confirms a fixed lease without changing it.
+const CONFIRMING_LEASE_MS: u64 = 1;
+
+/// Orders the schedule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct RenewalKey {
+    due: Moment,
+    serial: u64,
+}
 
 /// The engine's reply to a batch, with one result per hold.
 type BatchAnswer = Result<Answer<Vec<Result<Renewed, StepError>>>, StepError>;
@@ -57,16 +64,14 @@ pub(crate) struct Renewal {
     time: Arc<dyn Timebase>,
     traffic: Arc<TrafficTable>,
     response_timeout: Duration,
-    /// The holds in order of their due time; see [`key_of`].
-    holds: Mutex<BTreeMap<(Moment, u64), Arc<Hold>>>,
+    holds: Mutex<BTreeMap<RenewalKey, Arc<Hold>>>,
     /// Whether the engine reports failovers. The stores with sessions report a lost session as one.
     can_fail_over: bool,
     /// Counts failovers, so that a batch can tell whether one happened while its request was in flight.
     failovers: AtomicU64,
     last_failover: AtomicMoment,
-    /// When the driver plans to wake, or `Moment::MAX` if nothing is scheduled. It changes only while `holds` is
-    /// locked.
-    wakes_at: AtomicMoment,
+    /// When the driver plans to wake. It changes only while `holds` is locked.
+    wakes_at: Mutex<Option<Moment>>,
     /// Wakes the driver when a hold is due before `wakes_at`.
     wake: Notify,
 }
@@ -87,15 +92,12 @@ impl Renewal {
             holds: Mutex::default(),
             failovers: AtomicU64::new(0),
             last_failover: AtomicMoment::default(),
-            wakes_at: AtomicMoment::default(),
+            wakes_at: Mutex::new(Some(Moment::ZERO)),
             wake: Notify::new(),
         })
     }
 
-    /// Whether the hold belongs on the schedule.
-    ///
-    /// A renewed lease always does. A fixed lease does only if there can be a failover, after which it must be
-    /// confirmed. The permits of a counting semaphore have no lease at all (`is_leased`), and never do.
+    /// Whether the hold belongs on the schedule. A fixed lease is there only to be confirmed after a failover.
     fn tracks(&self, hold: &Hold) -> bool {
         hold.is_renewed() || (self.can_fail_over && hold.target().spec.is_leased())
     }
@@ -176,10 +178,8 @@ impl Renewal {
         loop {
             disconnections.notified().await;
             let now = self.clock_now();
-            // Take the holds that are not yet due. Those with a renewed lease become due now. Those with a fixed lease
-            // go back unchanged.
-            let not_due = lock(&self.holds).split_off(&(now, 0));
-            for ((due, _), hold) in not_due {
+            let not_due = lock(&self.holds).split_off(&RenewalKey { due: now, serial: 0 });
+            for (RenewalKey { due, .. }, hold) in not_due {
                 self.schedule(&hold, if hold.is_renewed() { now } else { due });
             }
             sleep(DISCONNECTION_PAUSE).await;
@@ -195,9 +195,8 @@ impl Renewal {
     /// Puts a hold on the schedule, and wakes the driver if the hold is due earlier than the driver would wake.
     fn schedule(&self, hold: &Arc<Hold>, mut due: Moment) {
         if hold.is_renewed() {
-            // The user may limit a hold's total duration with `max_hold`, which runs out at `max_deadline`. The driver
-            // must wake then, to mark the hold as lost.
-            due = due.min(hold.max_deadline.get());
+            // The driver must wake at `max_hold`, to mark the hold as lost.
+            due = due.or_earlier(hold.max_deadline());
         }
         let mut holds = lock(&self.holds);
         // A hold may end while its renewal is in flight, and the reply must not put it back on the schedule. Ending a
@@ -208,12 +207,12 @@ impl Renewal {
         }
         hold.renewal_due.set(due);
         holds.insert(key_of(hold), Arc::clone(hold));
-        if due < self.wakes_at.get() {
-            self.wakes_at.set(due);
+        let mut wakes_at = lock(&self.wakes_at);
+        if wakes_at.is_none_or(|planned| due < planned) {
+            *wakes_at = Some(due);
             self.wake.notify_one();
         }
-        drop(holds);
-        // A virtual clock must know the due time, so that its next jump does not skip it.
+        drop((wakes_at, holds));
         self.time.expect_renewal(due);
     }
 
@@ -222,14 +221,16 @@ impl Renewal {
     /// A planned time is kept even if the hold for which it was planned has ended. Suppose that a caller locks and
     /// unlocks in a loop. Each new hold is due after the planned time, so `schedule` need not wake the driver. If the
     /// plan were cleared with each unlock, every lock would wake the keeper's thread.
-    fn plan_wake(&self, now: Moment) -> Moment {
+    fn plan_wake(&self, now: Moment) -> Option<Moment> {
         let holds = lock(&self.holds);
-        let mut next = holds.keys().next().map_or(Moment::MAX, |(due, _)| *due);
-        if self.wakes_at.get() > now {
-            next = next.min(self.wakes_at.get());
-        }
-        self.wakes_at.set(next);
-        next
+        let mut wakes_at = lock(&self.wakes_at);
+        let planned = wakes_at.filter(|planned| *planned > now);
+        *wakes_at = holds
+            .keys()
+            .next()
+            .map(|first| first.due.or_earlier(planned))
+            .or(planned);
+        *wakes_at
     }
 
     /// Takes the holds that are due off the schedule, and returns those to renew. `window` says how long before its due
@@ -239,15 +240,12 @@ impl Renewal {
         let mut holds = lock(&self.holds);
         while due.len() < MAX_BATCH_SIZE
             && let Some(entry) = holds.first_entry()
-            && entry.key().0 <= now.plus(window(entry.get()))
+            && entry.key().due <= now.plus(window(entry.get()))
         {
             due.push(entry.remove());
         }
         drop(holds);
         due.retain(|hold| !hold.is_lost(now));
-        // A waiter that was granted the lock *picks up* its guard when its future is next polled. That may never
-        // happen, and renewals would then keep an unused lock forever. So such a hold is only checked again later. If
-        // the waiter never takes the guard, the wait queue hands the lock off or releases it.
         for hold in due.extract_if(.., |hold| !hold.is_picked_up.load(Ordering::Acquire)) {
             self.schedule(&hold, now.plus(retry_pause(&hold, now)));
         }
@@ -264,8 +262,7 @@ impl Renewal {
             match reply {
                 Ok(Renewed::Held) => {
                     hold.meters.handles().renewal_slack.record(hold.deadline().since(now));
-                    // The new deadline is `trusted` after the request was sent: the lease, less a safety margin. For a
-                    // fixed lease `trusted` is zero, so the deadline stays.
+                    // The deadline of a fixed lease stays.
                     let trusted = hold.is_renewed().then(|| hold.spec().terms.trusted());
                     hold.confirm(answer.sent, trusted.unwrap_or_default(), now);
                     self.schedule(hold, next_due(hold, answer.sent));
@@ -279,10 +276,8 @@ impl Renewal {
         }
     }
 
-    /// Schedules the retry of a failed renewal.
     fn retry(&self, hold: &Arc<Hold>, error: &StepError, now: Moment) {
         tracing::debug!(name = %hold.target().name, owner = %hold.owner(), ?error, "retrying a renewal");
-        // Remember the error, so that a loss of the hold can name its cause.
         hold.renewals.failed(error);
         let pause = retry_pause(hold, now).min(Duration::from_millis(500));
         let again = now.plus(pause.mul_f64(0.5 + fastrand::f64() / 2.0));
@@ -308,22 +303,20 @@ impl Renewal {
             }
             let now = self.clock_now();
             let wakes_at = self.plan_wake(now);
-            if wakes_at <= now {
+            if wakes_at.is_some_and(|wakes_at| wakes_at <= now) {
                 self.renew_due(now);
             } else {
                 tokio::select! {
                     biased;
                     Some(()) = async { failovers.as_mut()?.changed().await.ok() } => self.failed_over(),
                     () = self.wake.notified() => {}
-                    () = sleep(wakes_at.since(now).min(CLOCK_CHECK_INTERVAL)), if wakes_at < Moment::MAX => {}
+                    Some(()) = OptionFuture::from(wakes_at.map(|at| sleep(at.since(now).min(CLOCK_CHECK_INTERVAL)))) => {}
                 }
             }
         }
     }
 
     /// Splits the due holds into batches, and starts a task for each, so that a slow request or shard delays no other.
-    ///
-    /// The engine's `renewal_group` says which holds may share a request, such as those of one shard.
     fn renew_due(self: &Arc<Self>, now: Moment) {
         let mut groups: HashMap<_, Vec<Arc<Hold>>> = HashMap::default();
         for hold in self.take_due(now, batch_window) {
@@ -345,7 +338,6 @@ impl Renewal {
     /// Sends one batch, and applies the reply.
     async fn renew(self: Arc<Self>, batch: Vec<Arc<Hold>>, now: Moment) {
         let failovers = self.failovers.load(Ordering::Acquire);
-        // The request waits no longer than until the earliest deadline in the batch, but for at least 5 ms.
         let left = batch.iter().map(|hold| hold.deadline().since(now)).min();
         let left = left.unwrap_or_default().max(Duration::from_millis(5));
         let timeout = batch
@@ -357,11 +349,9 @@ impl Renewal {
             .ask(ConnectionKind::Background, steps(&batch, now), timeout)
             .await;
         let (sent, now) = (now, self.clock_now());
-        // Note how long the request took. If it was slow, the next request of each hold gets a longer timeout.
         batch.iter().for_each(|hold| hold.pace().note(now.since(sent)));
         if (answer.as_ref()).is_ok_and(|answer| answer.reply.iter().any(Result::is_ok)) {
-            // Note that the server has replied. Other calls that are still waiting for it then know that it is slow and
-            // not down. All holds of a batch are on one server, so the first name identifies it.
+            // All holds of a batch are on one server.
             self.traffic.of(&*self.engine, &batch[0].target().name).note_answer(now);
         }
         if self.failovers.load(Ordering::Acquire) == failovers {
@@ -376,9 +366,8 @@ impl Renewal {
         Moment::of(&**self.engine.clock())
     }
 
-    /// When the next hold is due.
     pub(crate) fn next_due(&self) -> Option<Moment> {
-        lock(&self.holds).keys().next().map(|(due, _)| *due)
+        lock(&self.holds).keys().next().map(|first| first.due)
     }
 
     /// Renews the holds that are due at `at`, in virtual time. `perform` runs the step, and returns its reply at once.
@@ -390,9 +379,11 @@ impl Renewal {
     }
 }
 
-/// The key of a hold in the schedule: its due time, and its serial number to break ties.
-fn key_of(hold: &Hold) -> (Moment, u64) {
-    (hold.renewal_due.get(), hold.serial)
+fn key_of(hold: &Hold) -> RenewalKey {
+    RenewalKey {
+        due: hold.renewal_due.get(),
+        serial: hold.serial,
+    }
 }
 
 /// How early a hold may be renewed in order to join a batch: 1% of a renewed lease.
@@ -401,13 +392,15 @@ fn batch_window(hold: &Hold) -> Duration {
     early.unwrap_or_default().max(BATCH_WINDOW)
 }
 
-/// Builds the renewal of each hold in a batch.
 fn steps(batch: &[Arc<Hold>], now: Moment) -> Vec<Renew> {
     let step = |hold: &Arc<Hold>| {
         hold.renewals.sending(now);
-        // A renewal never shortens a lease, so 1 ms confirms a fixed lease without changing it.
-        let lease_ms = hold.spec().terms.milliseconds;
-        hold.renew_step(if hold.is_renewed() { lease_ms } else { 1 })
+        let lease_ms = if hold.is_renewed() {
+            hold.spec().terms.milliseconds
+        } else {
+            CONFIRMING_LEASE_MS
+        };
+        hold.renew_step(lease_ms, RenewalKind::Scheduled)
     };
     batch.iter().map(step).collect()
 }
@@ -472,14 +465,14 @@ mod tests {
     fn only_an_earlier_due_time_wakes_the_driver() {
         let core = core();
         let renewal = &core.renewal;
-        assert_eq!(renewal.plan_wake(at(0)), Moment::MAX);
+        assert_eq!(renewal.plan_wake(at(0)), None);
         for (since, wakes, planned) in [(5, true, 10_005), (6, false, 10_005), (4, true, 10_004)] {
             renewal.remove(&add(&core, at(since)));
             assert_eq!(renewal.wake.notified().now_or_never().is_some(), wakes);
-            assert_eq!(renewal.plan_wake(at(7)), at(planned));
+            assert_eq!(renewal.plan_wake(at(7)), Some(at(planned)));
         }
         add(&core, at(900));
-        assert_eq!(renewal.plan_wake(at(10_004)), at(10_900));
+        assert_eq!(renewal.plan_wake(at(10_004)), Some(at(10_900)));
     }
 
     #[test]

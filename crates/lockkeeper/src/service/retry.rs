@@ -2,18 +2,6 @@
 //!
 //! This applies the [rules for timeouts](crate::base::timeouts). Acquires, operations and extensions are all sent
 //! through [`Core::ask_until`]. Background renewals and revocations have retry loops of their own.
-//!
-//! A recurring question here is whether the server is down or only slow. If it has replied to other requests of the
-//! keeper, it is only slow. So a *silence*, the time without a reply, always counts from the last reply to any request.
-//!
-//! A call's *retry deadline* (`RetryDeadline`) says when it gives up. It combines two limits:
-//!
-//! - `deadline` is a fixed time, or `Moment::MAX` if the call has none. `at_most` can move it earlier, but never later.
-//! - `silence` is the longest silence that the call tolerates. It counts from `since`, which `note_answer` moves
-//!   forward when the server has replied.
-//!
-//! `end()` returns the limit that comes first: `deadline`, or `since` plus `silence`. So a reply can postpone `end()`,
-//! but never beyond `deadline`.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,9 +10,9 @@ use std::time::Duration;
 use super::{Core, lock};
 use crate::base::clock::Moment;
 use crate::base::name::Name;
-use crate::base::timeouts::{Backoff, NO_REPLY_AFTER, RETRY_WINDOW, ReplyPace, RetryDeadline};
+use crate::base::timeouts::{Backoff, NO_REPLY_AFTER, ReplyPace, RetryDeadline};
 use crate::engine::{Answer, Cause, ConnectionKind, Step, StepError, Target, TypedStep};
-use crate::error::{Effect, Error};
+use crate::error::{Effect, Error, TimeoutCause};
 
 /// The consecutive failed requests of one call, or of one wait queue.
 #[derive(Clone, Debug)]
@@ -35,19 +23,26 @@ pub(crate) struct FailureStreak {
     ///
     /// A timeout does not show that the server is down, because it may still reply to other requests. So when a request
     /// of the streak times out, this is set to the time of the server's last reply to any request. If this process was
-    /// paused during a request, it is set to when that request ended. Otherwise it is `Moment::ZERO`.
-    answered: Moment,
+    /// paused during a request, it is set to when that request ended.
+    answered: Option<Moment>,
     /// The latest error that explains the failure.
     pub(crate) error: StepError,
 }
 
 impl FailureStreak {
-    /// A streak of one request, which was sent at `sent`. `answered` is when the server last replied to any request.
-    pub(super) fn of(error: StepError, sent: Moment, answered: Moment) -> Self {
-        // `silence` is `Some` only for a timeout. If the server has replied to other requests meanwhile, a timeout only
-        // shows that it is slow. Any other error is a real failure, regardless of those replies.
-        let answered = error.silence().map_or(Moment::ZERO, |_| answered);
-        Self { sent, answered, error }
+    /// A streak of one request, which was sent at `sent`.
+    pub(super) const fn of(error: StepError, sent: Moment) -> Self {
+        Self {
+            sent,
+            answered: None,
+            error,
+        }
+    }
+
+    /// Notes when the server last replied to any request. That excuses a timeout, but no other error.
+    pub(super) fn beside_answer(mut self, answered: Moment) -> Self {
+        self.answered = self.error.silence().map(|_| answered);
+        self
     }
 
     /// Appends this streak to an `earlier` one.
@@ -60,7 +55,7 @@ impl FailureStreak {
 
     /// Since when the server has been unavailable.
     pub(super) fn since(&self) -> Moment {
-        self.answered.max(self.sent)
+        self.answered.map_or(self.sent, |answered| answered.max(self.sent))
     }
 
     /// The error for a caller that gives up `now`.
@@ -93,23 +88,15 @@ impl Core {
         let mut sent = self.clock_now();
         loop {
             let step: Step = step().into();
-            // True for a step that must not run twice, such as counting down a latch. The server has to recognise its
-            // retry.
             let must_be_recognised = step.must_be_recognised();
-            // `pace` lengthens the timeout after a slow request, so that a slow server still gets the time to reply.
-            // Acquires, renewals and operations have a pace in their `InFlightRequests`, which outlives this call.
-            // Later steps of the same owner id therefore start with the longer timeout too. Any other step uses
-            // `own_pace`, which lasts only for this call.
+            // The pace of an owner id outlives this call, so that its later steps start with a longer timeout too.
             let requests = step.requests().map(Arc::clone);
             let pace = requests.as_ref().map_or(&own_pace, |requests| &requests.pace);
             let left = retry_deadline.end().since(sent).max(Duration::from_millis(1));
-            let needed = self.engine.needed_timeout(step.lease());
-            let timeout = left.min(pace.timeout(self.settings.response_timeout, step.lease()).max(needed));
+            let lease_cap = step.lease().unwrap_or(Duration::MAX);
+            let needed = self.engine.needed_timeout(lease_cap);
+            let timeout = left.min(pace.timeout(self.settings.response_timeout, lease_cap).max(needed));
             if let Some(requests) = &requests {
-                // Forbid the engine to send the request much later than planned. Otherwise a step could run twice:
-                // 1. A request runs, but its reply is lost.
-                // 2. The client's machine is suspended just before it sends the retry.
-                // 3. The server forgets the first request. The machine then resumes, and sends the retry.
                 requests.send_by.set(sent.plus(timeout.max(NO_REPLY_AFTER)));
             }
             let result = self.send::<S>(connection_kind, name, step, timeout).await;
@@ -127,20 +114,16 @@ impl Core {
             // If the step ended much later than the engine may take, this process was paused. The server is not to
             // blame for that time, so count its silence only from now.
             if now.since(sent) > timeout + needed + NO_REPLY_AFTER {
-                streak.answered = now;
+                streak.answered = Some(now);
             }
-            retry_deadline.note_answer(streak.answered);
+            if let Some(answered) = streak.answered {
+                retry_deadline.note_answer(answered);
+            }
             if must_be_recognised && streak.error.effect == Effect::Possible {
-                // The request may have run, and the server stores its result only for a while. A retry after that time
-                // would run the step a second time.
-                retry_deadline = retry_deadline.at_most(sent.plus(RETRY_WINDOW));
-            } else if retry_deadline.deadline == Moment::MAX && streak.answered > sent {
-                // This call has no fixed `deadline`, so only a long silence ends it. But since this request was sent,
-                // the server has replied to another one, and each such reply postpones `end()`. If only this step kept
-                // timing out, the call would retry forever. So give it a fixed `deadline`.
-                retry_deadline = retry_deadline.at_most(now.plus(RETRY_WINDOW));
+                retry_deadline.note_unknown_outcome(sent);
+            } else if streak.answered > Some(sent) {
+                retry_deadline.note_overtaken(now);
             }
-            // `Revoked` means that the owner id is being released, so the engine will send no further acquire for it.
             if is_revoked || !is_retried(&streak.error) {
                 return Err(streak);
             }
@@ -174,7 +157,9 @@ impl Core {
         let kept = earlier.as_ref().map(|earlier| earlier.error.cause.clone());
         let kept =
             kept.filter(|kept| error.cause == Cause::Revoked || was_cut_short && matches!(kept, Cause::Refused(..)));
-        let mut streak = FailureStreak::of(error, sent, self.last_answer(name)).after(earlier);
+        let mut streak = FailureStreak::of(error, sent)
+            .beside_answer(self.last_answer(name))
+            .after(earlier);
         streak.error.cause = kept.unwrap_or(streak.error.cause);
         streak
     }
@@ -187,10 +172,8 @@ impl Core {
         step: Step,
         timeout: Duration,
     ) -> Result<Answer<S::Reply>, StepError> {
-        // `of` converts the reply to the type for this step, and can fail too. That happens when a holder extends its
-        // lease, which is sent as a batch of one renewal. The engine returns `Ok` for the batch, with a separate result
-        // for each renewal, and `of` unpacks that result. It may be a timeout, so the `Ok` of the batch does not show
-        // that the server has replied. The reply is therefore noted only after `of` has succeeded.
+        // A batch of one renewal succeeds even if that renewal has timed out. So only after `of` has unpacked it is the
+        // server known to have replied.
         let answer = self.engine.perform(connection_kind, step, timeout).await?.of::<S>()?;
         self.server_of(name).note_answer(self.clock_now());
         Ok(answer)
@@ -220,7 +203,7 @@ impl Core {
             let now = self.clock_now();
             if now >= retry_deadline.end() {
                 let cause = Cause::no_reply(missing, &self.settings.servers, now.since(retry_deadline.since));
-                return Err(FailureStreak::of(StepError::none(cause), since, retry_deadline.since));
+                return Err(FailureStreak::of(StepError::none(cause), since).beside_answer(retry_deadline.since));
             } else if let Some(output) = output {
                 return Ok(output);
             }
@@ -233,15 +216,14 @@ impl Core {
     ///
     /// - If they show an outage or an error reply, the error reports that. `doing` names the activity in its message,
     ///   such as "waiting".
-    /// - Otherwise the error is `TimedOut`. Its `was_busy` is true if the object was busy, and false if the server was
-    ///   only slow.
+    /// - Otherwise the error is `TimedOut`, with this `cause`.
     pub(super) fn deadline_error(
         &self,
         target: &Target,
         doing: &'static str,
         started: Moment,
         failures: Option<FailureStreak>,
-        was_busy: bool,
+        cause: TimeoutCause,
     ) -> Error {
         let (now, answered) = (self.clock_now(), self.last_answer(&target.name));
         // Decide how long a silence must be to count as an outage. A waiter sends few requests, so one late reply says
@@ -251,7 +233,6 @@ impl Core {
         if answered <= started {
             long_silence = long_silence.min(NO_REPLY_AFTER);
         }
-        // Any failure other than a timeout counts, and so does a timeout with a long silence.
         let is_outage = |failures: &FailureStreak| {
             failures.error.silence().is_none() || now.since(failures.since().max(answered)) >= long_silence
         };
@@ -260,11 +241,9 @@ impl Core {
             None => Error::TimedOut {
                 name: target.name.to_string(),
                 waited: now.since(started),
-                was_busy,
+                was_busy: cause != TimeoutCause::SlowServer,
                 held_by: self.last_seen_holder(target),
-                // `is_unset` marks a semaphore whose number of permits is not set. Only the wait queue knows that, and
-                // it corrects this field afterwards.
-                is_unset: false,
+                is_unset: cause == TimeoutCause::PermitsNotSet,
             },
         }
     }

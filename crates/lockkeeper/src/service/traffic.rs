@@ -92,7 +92,6 @@ impl ServerTraffic {
         self.slots[class as usize].try_acquire().ok()
     }
 
-    /// Waits for a slot of this class.
     pub(super) async fn slot(&self, class: RequestClass) -> SemaphorePermit<'_> {
         // Try without waiting first. `acquire` may yield for tokio's cooperative budget even if a slot is free.
         if let Some(slot) = self.free_slot(class) {
@@ -162,16 +161,11 @@ impl Core {
 
     /// When the server of a name last replied to any request of this keeper.
     pub(super) fn last_answer(&self, name: &Name) -> Moment {
-        // On a store with sessions, the engine tracks this itself. One step may take several requests there, or none,
-        // so the end of a step does not show when the server last replied.
         let of_engine = self.engine.last_reply();
         of_engine.unwrap_or_else(|| self.server_of(name).answered.get())
     }
 
     /// Waits for a slot of this class. Fails when the keeper closes, or at `retry_deadline`, when the call gives up.
-    ///
-    /// A deadline may be defined as a length of silence from the server. Each reply to another request then postpones
-    /// it, so a long wait behind a burst does not count as an outage.
     pub(super) async fn turn<'a>(
         &self,
         server: &'a ServerTraffic,
@@ -182,13 +176,7 @@ impl Core {
         if let Some(slot) = server.free_slot(class) {
             return Ok(slot);
         }
-        // The error for a closing keeper. `Moment::ZERO` is a placeholder for the time of the server's last reply,
-        // which only the error for a timeout needs.
-        let closed = FailureStreak::of(
-            StepError::not_sent("the keeper is closed"),
-            retry_deadline.since,
-            Moment::ZERO,
-        );
+        let closed = FailureStreak::of(StepError::not_sent("the keeper is closed"), retry_deadline.since);
         tokio::select! {
             biased;
             () = self.closes() => Err(closed),
@@ -217,9 +205,8 @@ impl Core {
             };
             caller.send(output).unwrap_or_else(unclaimed);
         });
-        // The error for the case that the task is dropped without a result.
         let error = StepError::possible(Cause::Unreachable("the keeper's runtime has shut down".to_owned()));
-        let failure = FailureStreak::of(error, self.clock_now(), Moment::ZERO);
+        let failure = FailureStreak::of(error, self.clock_now());
         result.map_err(|_| failure).boxed()
     }
 }

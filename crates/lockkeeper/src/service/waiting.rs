@@ -94,8 +94,6 @@ fn jittered(pause: Duration) -> Duration {
 /// The waiter retries when the holder's lease expires, or after a regular interval if that is sooner. The interval is
 /// long only if the waiter can rely on signals. `live` says whether the server has confirmed its subscription to them.
 pub(super) fn recheck_after(settings: &Settings, target: &Target, busy: Busy, live: bool) -> Duration {
-    // Other libraries release a mutex in the plain layout without a signal, so even a subscribed waiter must retry
-    // often.
     let mut cap = if target.spec.may_be_released_without_signal() {
         settings.recheck_plain
     } else if live {
@@ -111,8 +109,6 @@ pub(super) fn recheck_after(settings: &Settings, target: &Target, busy: Busy, li
     // Add jitter, and round to whole milliseconds, the unit of a TTL. In a test with a simulated clock, fractions would
     // add up over the retries, and the last retry would not fall exactly on the lock's expiry.
     let cap = Duration::from_millis(whole_milliseconds(jittered(cap)));
-    // Redis keeps a key through the last millisecond of its TTL, so a retry at exactly that time would still find the
-    // lock busy. It therefore comes `expiry_delay_ms` later.
     busy.time_left
         .map_or(cap, |left| {
             Duration::from_millis(left.saturating_add(settings.expiry_delay_ms)).min(cap)

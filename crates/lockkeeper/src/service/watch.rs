@@ -17,19 +17,18 @@ use super::operation::operate_in_turn;
 use super::waiting::{confirmation, recheck_after};
 use crate::base::clock::Moment;
 use crate::engine::{Action, Answer, Busy, Operation, Outcome, Subscription, Target, Topic};
-use crate::error::Error;
+use crate::error::{Error, TimeoutCause};
 
 /// The wait of one caller for a latch, a barrier or a new leader.
 ///
-/// The caller queries the server, subscribes, queries again, and then sleeps until a signal or a timer. Each caller
-/// sends its own queries, but the callers of one process share the subscription.
+/// Each caller sends its own queries, but the callers of one process share the subscription.
 #[derive(Debug)]
 pub(crate) struct Watch {
     core: Arc<Core>,
     target: Arc<Target>,
     wait_timeout: WaitTimeout,
     started: Moment,
-    deadline: Moment,
+    deadline: Option<Moment>,
     subscription: Option<Subscription>,
 }
 
@@ -53,7 +52,7 @@ impl Watch {
             target: Arc::clone(target),
             wait_timeout: WaitTimeout::of_wait(timeout),
             started,
-            deadline: timeout.map_or(Moment::MAX, |timeout| started.plus(timeout)),
+            deadline: timeout.map(|timeout| started.plus(timeout)),
             subscription: None,
         }
     }
@@ -89,12 +88,13 @@ impl Watch {
     /// Returns whether one has arrived since `seen`. A latch's waiter uses this if it finds the latch gone, and the
     /// server does not know whether it opened or was removed.
     pub(crate) async fn receives_zero(&self, seen: SignalCounts, timeout: Duration) -> Result<bool, Error> {
-        let end = self.core.clock_now().plus(timeout).min(self.deadline);
+        let end = self.core.clock_now().plus(timeout).or_earlier(self.deadline);
         while let (Some(subscription), Some(counts)) = (&self.subscription, self.signal_counts()) {
             if counts.zeros != seen.zeros || self.core.clock_now() >= end {
                 return Ok(counts.zeros != seen.zeros);
             }
-            self.wait(end, subscription.channel().changed(counts.signals)).await?;
+            self.wait(Some(end), subscription.channel().changed(counts.signals))
+                .await?;
         }
         Ok(false)
     }
@@ -121,16 +121,13 @@ impl Watch {
             result = operate_in_turn(core, query, retry_deadline) => result,
             () = core.closes() => return Err(Error::Closed),
         };
+        // The caller normally subscribes only after a query has found the object not ready.
+        let cause = match self.subscription {
+            Some(_) => TimeoutCause::Busy,
+            None => TimeoutCause::SlowServer,
+        };
         result.map_err(|failures| match self.wait_timeout {
-            WaitTimeout::Within(_) => core.deadline_error(
-                &self.target,
-                "waiting",
-                self.started,
-                Some(failures),
-                // This argument is `was_busy`, which says that the object was not ready, as opposed to a slow server.
-                // The caller normally subscribes only after a query has found the object not ready.
-                self.subscription.is_some(),
-            ),
+            WaitTimeout::Within(_) => core.deadline_error(&self.target, "waiting", self.started, Some(failures), cause),
             WaitTimeout::Try | WaitTimeout::Unlimited => {
                 failures.error_at(core.clock_now()).into_error("waiting", &self.target)
             }
@@ -156,13 +153,13 @@ impl Watch {
         };
         let channel = subscription.channel();
         let pause = recheck_after(&core.settings, target, busy, channel.is_live());
-        let end = core.clock_now().plus(pause).min(self.deadline);
-        self.wait(end, channel.changed(seen.signals)).await?;
+        let end = core.clock_now().plus(pause).or_earlier(self.deadline);
+        self.wait(Some(end), channel.changed(seen.signals)).await?;
         self.check_time()
     }
 
     /// Waits for `event`, at most until `end`. Fails if the keeper closes.
-    async fn wait(&self, end: Moment, event: impl Future<Output = ()>) -> Result<(), Error> {
+    async fn wait(&self, end: Option<Moment>, event: impl Future<Output = ()>) -> Result<(), Error> {
         tokio::select! {
             biased;
             () = event => {}
@@ -174,12 +171,9 @@ impl Watch {
 
     /// Fails if the wait has timed out.
     fn check_time(&self) -> Result<(), Error> {
-        if self.core.clock_now() >= self.deadline {
-            // No request has failed, so the cause is that the object was not ready.
-            let (failures, was_busy) = (None, true);
-            return Err(self
-                .core
-                .deadline_error(&self.target, "waiting", self.started, failures, was_busy));
+        let core = &self.core;
+        if self.deadline.is_some_and(|deadline| core.clock_now() >= deadline) {
+            return Err(core.deadline_error(&self.target, "waiting", self.started, None, TimeoutCause::Busy));
         }
         Ok(())
     }

@@ -181,7 +181,7 @@ impl EmbeddedEngine {
                 message.clone().deliver(table, &channel);
             }
         }
-        Ok(Answer::new(reply?, at, now.server_time))
+        Ok(Answer::new(reply?, at).ran_at(now.server_time))
     }
 
     /// Moves `reached` forward to `due`, and returns the new value. The timeline calls this before it runs due work.
@@ -224,7 +224,7 @@ pub(crate) fn dispatch(step: Step, store: &mut Store<'_>) -> Result<Reply, StepE
             };
             Reply::Renewed(entries.iter().map(&mut renew).collect())
         }
-        Step::Release(step) => Reply::Released(steps_of(step.target.spec).release(store, &step)?),
+        Step::Release(step) => Reply::released(steps_of(step.target.spec).release(store, &step)?),
         Step::ForceRelease(ForceRelease(target)) => {
             Reply::ForceReleased(steps_of(target.spec).force_release(store, &target)?)
         }

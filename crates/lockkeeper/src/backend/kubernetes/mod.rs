@@ -42,6 +42,7 @@ use self::observations::LeaseObservations;
 use self::transport::{ApiTraffic, ApiTransport};
 use super::request_on;
 use crate::base::clock::Clock;
+use crate::base::lease::DEFAULT_LEASE;
 use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::process::Process;
@@ -150,12 +151,10 @@ impl Engine for KubernetesEngine {
             //   server. That timeout may also grow, up to a fraction of the lease that is passed here.
             let options = match connection_kind {
                 ConnectionKind::Foreground => RequestOptions::within(timeout),
-                ConnectionKind::Background => client.api.in_background(timeout, step.lease()),
+                ConnectionKind::Background => client.api.in_background(timeout, step.lease().unwrap_or(DEFAULT_LEASE)),
             };
             let sent = client.api.now();
-            // An `Answer` can carry the server's time at which the step ran. This engine has none to report.
-            let no_stamp = 0;
-            Ok(Answer::new(client.perform(&step, options).await?, sent, no_stamp))
+            Ok(Answer::new(client.perform(&step, options).await?, sent))
         };
         Box::pin(async move { request_on(&self.keeper, work).await })
     }
@@ -197,15 +196,12 @@ impl Engine for KubernetesEngine {
 
 impl LeaseClient {
     async fn perform(&self, step: &Step, options: RequestOptions) -> Result<Reply, StepError> {
-        let check = |name| validate(name, step.lease()).map_err(|error| StepError::none(Cause::Invalid(error.into())));
+        validate_step(step).map_err(|error| StepError::none(Cause::Invalid(error.into())))?;
         // An overloaded server can ask the client to pause, and the client then pauses one class of requests. Renewals
         // and releases have a class of their own, so that a pause of other requests does not delay them.
         let of_leader = options.of(ApiTraffic::Leader);
         Ok(match step {
-            Step::Acquire(acquire) => {
-                check(&acquire.target.name)?;
-                Reply::Acquired(self.acquire(acquire, options).await?)
-            }
+            Step::Acquire(acquire) => Reply::Acquired(self.acquire(acquire, options).await?),
             Step::Renew(holds) => {
                 // A request on a silent connection must time out early enough for a retry to fit into the lease. So it
                 // gets at most a third of the lease. `longest` is the hold's lease in milliseconds, or the longest
@@ -214,16 +210,21 @@ impl LeaseClient {
                     |hold: &Renew| of_leader.each_within(Duration::from_millis(hold.longest) / TIMEOUTS_PER_LEASE);
                 Reply::Renewed(join_all(holds.iter().map(|hold| self.renew(hold, options(hold)))).await)
             }
-            Step::Release(release) => Reply::Released(self.release(release, of_leader).await?),
+            Step::Release(release) => Reply::released(self.release(release, of_leader).await?),
             Step::ForceRelease(ForceRelease(target)) => {
                 Reply::ForceReleased(self.force_release(target.name.as_str(), options).await?)
             }
-            Step::Inspect(Inspect(name)) => {
-                check(name)?;
-                Reply::Inspected(Box::new(self.inspect(name.as_str(), options).await?))
-            }
+            Step::Inspect(Inspect(name)) => Reply::Inspected(Box::new(self.inspect(name.as_str(), options).await?)),
             Step::Operate(operation) => return Err(StepError::not_offered(&operation.target)),
         })
+    }
+}
+
+fn validate_step(step: &Step) -> Result<(), Error> {
+    match step {
+        Step::Acquire(acquire) => validate(&acquire.target.name, Duration::from_millis(acquire.lease)),
+        Step::Inspect(Inspect(name)) => lease::check_name(name),
+        _ => Ok(()),
     }
 }
 

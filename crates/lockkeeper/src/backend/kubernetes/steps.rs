@@ -15,7 +15,7 @@ use super::observations::ObservedLease;
 use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
 use crate::base::owner::Owner;
-use crate::engine::{Acquire, Acquired, Busy, Holder, Inspection, Release, Released, Renew, Renewed, StepError};
+use crate::engine::{Acquire, Acquired, Busy, Holder, Inspection, Release, Released, Renew, Renewed, StepError, UseBy};
 use crate::error::{Effect, Refusal};
 
 /// After this many conflicts a step fails, and its caller retries after a pause.
@@ -48,7 +48,7 @@ impl LeaseClient {
             // Note the write as in flight before it is sent, together with the version that it replaces. If no reply
             // comes, the write can still run for as long as the Lease has that version, and `release` must then prevent
             // it.
-            let request = step.requests.acquiring(self.api.now(), lease.version)?;
+            let request = step.requests.acquiring(self.api.now(), UseBy::At(lease.version))?;
             match self.write(name, &grant, options).await {
                 Ok(Some(_)) => {
                     request.answered();
@@ -92,14 +92,14 @@ impl LeaseClient {
         // 1. The release reads the Lease, and finds no holder.
         // 2. The acquire runs, starts a term, and gets its reply.
         // 3. The release finds no unanswered acquire, and so writes nothing.
-        let open_version = step.unanswered.as_ref().map(|requests| requests.open_until());
+        let open_version = step.unanswered.as_ref().and_then(|requests| requests.open_until());
         let release = |ObservedLease { lease, .. }: &ObservedLease| {
             if lease.is_held_by(&step.owner) {
                 return Some(lease.released(self.api.unix_time()));
             }
             // The owner id holds nothing yet. But if the Lease still has `open_version`, the unanswered acquire could
             // run later. `touched` only gives the Lease a new version, so that the acquire meets a conflict.
-            (open_version == Some(lease.version)).then(|| lease.touched())
+            (open_version == Some(UseBy::At(lease.version))).then(|| lease.touched())
         };
         let name = step.target.name.as_str();
         let replaced = self.update(name, Some(&step.owner), options, release).await?;

@@ -1,19 +1,14 @@
-//! Acquires a mutex on a quorum, which consists of several independent Redis masters, the *nodes*.
-//!
-//! A node that grants the mutex stores the mutex's key with the owner id. The caller holds the lock once a majority of
-//! the nodes has its key. Acquiring takes two rounds of requests:
+//! Acquires a mutex on a quorum, in two rounds of requests:
 //!
 //! 1. The client sends the acquire to all nodes, under one owner id. Each node that grants it chooses a fencing token
 //!    of its own. If a majority grants, [`grants`](super::grants) picks one of those tokens for the hold.
 //! 2. The client writes that token back, until a majority has it. The majority of any later holder includes one of
 //!    these nodes, so that holder gets a higher token.
 //!
-//! If a majority replies, but only a minority grants, the result is a busy reply. The keys on that minority are not
-//! removed here. They stay until the service layer revokes the owner id, which sends a release. A node is *clean* if it
-//! has no key with the owner id, and no request on its way can still create one (`owner_state.rs`).
+//! If a majority replies, but only a minority grants, the result is a busy reply. The keys on that minority stay until
+//! the services revoke the owner id.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -23,7 +18,7 @@ use super::grants::NodeGrants;
 use super::owner_state::OwnerState;
 use super::tally::NodeTally;
 use super::{DUPLICATE_NODE, QuorumCall};
-use crate::engine::{Acquire, Acquired, Action, Busy, Cause, Operation, Reply, StepError, TypedStep};
+use crate::engine::{Acquire, Acquired, Action, Busy, Cause, Operation, Reply, StepError, TypedStep, UseBy};
 use crate::error::{NodeOutcome, Refusal};
 
 /// How long the first round waits for slow nodes, if their grants could still complete a majority.
@@ -51,13 +46,10 @@ pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquire
     // step counts there as one request, which stays unanswered until all nodes are clean.
     //
     // That request has no use-by, because the nodes have no common clock. The request to each node gets its own.
-    let no_use_by = u64::MAX;
-    let in_flight = step.requests.acquiring(call.sent, no_use_by)?;
-    // A restarted node may have lost locks, so its grants are ignored until those locks have expired. That time must
-    // cover the longest lease, which may be this one.
+    let in_flight = step.requests.acquiring(call.sent, UseBy::Never)?;
     quorum.note_lease(step.lease);
     let state = quorum.owners.track(&step.owner, &step.requests, quorum.nodes.len());
-    state.was_busy.store(false, Ordering::Release);
+    state.lock().was_busy = false;
 
     let result = match first_round(call, step, &state).await {
         Ok(FirstRound { grants, busy_replies }) => {
@@ -65,7 +57,8 @@ pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquire
                 // The nodes that reply to a retry may differ, and so may the token chosen from their grants. If this
                 // owner id has already been granted a token, keep that one.
                 let token = state.token.get().copied().unwrap_or(token);
-                write_back_token(call, step, &grants, token, state.nodes[node].held_at()).await?;
+                let granted_at = state.lock().nodes[node].held_at.unwrap_or_default();
+                write_back_token(call, step, &grants, token, granted_at).await?;
                 quorum.backoff.reset(&step.target.name);
                 // `in_flight` is deliberately not marked as answered, because the requests to slow nodes may still be
                 // on their way. When the hold ends, the service layer therefore retries its release until all nodes are
@@ -73,16 +66,16 @@ pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquire
                 let token_count = 1;
                 return Ok(Acquired::granted(*state.token.get_or_init(|| token), token_count));
             }
-            // This attempt never held the lock, so the release that removes its keys must not wake the waiters.
-            state.was_busy.store(true, Ordering::Release);
+            state.lock().was_busy = true;
             // Report the time until a majority could be free. The nodes that have granted count as free, and the busy
             // ones follow in the order in which their holds expire. With five nodes and one grant, two more nodes are
             // needed, so the second busy reply gives that time.
             let mut busy = busy_replies[quorum.majority - grants.count() - 1];
-            // Competing clients may each get a minority, which is a *split*. They then release their keys without a
-            // signal. So the waiter must retry on a timer, after a random pause (`backoff.rs`).
-            let is_split = grants.count() > 0;
-            busy.retry_after = Some(quorum.backoff.next_pause_ms(&step.target.name, is_split, call.sent));
+            busy.retry_after = Some(
+                quorum
+                    .backoff
+                    .next_pause_ms(&step.target.name, grants.count(), call.sent),
+            );
             Ok(Acquired::Busy(busy))
         }
         Err(error) => Err(error),
@@ -102,7 +95,7 @@ pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquire
 /// Sends the acquire to all nodes. Fails unless a majority replies with a grant or with busy.
 async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>) -> Result<FirstRound, StepError> {
     let mut broadcast = Broadcast::new();
-    for node in 0..state.nodes.len() {
+    for node in 0..call.quorum.nodes.len() {
         // Count the request here and not inside its future. The other nodes can fail the round before that future is
         // first polled, and this node would then look clean.
         let acquiring = state.acquiring(node);
@@ -126,11 +119,9 @@ async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>)
             Err(error) => tally.failed(node, &error),
         }
         let replied = grants.count() + busy_replies.len();
-        // Stop once a majority has granted, or so many nodes have failed that no majority can reply.
         if grants.count() >= majority || replied + broadcast.pending() < majority {
             break;
         }
-        // A majority has replied, but not all with a grant. The remaining nodes get only a short time.
         if replied >= majority {
             let is_busy = grants.count() + broadcast.pending() < majority;
             broadcast.limit_wait(if is_busy { BUSY_GRACE } else { UNDECIDED_GRACE });
@@ -158,8 +149,6 @@ async fn vote(call: QuorumCall, node: usize, step: Acquire, state: Arc<OwnerStat
     let quorum = &call.quorum;
     // `check_uptime` may have to connect first. No acquire has been sent to this node yet, so if the owner id is
     // revoked meanwhile, stop at once instead of waiting for an unreachable node.
-    //
-    // The result, `run`, is a number that changes with each restart of the node. It is compared after the grant.
     let run = tokio::select! {
         biased;
         run = quorum.nodes[node].check_uptime(&call) => run?,
@@ -191,16 +180,15 @@ pub(super) async fn acquire_on_node(
     }
     // The second round writes back a single token, so the acquire must not reserve further ones for local hand-offs.
     step.block = 1;
-    // A nonzero `polls_for` asks the node for yields. Each node would start its yields at other times, and reply busy
-    // during them. Holds would then get only a bare majority, so yields are turned off.
-    step.polls_for = 0;
-    // Use-bys are on each node's own clock, so the unanswered requests are tracked for each node.
-    step.requests = Arc::clone(&state.nodes[node].requests);
+    // Each node would start its yields at other times, and reply busy during them. Holds would then get only a bare
+    // majority.
+    step.if_busy.polls_for = None;
+    step.requests = state.requests_to(node);
     let answer = call.on_node(node, step.into()).await?.of::<Acquire>()?;
     if matches!(answer.reply, Acquired::Busy(_)) {
-        state.nodes[node].note_busy();
+        state.lock().nodes[node].has_replied_busy = true;
     } else {
-        state.nodes[node].note_held(answer.stamp); // the node's time of the grant
+        state.lock().nodes[node].note_held(answer.server_time);
     }
     Ok(answer.reply)
 }

@@ -1,7 +1,7 @@
 //! The pauses between a client's attempts to acquire a busy mutex on a quorum.
 //!
-//! A quorum's lock needs a grant from a majority of its Redis masters, the *nodes*. Competing clients may each get some
-//! of the nodes, and none a majority. Each of them then releases its nodes again, which leaves the lock free.
+//! Competing clients may each get some of the nodes, and none a majority. Each of them then releases its nodes again,
+//! which leaves the lock free.
 //!
 //! That clean-up publishes no signal. A client can also get a minority while another one holds the lock, and a signal
 //! would then wake all waiters for nothing. So a client that finds the lock busy must retry on a timer.
@@ -45,9 +45,8 @@ struct BusyStreak {
 
 impl ContentionBackoff {
     /// Counts an attempt that found the name busy, and returns the pause before the next one.
-    ///
-    /// `is_split` means that a minority of the nodes has granted the attempt.
-    pub(super) fn next_pause_ms(&self, name: &Name, is_split: bool, now: Moment) -> u64 {
+    pub(super) fn next_pause_ms(&self, name: &Name, granting_nodes: usize, now: Moment) -> u64 {
+        let is_split = granting_nodes > 0;
         let is_recent = |streak: &BusyStreak| streak.last.is_some_and(|last| now.since(last) < RESET_AFTER);
         let mut names = lock(&self.0);
         if names.len() >= MIN_SWEEP_SIZE {
@@ -81,14 +80,14 @@ mod tests {
         let backoff = ContentionBackoff::default();
         let name = Name::new("a").unwrap();
         let now = Moment::from_nanos(1);
-        assert!(backoff.next_pause_ms(&name, false, now) <= FIRST_PAUSE_MS);
+        assert!(backoff.next_pause_ms(&name, 0, now) <= FIRST_PAUSE_MS);
         for _ in 0..20 {
-            assert!(backoff.next_pause_ms(&name, false, now) <= MAX_PAUSE_MS);
+            assert!(backoff.next_pause_ms(&name, 0, now) <= MAX_PAUSE_MS);
         }
-        assert!(backoff.next_pause_ms(&name, false, now) >= MAX_PAUSE_MS / 4);
+        assert!(backoff.next_pause_ms(&name, 0, now) >= MAX_PAUSE_MS / 4);
         // A split vote suggests competing attempts, not a long hold.
-        assert!(backoff.next_pause_ms(&name, true, now) <= FIRST_PAUSE_MS);
+        assert!(backoff.next_pause_ms(&name, 1, now) <= FIRST_PAUSE_MS);
         backoff.reset(&name);
-        assert!(backoff.next_pause_ms(&name, false, now) <= FIRST_PAUSE_MS);
+        assert!(backoff.next_pause_ms(&name, 0, now) <= FIRST_PAUSE_MS);
     }
 }

@@ -1,4 +1,4 @@
-//! Sends requests to the nodes (Redis masters) of a quorum concurrently, and yields the results as they arrive.
+//! Sends requests to the nodes concurrently, and returns the results as they arrive.
 //!
 //! A step usually knows its result once a majority has replied, and must not wait for a slow or dead node. So it can
 //! stop reading at any time, or give the remaining nodes only a short *grace*. Their requests are not cancelled, but
@@ -24,8 +24,7 @@ type NodeResult<T> = (usize, Result<T, StepError>);
 ///
 /// If this value is dropped, the pending requests finish in the background, and their results are discarded. A slow
 /// node may thus grant a lock without the step ever seeing that reply. A later release must still clean up on that
-/// node. So each request must itself note its effect in the `OwnerState`, where the client tracks what an owner id has
-/// on each node.
+/// node. So each request must itself note its effect in the `OwnerState`.
 pub(super) struct Broadcast<T: Send + 'static> {
     pending: FuturesUnordered<BoxFuture<'static, NodeResult<T>>>,
     began: Instant,

@@ -1,9 +1,9 @@
 //! Chooses the fencing token of a hold from the tokens that the nodes have granted.
 //!
-//! Each node (a Redis master of the quorum) grants a token from its own clock, so the tokens differ. The chosen one
-//! must exceed the previous holder's token. That holder has *written its token back* to a majority, and those nodes
-//! grant only higher ones. Any two majorities share a node, so the highest token of *any* majority is high enough. The
-//! client takes the majority with the lowest tokens. If five nodes grant 10, 11, 12, 13 and 99, it takes 12.
+//! Each node grants a token from its own clock, so the tokens differ. The chosen one must exceed the previous holder's
+//! token. That holder has *written its token back* to a majority, and those nodes grant only higher ones. Any two
+//! majorities share a node, so the highest token of *any* majority is high enough. The client takes the majority with
+//! the lowest tokens. If five nodes grant 10, 11, 12, 13 and 99, it takes 12.
 //!
 //! A node with a wrong clock or a corrupt key may grant a token that is far too high. If that token was chosen and
 //! written back, all nodes would stay that far ahead. So a token is used only if a majority has granted one that is

@@ -1,8 +1,6 @@
 //! Inspects a name on a quorum, and looks up the processes of its holders.
 //!
-//! Each node (a Redis master of the quorum) has its own view of a lock, and the views can differ. This module asks all
-//! nodes and merges their replies. An owner counts as the holder only if a majority has the lock's key with its owner
-//! id. The result also lists the view of each node.
+//! The nodes' views of a lock can differ. An owner counts as the holder only if a majority has its key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +14,6 @@ use crate::engine::{Holder, Inspect, Inspection, NodeInspection, ProcessList, Pr
 /// Inspects the name on all nodes, and merges their views. A majority must reply.
 pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspection, StepError> {
     let majority = call.quorum.majority;
-    // Once a majority has replied, the other nodes get `NO_REPLY_AFTER`, which is enough for a healthy one. On a slow
-    // network they get twice as long as the majority took, if that is more (`Broadcast::limit_wait`).
     let replies = call.on_all_nodes(step.into(), NO_REPLY_AFTER).await?;
     let mut merged = Inspection::default();
     let mut views = Vec::new();
@@ -43,7 +39,6 @@ pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspecti
         let holder = reached_by(majority, same_owner, |holder| holder.time_left.unwrap_or(Duration::MAX));
         merged.holders.extend(holder.cloned());
     }
-    // Whether the key only looks like a lock, and may be an application's data.
     merged.may_be_data = may_be_data(&merged);
     Ok(merged)
 }
@@ -58,7 +53,6 @@ pub(super) async fn processes(
     for (index, node) in quorum.nodes.iter().cloned().enumerate() {
         broadcast.send(index, async move { node.engine.processes(request, timeout).await });
     }
-    // Once a majority has replied, the other nodes get `grace`, or twice as long as the majority took if that is more.
     let grace = match request {
         ProcessRequest::Write(_) => CONNECT_GRACE,
         // The process record was written to a majority, so any majority of replies includes it.

@@ -82,7 +82,6 @@ struct Quorum {
     /// The smallest number of nodes that is more than half.
     majority: usize,
     clock: Arc<dyn Clock>,
-    /// The runtime of the keeper's thread.
     keeper: Handle,
     owners: OwnerStates,
     backoff: ContentionBackoff,
@@ -133,7 +132,6 @@ impl QuorumEngine {
             has_tried_connecting: AtomicBool::new(false),
         });
         let weak = Arc::downgrade(&quorum);
-        // For each channel with a subscriber, a task merges the signals of all nodes.
         let relay = move |channel| signals::relay(weak.clone(), channel).boxed();
         let signals = SignalTable::with_tasks(&quorum.keeper, relay);
         Arc::new(Self { quorum, signals })
@@ -178,7 +176,6 @@ impl Quorum {
 }
 
 impl QuorumCall {
-    /// Performs a step on one node.
     async fn on_node(&self, node: usize, step: Step) -> Result<Answer, StepError> {
         let engine = &self.quorum.nodes[node].engine;
         engine
@@ -205,7 +202,6 @@ impl QuorumCall {
     }
 }
 
-/// Performs one step on the quorum.
 fn perform(
     quorum: Arc<Quorum>,
     connection_kind: ConnectionKind,
@@ -219,37 +215,15 @@ fn perform(
             quorum,
             connection_kind,
         };
-        // For a release: how much longer an earlier, unanswered request of the owner id may still create a key. The
-        // services retry the release until this is `None`.
-        let mut open_for = None;
-        // For a release: whether a majority of the nodes certainly has no key with the owner id. The next acquire can
-        // then succeed, whatever keys are left over on the remaining nodes.
-        let mut outvotes_leftovers = false;
         let reply = match step {
             Step::Acquire(step) => Reply::Acquired(acquire::acquire(&call, &step).await?),
             Step::Renew(entries) => Reply::Renewed(renewal::renew(&call, entries).await),
-            Step::Release(step) => {
-                let (released, is_final) = release::release(&call, &step).await?;
-                // `step.unanswered` is set if an earlier request of this owner id may still be on its way. `open_for`
-                // should say for how long, but each node judges the use-by on its own clock, so there is no single
-                // duration. `Duration::MAX` stands for "unknown": the services keep retrying the release, until all
-                // nodes are clean (`is_final`).
-                open_for = (step.unanswered.is_some() && !is_final).then_some(Duration::MAX);
-                let state = call.quorum.owners.get(&step.owner);
-                outvotes_leftovers = state.is_some_and(|state| state.vacated_nodes() >= call.quorum.majority);
-                Reply::Released(released)
-            }
+            Step::Release(step) => Reply::Released(release::release(&call, &step).await?),
             Step::ForceRelease(step) => Reply::ForceReleased(release::force_release(&call, step).await?),
             Step::Operate(step) => return Err(StepError::not_offered(&step.target)),
             Step::Inspect(step) => Reply::Inspected(Box::new(inspect::inspect(&call, step).await?)),
         };
-        // The nodes have no common clock, so the reply has no server time.
-        let no_stamp = 0;
-        Ok(Answer {
-            open_for,
-            outvotes_leftovers,
-            ..Answer::new(reply, call.sent, no_stamp)
-        })
+        Ok(Answer::new(reply, call.sent))
     })
 }
 

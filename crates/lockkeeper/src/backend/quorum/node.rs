@@ -1,8 +1,6 @@
-//! One node of a quorum, which is a Redis master, and the check whether it has restarted.
+//! One node of a quorum, and the check whether it has restarted.
 //!
-//! A node that has restarted may have lost its locks, and would grant them a second time. So its grants do not count
-//! until it has been up for the quorum's *quarantine*, by when those locks would have expired anyway. A *run* is the
-//! life of one server process, from its start to its exit.
+//! A *run* is the life of one server process, from its start to its exit.
 
 use std::sync::Arc;
 

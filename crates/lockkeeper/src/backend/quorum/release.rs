@@ -1,4 +1,4 @@
-//! Releases a mutex on the nodes of a quorum, which are independent Redis masters.
+//! Releases a mutex on the nodes of a quorum.
 //!
 //! A release has two jobs:
 //!
@@ -9,15 +9,9 @@
 //! needs another release. The services retry it until it is. They also send a release after an acquire that got only a
 //! minority of the nodes, to free those nodes.
 //!
-//! This file uses three more terms:
-//!
-//! - The *owner's key* is the mutex's key on one node, while it contains the owner id that is being released.
-//! - A node is *clean* if it does not have the owner's key, and no delayed acquire or renewal can still create it.
-//! - An owner id is *tracked* while the engine keeps an [`OwnerState`] for it, which says which nodes are clean.
-//!   Tracking starts with the first acquire or renewal that this engine sends for the id, and ends when all nodes are
-//!   clean. About an untracked id the engine knows nothing, so any node may have the owner's key.
+//! An owner id is *tracked* while the engine keeps an [`OwnerState`] for it. About any other id the engine knows
+//! nothing, so every node may have its key.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -29,7 +23,7 @@ use super::broadcast::Broadcast;
 use super::owner_state::OwnerState;
 use super::tally::NodeTally;
 use crate::base::timeouts::NO_REPLY_AFTER;
-use crate::engine::{ForceRelease, Release, Released, Reply, StepError, TypedStep};
+use crate::engine::{Finality, ForceRelease, Release, ReleaseReply, Released, Reply, StepError, TypedStep};
 use crate::error::NodeOutcome;
 
 /// How long a release waits for the unanswered requests of an earlier release of the same owner id.
@@ -40,9 +34,7 @@ const EARLIER_RELEASE_WAIT: Duration = Duration::from_millis(50);
 /// The shortest wait for slow nodes in a forced release, once a majority has replied.
 const FORCE_RELEASE_GRACE: Duration = Duration::from_millis(50);
 
-/// Releases on every node that may have the owner's key. Returns the outcome, and whether the release is final.
-///
-/// The outcome is:
+/// Releases on every node that may have the owner's key. The outcome is:
 ///
 /// - `Freed` if a majority has removed that key. Earlier releases of the same owner id count too.
 /// - `NotThere` if a majority did not have it.
@@ -52,23 +44,20 @@ const FORCE_RELEASE_GRACE: Duration = Duration::from_millis(50);
 ///
 /// If the release cleans up after an acquire that found the lock busy, there was no hold, so the exact outcome does not
 /// matter. It then returns as soon as any majority has replied.
-pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Released, bool), StepError> {
+pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<ReleaseReply, StepError> {
     let quorum = &call.quorum;
     let tracked = quorum.owners.get(&step.owner);
     let is_tracked = tracked.is_some();
-    // An untracked owner id gets a temporary state, only for this step.
     let state = tracked.unwrap_or_else(|| OwnerState::new(quorum.nodes.len(), Weak::new()));
-    // Stop the acquires of this owner id that have not been sent yet.
     state.revoke();
     if state.is_releasing() {
         let earlier_releases = state.wait_until(|state| !state.is_releasing()).boxed();
         let _ = timeout_at(call.until.min(Instant::now() + EARLIER_RELEASE_WAIT), earlier_releases).await;
     }
 
-    let was_busy = || state.was_busy.load(Ordering::Acquire);
+    let was_busy = || state.lock().was_busy;
+    let has_unanswered = step.unanswered.is_some();
     let mut step = Release {
-        // `is_uncontended` asks for a cheaper request, which is safe only if the state of the node is known (see
-        // `release_on_node`).
         is_uncontended: step.is_uncontended && is_tracked,
         ..Release::new(&step.target, &step.owner)
     };
@@ -79,37 +68,30 @@ pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Releas
     }
     let mut broadcast = Broadcast::new();
     let mut tally = NodeTally::new(quorum);
-    for (node, node_state) in state.nodes.iter().enumerate() {
-        // An untracked owner id may have a key on any node.
+    for (node, node_state) in state.lock().nodes.iter().enumerate() {
         if is_tracked && node_state.is_clean() {
             tally.set(node, NodeOutcome::NotThere);
         } else {
             let request = release_on_node(call.clone(), node, step.clone(), Arc::clone(&state));
             broadcast.send(node, request);
         }
-        if node_state.was_freed() {
+        if node_state.was_freed {
             tally.set(node, NodeOutcome::Done);
         }
     }
-    // All nodes are clean already, so nothing is sent.
     if broadcast.pending() == 0 {
         quorum.owners.remove(&step.owner);
-        let (receivers, is_final) = (0, true);
-        return Ok((freed_if(tally.has_majority(), receivers), is_final));
+        let receivers = 0;
+        return Ok(freed_if(tally.has_majority(), receivers).into());
     }
 
-    // The outcome reports how many subscribers got the release's signal. This is the largest count of any node.
     let mut most_receivers = 0;
     // Whether any node has replied to this release. The clean nodes are in the tally without a request, and may be a
     // majority by themselves. Even then, the loop waits for at least one reply.
     let mut has_reply = false;
-    // How many nodes have replied `Unclear`: they did not have the owner's key, but an earlier release whose reply was
-    // lost may have removed it.
     let mut unclear = 0;
-    // `None` if too few nodes have replied.
     let outcome = loop {
         let freed = tally.count(&NodeOutcome::Done);
-        // Whether a majority agrees: it has either removed the owner's key, or did not have it.
         let is_certain = tally.has_majority() || tally.is_gone();
         // Whether a majority is free of this owner, in one way or another, so that others can acquire the lock.
         let is_available = freed + tally.count(&NodeOutcome::NotThere) + unclear >= quorum.majority;
@@ -122,7 +104,6 @@ pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Releas
         if is_certain && has_reply && is_tracked {
             break Some(freed_if(tally.has_majority(), most_receivers));
         }
-        // The remaining nodes get only a short time to make the outcome certain.
         if is_available {
             broadcast.limit_wait(NO_REPLY_AFTER);
         }
@@ -132,13 +113,13 @@ pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Releas
             None => break is_available.then_some(Released::Unclear),
         };
         has_reply |= reply.is_ok();
-        match reply {
+        match reply.map(|reply| reply.outcome) {
             Ok(Released::Freed { receivers }) => {
                 most_receivers = most_receivers.max(receivers);
                 tally.set(node, NodeOutcome::Done);
             }
             // A node that an earlier release freed still counts as freed.
-            Ok(_) if state.nodes[node].was_freed() => {}
+            Ok(_) if state.lock().nodes[node].was_freed => {}
             Ok(Released::Unclear) => unclear += 1,
             Ok(_) => tally.set(node, NodeOutcome::NotThere),
             Err(error) => tally.failed(node, &error),
@@ -148,8 +129,15 @@ pub(super) async fn release(call: &QuorumCall, step: &Release) -> Result<(Releas
     if is_clean {
         quorum.owners.remove(&step.owner);
     }
-    let is_final = is_clean || (!is_tracked && broadcast.pending() == 0);
-    Ok((outcome.ok_or_else(|| tally.no_quorum_with_effect())?, is_final))
+    let finality = if !has_unanswered || is_clean || (!is_tracked && broadcast.pending() == 0) {
+        Finality::Final
+    } else if is_tracked && state.vacated_nodes() >= quorum.majority {
+        Finality::OpenOnMinority
+    } else {
+        Finality::Open
+    };
+    let outcome = outcome.ok_or_else(|| tally.no_quorum_with_effect())?;
+    Ok(ReleaseReply { outcome, finality })
 }
 
 const fn freed_if(freed: bool, receivers: u64) -> Released {
@@ -168,20 +156,15 @@ async fn release_on_node(
     state: Arc<OwnerState>,
 ) -> Result<Reply, StepError> {
     let _releasing = state.releasing(node);
-    // A node counts as clean once a release has run there later than any request that could create the owner's key.
-    // That is decided by comparing times on the node's clock. But the cheaper release that `is_uncontended` asks for
-    // runs no script, and so reports no time.
-    //
-    // The cheaper release is therefore used only if all earlier requests to this node have been answered, so that it
-    // certainly runs after them. `follows` is then the last time at which the node was seen to have that key, and the
-    // release is noted as one microsecond later.
-    let follows = state.nodes[node].held_at_if_idle();
-    step.is_uncontended &= follows.is_some();
-    let answer = call.on_node(node, step.into()).await?;
-    let freed = matches!(answer.reply, Reply::Released(Released::Freed { .. }));
-    let earliest = follows.map_or(0, |held_at| held_at + 1);
-    state.nodes[node].note_released(freed, answer.stamp.max(earliest));
-    Ok(answer.reply)
+    // The cheaper release of an uncontended mutex runs no script, and so reports no time that could show the node to
+    // be clean. It is therefore used only if it certainly runs after all earlier requests.
+    let earliest = state.lock().nodes[node].time_after_all_requests();
+    step.is_uncontended &= earliest.is_some();
+    let answer = call.on_node(node, step.into()).await?.of::<Release>()?;
+    let node = &mut state.lock().nodes[node];
+    node.was_freed |= matches!(answer.reply.outcome, Released::Freed { .. });
+    node.note_released(answer.server_time.max(earliest));
+    Ok(Reply::Released(answer.reply))
 }
 
 /// Frees the lock on every node, regardless of its holder. Returns whether any node held it. A majority must reply.

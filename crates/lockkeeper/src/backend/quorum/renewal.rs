@@ -1,7 +1,5 @@
 //! Renews holds on a quorum, and restores their keys on nodes that lack them.
 //!
-//! The *nodes* are the quorum's Redis masters, and a hold's *key* is the mutex's key with its owner id on one node.
-//!
 //! A batch of renewals goes to all nodes. A hold is renewed if a majority has renewed it, and lost if a majority does
 //! not have its key.
 //!
@@ -35,15 +33,12 @@ const RENEWAL_GRACE: Duration = Duration::from_millis(10);
 /// A request for every missing hold at once would delay the next renewals on that node.
 const RESTORES_PER_TASK: usize = 32;
 
-/// The holds of one batch. Each comes with the state that says on which nodes its owner id may have a key.
 type TrackedRenewals = Arc<[(Renew, Arc<OwnerState>)]>;
 
 /// Renews a batch of holds on all nodes, and returns one result for each hold.
 pub(super) async fn renew(call: &QuorumCall, entries: Vec<Renew>) -> Vec<Result<Renewed, StepError>> {
     let quorum = &call.quorum;
     let track = |entry: Renew| {
-        // A restarted node may have lost its keys, so its grants do not count until those would have expired. For that,
-        // the quorum must know the longest lease in use.
         quorum.note_lease(entry.lease);
         // Slow nodes may still run the renewal after this step has returned. So note it as a request that is never
         // answered, which `drop` does. The services then retry the hold's later release until no node can have a key
@@ -77,9 +72,6 @@ pub(super) async fn renew(call: &QuorumCall, entries: Vec<Renew>) -> Vec<Result<
         }
     }
 
-    // Restore only the holds that a majority has just renewed. `restore_missing` takes one node's reply, and restores
-    // those of them that this node has reported as gone. It runs at once for the replies so far. `detach` runs it in
-    // the background for the replies that arrive after this step has returned.
     let confirmed: Vec<_> = tallies.iter().map(NodeTally::has_majority).collect();
     let call = call.clone();
     let restore_missing = move |(node, reply)| {
@@ -117,16 +109,15 @@ fn entry_result(reply: &Result<Reply, StepError>, index: usize) -> Option<Result
 
 /// Sends the batch to one node. For each hold that the node renews, notes when it was seen to have the hold's key.
 async fn renew_on_node(call: QuorumCall, node: usize, batch: TrackedRenewals) -> Result<Reply, StepError> {
-    // Each node has its own clock and so its own use-bys. The requests are therefore tracked for each node separately.
     let entries = batch.iter().map(|(entry, state)| Renew {
-        requests: Arc::clone(&state.nodes[node].requests),
+        requests: state.requests_to(node),
         ..entry.clone()
     });
     let entries: Vec<_> = entries.collect();
     let answer = call.on_node(node, entries.into()).await?.of::<Vec<Renew>>()?;
     for (result, (_, state)) in answer.reply.iter().zip(&*batch) {
         if matches!(result, Ok(Renewed::Held)) {
-            state.nodes[node].note_held(answer.stamp);
+            state.lock().nodes[node].note_held(answer.server_time);
         }
     }
     Ok(Reply::Renewed(answer.reply))

@@ -1,4 +1,4 @@
-//! Merges the signals of a quorum's nodes, which are independent Redis masters, into one channel.
+//! Merges the signals of a quorum's nodes into one channel.
 //!
 //! Each node that releases a lock publishes its own signal, so one release arrives several times. The waiters should
 //! wake only once. So they listen on a merged `Channel`, which a `relay` task feeds. That task subscribes on all nodes,
@@ -83,8 +83,7 @@ pub(super) async fn relay(quorum: Weak<Quorum>, channel: Arc<Channel>) {
                 break;
             }
         }
-        // 0 is the message that a release publishes.
-        channel.message(Some(0));
+        channel.released();
         // The nodes that have not signalled this release yet may still do so.
         for node in &mut nodes {
             node.duplicate_until = (!node.has_signal).then(|| Instant::now() + SIGNAL_DEDUP_WINDOW);

@@ -1,4 +1,4 @@
-//! Counts how one step has ended on each node (Redis master) of a quorum.
+//! Counts how one step has ended on each node of a quorum.
 //!
 //! The steps enter each reply or error here, and ask whether a majority agrees. If none does, the tally builds the
 //! error for the caller, which lists the outcome on every node.
@@ -62,8 +62,6 @@ impl<'a> NodeTally<'a> {
             // does not show that the node is unreachable.
             Cause::NoReply(_, silence) if *silence < NO_REPLY_AFTER => NodeOutcome::Pending,
             Cause::NoReply(_, silence) => NodeOutcome::Unreachable(no_reply("reply", *silence)),
-            // The node made no use of the request, because it was delayed. With `Late`, its use-by had passed. With
-            // `Revoked`, the client had begun to release the owner id, and so did not send the request.
             Cause::Late | Cause::Revoked => NodeOutcome::Unreachable("too slow".to_owned()),
             Cause::ResultLost => NodeOutcome::Unreachable("the reply was lost".to_owned()),
             Cause::Refused(refusal, detail) => NodeOutcome::Refused(*refusal, detail.clone()),
@@ -73,7 +71,6 @@ impl<'a> NodeTally<'a> {
             }
             Cause::Tls(fault, detail) => NodeOutcome::Unreachable(format!("{fault}: {detail}")),
             Cause::NotHeld => NodeOutcome::NotThere,
-            // The node has restarted and may have lost locks, so its grants do not count for the time `left`.
             Cause::Quarantined { left } => NodeOutcome::Restarted { counts_in: *left },
             &Cause::Unconfirmed { confirmed, wanted } => NodeOutcome::Unconfirmed { confirmed, wanted },
             Cause::Invalid(error) => NodeOutcome::Refused(Refusal::Other, error.to_string()),

@@ -81,6 +81,7 @@ pub(crate) trait Calls: Sync {
     /// A script replies with an array that starts with a status code and the server time. `reply` is the rest.
     fn outcome(&self, action: Action, reply: &[Value]) -> Option<Outcome> {
         Some(match (action, reply) {
+            (Action::ReadMark(_), &[Value::Int(mark)]) => Outcome::Mark((mark >= 0).then_some(mark)),
             (_, &[Value::Int(number)]) => Outcome::Number(number),
             (Action::CountPermits, &[Value::Int(available), Value::Int(acquired)]) => {
                 Outcome::Permits { available, acquired }

@@ -14,7 +14,7 @@ use crate::backend::recipes::stored::{
 use crate::base::kind::ObjectKind;
 use crate::base::owner::{has_owner_shape, may_be_plain, process_of};
 use crate::base::token::Token;
-use crate::engine::{Holder, Inspection, Layout, NO_MARK, all_specs};
+use crate::engine::{Holder, Inspection, Layout, all_specs};
 
 /// Interprets the keys of one name.
 pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
@@ -26,7 +26,7 @@ pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
     let token = grant.map(GrantRecord::last).max(stored.peer_token).map(Token::new);
     let age = grant.and_then(|grant| stored.server_time.checked_sub(grant.since));
     // If the name belongs to a scheduled job, its mark says which time has last run successfully.
-    let mark = stored.mark.unwrap_or(NO_MARK);
+    let mark = stored.mark;
     let mut found = match &stored.content {
         KeyContent::Nothing => waited_for(stored),
         KeyContent::Other(kind) => ObjectKind::Other(kind).into(),

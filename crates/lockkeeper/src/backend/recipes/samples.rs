@@ -16,8 +16,8 @@ use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Action, BarrierAction, ForceRelease, InFlightRequests, Inspect, MUTEX, ObjectSpec, Operation, PLAIN_MUTEX,
-    Release, Renew, SEMAPHORE, Step, Target, Waiting,
+    Acquire, Action, BarrierAction, EntryRequest, ForceRelease, Freshness, IfBusy, InFlightRequests, Inspect, MUTEX,
+    ObjectSpec, Operation, PLAIN_MUTEX, Release, Renew, RenewalKind, SEMAPHORE, Step, Target,
 };
 
 /// The lease of the samples, in milliseconds.
@@ -57,12 +57,12 @@ pub(crate) fn operations(spec: &ObjectSpec) -> Vec<Action> {
                 start: 7_000,
                 ttl_ms: LEASE,
             },
-            Action::ReadMark { holds_lock: true },
+            Action::ReadMark(Freshness::Current),
         ],
         ObjectKind::Latch => vec![
             Action::SetCount(3),
             Action::Count,
-            Action::AwaitLatch { since: 1 },
+            Action::AwaitLatch { since: Some(1) },
             Action::CountDown,
             Action::RemoveLatch,
         ],
@@ -110,19 +110,23 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
     // Building the call fails for an object that cannot be acquired, such as a latch.
     if calls.acquire(&asking, WINDOW).is_ok() {
         // `grace` is for how many milliseconds the server keeps the waiter's queue entry without a further request.
-        let waiting = |waited| Waiting { waited, grace: 2_000 };
+        let waiting = |waited| EntryRequest { waited, grace: 2_000 };
         // Three acquires, which differ in how many milliseconds their caller has waited: a try (`None`), a caller that
         // has just begun to wait, and one that has waited long. The two waiters also state that the semaphore has 3
         // permits in total. Other objects ignore that number.
         steps.extend([None, Some(0), Some(LEASE)].map(|waited| {
             Step::Acquire(Acquire {
-                waiting: waited.map(waiting),
+                if_busy: IfBusy {
+                    entry: waited.map(waiting),
+                    ..IfBusy::GIVE_UP
+                },
                 total_permits: waited.and(Some(3)),
                 ..asking.clone()
             })
         }));
         if target.spec.kind.has_holders() {
             steps.push(Step::Renew(vec![Renew {
+                kind: RenewalKind::Scheduled,
                 target: Arc::clone(target),
                 owner: owner.clone(),
                 lease: LEASE,

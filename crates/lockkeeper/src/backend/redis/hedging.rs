@@ -30,7 +30,9 @@ use super::reconnecting::{Checkout, ConnectPace, ReconnectingConnection};
 use super::{inspect, renewal, steps};
 use crate::base::timeouts::{NO_REPLY_AFTER, hedge_delay};
 use crate::connect::Race;
-use crate::engine::{Action, Answer, BarrierAction, Cause, ForceRelease, Inspect, Released, Reply, Step, StepError};
+use crate::engine::{
+    Action, Answer, BarrierAction, Cause, ForceRelease, Inspect, ReleaseReply, Released, Reply, Step, StepError,
+};
 
 type HedgeResult = Result<Answer, StepError>;
 
@@ -225,7 +227,11 @@ impl<'a> HedgedStep<'a> {
 /// earlier request may have released it.
 pub(super) fn after_unanswered(result: HedgeResult) -> HedgeResult {
     let mut answer = result.map_err(|error| StepError::possible(error.cause))?;
-    if let Reply::Released(released @ Released::NotThere) = &mut answer.reply {
+    if let Reply::Released(ReleaseReply {
+        outcome: released @ Released::NotThere,
+        ..
+    }) = &mut answer.reply
+    {
         *released = Released::Unclear;
     }
     Ok(answer)
@@ -279,7 +285,7 @@ mod tests {
 
     #[test]
     fn a_release_that_finds_nothing_may_follow_its_own_success() {
-        let answer = after_unanswered(Ok(Answer::new(Reply::Released(Released::NotThere), Moment::ZERO, 1)));
-        assert!(matches!(answer.unwrap().reply, Reply::Released(Released::Unclear)));
+        let answer = after_unanswered(Ok(Answer::new(Reply::released(Released::NotThere), Moment::ZERO)));
+        assert_eq!(answer.unwrap().reply, Reply::released(Released::Unclear));
     }
 }

@@ -71,8 +71,9 @@ use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::task::spawn;
 use crate::engine::{
-    Cause, ConnectionKind, Cursor, Engine, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest,
-    SignalTable, Step, StepError, StepFuture, Subscription, Support, Target, Topic, peek_in_batches,
+    Cause, ConnectionKind, Cursor, Engine, Freshness, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture,
+    ProcessRequest, Reply, SignalTable, Step, StepError, StepFuture, Subscription, Support, Target, Topic,
+    peek_in_batches,
 };
 use crate::error::{Error, Refusal};
 
@@ -332,10 +333,8 @@ impl Engine for RedisEngine {
                 self.on_keeper(async move { perform(&background, confirming.as_deref(), &step, timeout).await })
                     .await
             }?;
-            if let Step::Release(release) = &step {
-                // An earlier acquire of this owner id may be unanswered, and could run until its use-by. Compare that
-                // with the server time of the release (`stamp`), so that the caller knows whether the release is final.
-                answer.open_for = steps::open_for(release, answer.stamp);
+            if let (Step::Release(release), Reply::Released(reply)) = (&step, &mut answer.reply) {
+                reply.finality = release.finality_at(answer.server_time);
             }
             Ok(answer)
         })
@@ -357,7 +356,7 @@ impl Engine for RedisEngine {
     }
 
     /// Finds out which of these mutexes are free, with one `PTTL` for each name.
-    fn peek<'a>(&'a self, _: ConnectionKind, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
+    fn peek<'a>(&'a self, _: ConnectionKind, _: Freshness, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
         peek_in_batches(names, PEEK_BATCH, move |batch| {
             let commands = Vec::from_iter(batch.iter().map(|name| ::redis::Cmd::pttl(name.stored())));
             let background = Arc::clone(&self.background);

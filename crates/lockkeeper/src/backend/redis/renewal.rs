@@ -61,9 +61,7 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
     // A deadline counts from when its request was sent. The earliest of these times is safe for all holds.
     let now = connection.server.now();
     let sent = answers.iter().flatten().map(|answer| answer.sent).fold(now, Ord::min);
-    // A *stamp* is the server's time in a reply. The step reports the earliest one. If no batch got a reply, it reports
-    // the client's estimate of the server's time instead (below).
-    let stamp = answers.iter().flatten().map(|answer| answer.stamp).min();
+    let server_time = answers.iter().flatten().filter_map(|answer| answer.server_time).min();
     let mut results = vec![Ok(Renewed::Gone); entries.len()];
     for (batch, answer) in batches.into_iter().zip(answers) {
         let replies = answer.map_or_else(|error| vec![Err(error); batch.len()], |answer| answer.reply);
@@ -71,8 +69,12 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
             results[index] = reply;
         }
     }
-    let stamp = stamp.unwrap_or_else(|| connection.offset.server_time(now));
-    Ok(Answer::new(Reply::Renewed(results), sent, stamp))
+    let reply = Reply::Renewed(results);
+    Ok(Answer {
+        reply,
+        sent,
+        server_time,
+    })
 }
 
 /// Which names may share one script call.

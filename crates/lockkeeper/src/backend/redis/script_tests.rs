@@ -16,7 +16,7 @@ use crate::backend::redis::inspect::{INSPECT, inspect_call};
 use crate::backend::redis::loading::all;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
-use crate::engine::{InFlightRequests, ObjectSpec, Renew, Step, Target, all_specs};
+use crate::engine::{InFlightRequests, ObjectSpec, Renew, RenewalKind, Step, Target, all_specs};
 
 /// The entries that a script's header declares for `KEYS` or for `ARGV`.
 #[derive(Debug, Default, PartialEq)]
@@ -71,6 +71,7 @@ fn used(script: &Script, table: &str) -> BTreeSet<usize> {
 fn holds(entries: usize, kind: &'static ObjectSpec) -> Vec<Renew> {
     (0..entries)
         .map(|_| Renew {
+            kind: RenewalKind::Scheduled,
             target: target(kind),
             owner: Owner::from_text("uuid:1"),
             lease: 1000,

@@ -8,8 +8,6 @@
 //!
 //! `hedging.rs` calls these functions, and enforces the timeout. Renewals are in `renewal.rs`.
 
-use std::time::Duration;
-
 use futures_util::future::BoxFuture;
 use redis::{Cmd, Value};
 use tokio::time::Instant;
@@ -25,7 +23,7 @@ use crate::backend::recipes::script::ScriptCall;
 use crate::base::clock::Moment;
 use crate::engine::{
     Acquire, Acquired, Action, Answer, Busy, Cause, InFlightRequests, Operation, Release, Released, Reply, StepError,
-    Target,
+    Target, UseBy,
 };
 
 impl Window {
@@ -64,7 +62,7 @@ pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Inst
     let sent = sending_time(connection, &step.requests)?;
     let window = Window::of(connection, sent, until);
     // Note the request as in flight. This fails if the revocation of the owner id has already begun.
-    let request = step.requests.acquiring(sent, window.use_by)?;
+    let request = step.requests.acquiring(sent, UseBy::At(window.use_by))?;
     let wait = || wait_command(&connection.server.config, until).into_iter().collect();
     // Try the cheap script first. `None` means that it was skipped or has declined. The second element of the result
     // has the reply to `WAIT`. It is empty for the cheap script, which is never followed by `WAIT`.
@@ -162,7 +160,7 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<A
     }
     let call = calls_of(step.target.spec).release(step)?;
     let parse = |reply: &ScriptReply<'_>| {
-        Some(Reply::Released(match (reply.status, reply.rest) {
+        Some(Reply::released(match (reply.status, reply.rest) {
             (Status::Done, [receivers]) => Released::Freed {
                 receivers: number(receivers)?,
             },
@@ -171,18 +169,6 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<A
         }))
     };
     run(connection, &call, connection.server.now(), &parse).await
-}
-
-/// For how much longer the lock could be granted again after a release that ran at `server_time`.
-///
-/// An earlier, unanswered request of the same owner id can still run until its use-by, and could grant the lock again.
-/// This returns the time from the release to that use-by. `None` means that the release is final, because there is no
-/// such request or its use-by has passed.
-pub(super) fn open_for(step: &Release, server_time: u64) -> Option<Duration> {
-    let use_by = step.unanswered.as_ref()?.open_until();
-    // `use_by` is 0 if all requests were answered, and the result must then be `None`. But `server_time` can be 0 too,
-    // if the reply to the release had no time. Without `max(1)`, 0 minus 0 would give `Some`.
-    use_by.checked_sub(server_time.max(1)).map(Duration::from_micros)
 }
 
 pub(super) async fn force_release(connection: &Connection, target: &Target) -> Result<Answer, StepError> {
@@ -250,7 +236,7 @@ pub(super) fn run_with<'a>(
         let server_time = reply.server_time;
         connection.offset.learn(server_time, sent, connection.server.now());
         reply.check()?;
-        let answer = Answer::new(parse(&reply).ok_or_else(not_understood)?, sent, server_time);
+        let answer = Answer::new(parse(&reply).ok_or_else(not_understood)?, sent).ran_at(server_time);
         Ok((answer, after))
     })
 }

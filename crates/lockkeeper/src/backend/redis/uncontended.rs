@@ -63,7 +63,7 @@ pub(super) async fn acquire(
             let server_time = number(&reply).ok_or_else(not_understood)?;
             connection.offset.learn(server_time, sent, now);
             let granted = Reply::Acquired(Acquired::granted(server_time, 1));
-            return Ok(Some(Answer::new(granted, sent, server_time)));
+            return Ok(Some(Answer::new(granted, sent).ran_at(server_time)));
         }
     }
     Ok(None)
@@ -93,7 +93,7 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<O
     } else {
         release_natively(connection, step).await?
     };
-    Ok(receivers.map(|receivers| Answer::new(Reply::Released(Released::Freed { receivers }), sent, 0)))
+    Ok(receivers.map(|receivers| Answer::new(Reply::released(Released::Freed { receivers }), sent)))
 }
 
 /// Releases a mutex in Redisson's layout without a script.

@@ -77,10 +77,10 @@ fn apply(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
 
 /// Applies a waiter's step, and adds the entry of this process if it is missing.
 ///
-/// `since` is the version at which the waiter last saw the latch closed, or 0 at its first step. Returns how the latch
+/// `since` is the version at which the waiter last saw the latch closed, if it has looked before. Returns how the latch
 /// has ended since then, such as `LATCH_OPENED`, or else the current count.
-fn wait(draft: &mut RecordDraft<'_>, waiter: &Owner, count: i64, since: u64) -> Result<i64, StepError> {
-    if since > 0 {
+fn wait(draft: &mut RecordDraft<'_>, waiter: &Owner, count: i64, since: Option<u64>) -> Result<i64, StepError> {
+    if let Some(since) = since {
         if let Some((how, _)) = draft.waiters.latch_end.filter(|(_, after)| *after >= since) {
             return Ok(how);
         }

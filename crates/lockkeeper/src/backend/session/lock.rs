@@ -57,7 +57,7 @@ impl Contender {
             let Some(&last) = blockers.last() else { continue };
             // `None`: it is unknown how much time the holder has left.
             let busy = Busy::until(None);
-            if self.step.waiting.is_none() {
+            if self.step.if_busy.entry.is_none() {
                 return self.give_up(busy).await;
             }
             if let Some(own) = own {
@@ -134,7 +134,7 @@ impl Contender {
             // A try (a step without `waiting`) adds its entry only if nothing is stored under the name. Otherwise it
             // would need a second request to remove that entry from a busy lock. A reader cannot use this condition,
             // because it may get the lock although other readers have entries.
-            change.if_empty = self.step.waiting.is_none() && role != Role::Reader;
+            change.if_empty = self.step.if_busy.entry.is_none() && role != Role::Reader;
             change.add.push(NewEntry {
                 text: self.step.candidate.clone(),
                 ..NewEntry::new(&self.step.owner, role)

@@ -20,17 +20,14 @@ use super::snapshot::{Entry, Role, Snapshot};
 use super::store::NameChange;
 use crate::base::name::{MARK_SUFFIX, Name};
 use crate::base::timeouts::NO_REPLY_AFTER;
-use crate::engine::{Action, NO_MARK, Operation, Outcome, StepError};
+use crate::engine::{Action, Freshness, Operation, Outcome, StepError};
 
 impl SessionEngine {
-    /// Reads or raises the mark. A read returns the mark, and a write returns 0.
     pub(super) async fn operate_on_mark(&self, step: &Operation) -> Result<Outcome, StepError> {
         let name = mark_name(&step.target.name);
-        Ok(Outcome::Number(match step.action {
-            // This is the first read, before the job's mutex is locked. It only saves a late caller the wait for that
-            // mutex. The second read decides, so an outdated result does no harm here.
-            Action::ReadMark { holds_lock: false } => mark_in(&self.access().await?.read(&name).await?),
-            Action::ReadMark { holds_lock: true } => {
+        Ok(match step.action {
+            Action::ReadMark(Freshness::MayLag) => Outcome::Mark(mark_in(&self.access().await?.read(&name).await?)),
+            Action::ReadMark(Freshness::Current) => {
                 // This read decides whether the job runs, so it must not come from an outdated server. After a
                 // PostgreSQL failover, the old primary still serves plain reads, although it lacks the mark of the last
                 // run. So the read is sent as a transaction without writes that must be durable, which the old primary
@@ -39,14 +36,14 @@ impl SessionEngine {
                     must_be_durable: true,
                     ..NameChange::of(&name)
                 };
-                mark_in(&self.any_session().await?.commit_one(read).await?)
+                Outcome::Mark(mark_in(&self.any_session().await?.commit_one(read).await?))
             }
             Action::RaiseMark { start, ttl_ms } => {
                 self.raise_mark(&name, start, Duration::from_millis(ttl_ms)).await?;
-                0
+                Outcome::Number(0)
             }
             _ => return Err(StepError::not_offered(&step.target)),
-        }))
+        })
     }
 
     /// Adds a mark, and then removes the lower and the expired ones.
@@ -78,7 +75,7 @@ impl SessionEngine {
         let access = self.access().await?;
         let snapshot = access.read(&mark_name(job)).await?;
         let entries = Vec::from_iter(snapshot.with_role(Role::Mark).cloned());
-        Ok(mark_in(&snapshot) != NO_MARK && access.remove(&entries).await? > 0)
+        Ok(mark_in(&snapshot).is_some() && access.remove(&entries).await? > 0)
     }
 }
 
@@ -87,8 +84,8 @@ pub(super) fn mark_name(job: &Name) -> Name {
     Name::new(&[job.as_str(), MARK_SUFFIX].concat()).expect("the suffix keeps a name valid")
 }
 
-/// The highest unexpired mark in the snapshot of a `mark_name`, or [`NO_MARK`].
-pub(super) fn mark_in(snapshot: &Snapshot) -> i64 {
+/// The highest unexpired mark in the snapshot of a `mark_name`.
+pub(super) fn mark_in(snapshot: &Snapshot) -> Option<i64> {
     let live = snapshot.with_role(Role::Mark).filter(|entry| !entry.has_expired());
-    live.map(|entry: &Entry| entry.position).max().unwrap_or(NO_MARK)
+    live.map(|entry: &Entry| entry.position).max()
 }

@@ -73,9 +73,9 @@ use crate::base::task;
 use crate::base::timeouts::MIN_POLL_PAUSE;
 use crate::engine::object::ServerQueue;
 use crate::engine::{
-    Acquire, Acquired, Answer, Channel, ConnectionKind, Cursor, Engine, JOB, Layout, Listing, PEEK_BATCH, Peeks,
-    ProcessFuture, ProcessList, ProcessRequest, Release, Released, Renew, Renewed, Reply, SignalTable, Step, StepError,
-    StepFuture, Subscription, Support, Target, Topic, peek_in_batches,
+    Acquire, Acquired, Answer, Channel, ConnectionKind, Cursor, Engine, Freshness, JOB, Layout, Listing, PEEK_BATCH,
+    Peeks, ProcessFuture, ProcessList, ProcessRequest, Release, Released, Renew, RenewalKind, Renewed, Reply,
+    SignalTable, Step, StepError, StepFuture, Subscription, Support, Target, Topic, UseBy, peek_in_batches,
 };
 use crate::error::Error;
 
@@ -208,16 +208,9 @@ impl SessionEngine {
     }
 
     /// Sends an acquire to the contender of its owner id, and starts that task if necessary.
-    ///
-    /// Returns the result and its *stamp*, a number that is higher for entries further back in the name's queue.
-    ///
-    /// The stamp matters for a fair mutex. In case a signal is lost, a waiter also retries its acquire on a timer.
-    /// Among the waiters of one process, only the one with the lowest stamp can be next, so only that waiter needs the
-    /// timer (`service/wait_queue/poll_order.rs`).
-    async fn acquire(&self, step: Acquire) -> Result<(Acquired, u64), StepError> {
-        // Note the request as in flight, so that the owner id is revoked if the caller gives up. The use-by `u64::MAX`
-        // means that there is none: these stores stop a late request with `Session::settle` instead.
-        let request = step.requests.acquiring(self.now(), u64::MAX)?;
+    async fn acquire(&self, step: Acquire) -> Result<Acquired, StepError> {
+        // These stores stop a late request with `Session::settle` instead of a use-by.
+        let request = step.requests.acquiring(self.now(), UseBy::Never)?;
         let (sender, reply) = oneshot::channel();
         let start = || {
             let ((steps, receiver), lease_end) = (mpsc::unbounded_channel(), Arc::<LeaseEnd>::default());
@@ -248,20 +241,10 @@ impl SessionEngine {
     /// Renews one hold.
     ///
     /// The servers know only the timeout of the session, whose heartbeats keep all its entries alive. The lease of a
-    /// single hold is enforced by its contender, which removes the entries at `lease_end`. There are two kinds of
-    /// renewal:
-    ///
-    /// - The keeper's automatic renewal (`Background`) only postpones `lease_end`, and sends no request.
-    /// - A renewal that a caller asks for (`Foreground`) goes to the contender, which also checks on the servers that
-    ///   the entries still exist.
-    async fn renew(
-        &self,
-        step: Renew,
-        connection_kind: ConnectionKind,
-        timeout: Duration,
-    ) -> Result<Renewed, StepError> {
+    /// single hold is enforced by its contender, which removes the entries at `lease_end`.
+    async fn renew(&self, step: Renew, timeout: Duration) -> Result<Renewed, StepError> {
         let lease = Duration::from_millis(step.lease);
-        if connection_kind == ConnectionKind::Background {
+        if step.kind == RenewalKind::Scheduled {
             let (key, until) = ((step.target.name.clone(), step.owner), self.now().plus(lease));
             let renewed = lock(&self.contenders)
                 .get(&key)
@@ -289,32 +272,26 @@ impl SessionEngine {
         })
     }
 
-    /// Performs one step. Only the answer to an acquire has a stamp (see `acquire`), and the others have 0 in its
-    /// place.
+    /// Performs one step.
     ///
     /// On Redis, revoking an owner id can take several releases, because a delayed acquire may arrive after the first.
     /// Here one answered release is enough. Before the contender releases, it waits for its earlier requests, or makes
     /// the servers refuse them.
-    async fn answer(
-        &self,
-        connection_kind: ConnectionKind,
-        step: Step,
-        timeout: Duration,
-    ) -> Result<Answer, StepError> {
+    async fn answer(&self, step: Step, timeout: Duration) -> Result<Answer, StepError> {
         let sent = self.now();
         let reply = match step {
             Step::Renew(holds) => {
-                let replies = holds.into_iter().map(|hold| self.renew(hold, connection_kind, timeout));
-                return Ok(Answer::new(Reply::Renewed(join_all(replies).await), sent, 0));
+                let replies = holds.into_iter().map(|hold| self.renew(hold, timeout));
+                return Ok(Answer::new(Reply::Renewed(join_all(replies).await), sent));
             }
             Step::Acquire(step) => {
-                let (acquired, stamp) = self.within(timeout, self.acquire(step).boxed()).await?;
-                return Ok(Answer::new(Reply::Acquired(acquired), sent, stamp));
+                let acquired = self.within(timeout, self.acquire(step).boxed()).await?;
+                return Ok(Answer::new(Reply::Acquired(acquired), sent));
             }
             // The keeper has closed, and all entries have ended with their sessions. The release must not fail, because
             // the service would then retry it for a whole lease.
-            Step::Release(_) if self.closed.initialized() => async { Ok(Reply::Released(Released::NotThere)) }.boxed(),
-            Step::Release(step) => self.release(step).map_ok(Reply::Released).boxed(),
+            Step::Release(_) if self.closed.initialized() => async { Ok(Reply::released(Released::NotThere)) }.boxed(),
+            Step::Release(step) => self.release(step).map_ok(Reply::released).boxed(),
             // A forced release of a job deletes its mark.
             Step::ForceRelease(step) if step.0.spec == &JOB => {
                 self.start(async move |engine| engine.clear_mark(&step.0.name).await.map(Reply::ForceReleased))
@@ -340,7 +317,7 @@ impl SessionEngine {
         if matches!(reply, Reply::Operated(_) | Reply::ForceReleased(_)) {
             self.note_reply();
         }
-        Ok(Answer::new(reply, sent, 0))
+        Ok(Answer::new(reply, sent))
     }
 
     /// Signals each change of the channel's name, until the task is aborted.
@@ -390,8 +367,8 @@ impl Engine for SessionEngine {
         self.expects_opening(lease).then(open)
     }
 
-    fn perform(&self, connection_kind: ConnectionKind, step: Step, timeout: Duration) -> StepFuture<'_> {
-        self.answer(connection_kind, step, timeout).boxed()
+    fn perform(&self, _: ConnectionKind, step: Step, timeout: Duration) -> StepFuture<'_> {
+        self.answer(step, timeout).boxed()
     }
 
     fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, timeout: Duration) -> Listing<'a> {
@@ -411,12 +388,10 @@ impl Engine for SessionEngine {
         self.within(timeout, page)
     }
 
-    fn peek<'a>(&'a self, connection_kind: ConnectionKind, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
+    fn peek<'a>(&'a self, _: ConnectionKind, freshness: Freshness, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
         peek_in_batches(names, PEEK_BATCH, move |batch| {
             let batch = batch.to_vec();
-            // A background read may miss the latest writes, because a signal for each such write will wake the reader
-            // again.
-            let may_lag = connection_kind == ConnectionKind::Background;
+            let may_lag = freshness == Freshness::MayLag;
             let read = self.start(async move |engine| engine.access().await?.look(&batch, may_lag).await);
             (self.within(timeout, read)).map_ok(|snapshots| snapshots.iter().map(inspect::occupied).collect())
         })

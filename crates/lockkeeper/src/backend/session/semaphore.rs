@@ -70,7 +70,10 @@ impl Contender {
     /// Each round looks at the latest snapshot, and chooses the next change.
     async fn apply_for_permits(&mut self) -> Result<Standing, StepError> {
         let ids: Vec<_> = self.step.owner.permits().map(Owner::from_text).collect();
-        let (declared, will_wait) = (self.step.total_permits.map(i64::from), self.step.waiting.is_some());
+        let (declared, will_wait) = (
+            self.step.total_permits.map(i64::from),
+            self.step.if_busy.entry.is_some(),
+        );
         let mut change = NameChange::of(&self.step.target.name);
         // A caller may *declare* the semaphore's total along with its acquire. If it finds the semaphore busy, only its
         // first attempt overwrites a different total. If each retry did, two waiters with different totals would
@@ -83,7 +86,7 @@ impl Contender {
         // - If the read shows too many free permits, the caller adds its own, but a fresh read decides whether it holds
         //   them.
         // - If the read misses a release and the caller waits, the watch reports that release.
-        change.may_lag = will_wait || self.step.yields;
+        change.may_lag = will_wait || self.step.if_busy.yields;
         // How many permits the last round has seen available (see `commit_for_permits`).
         let mut free = 0;
         for _ in 0..MAX_ROUNDS {
@@ -127,7 +130,9 @@ impl Contender {
             // - Otherwise, all stored permits and its missing ones must fit.
             let needed = match own.iter().map(rank).max() {
                 Some(last) if missing == 0 => signed(permits.filter(|other| rank(other) <= last).count()),
-                None if will_wait || self.step.yields => signed(permits.count() + missing).saturating_add(wanted_ahead),
+                None if will_wait || self.step.if_busy.yields => {
+                    signed(permits.count() + missing).saturating_add(wanted_ahead)
+                }
                 _ => signed(permits.count() + missing),
             };
             let needed = needed.saturating_add(signed(snapshot.older_permits));

@@ -15,8 +15,8 @@ use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Acquired, ConnectionKind, Engine, FAIR_MUTEX, ForceRelease, Inspect, Inspection, Notice, Release,
-    Released, Subscription, Target, Topic, TypedStep, Waiting,
+    Acquire, Acquired, ConnectionKind, Engine, EntryRequest, FAIR_MUTEX, ForceRelease, IfBusy, Inspect, Inspection,
+    Notice, Release, Released, Subscription, Target, Topic, TypedStep,
 };
 
 const LEASE: u64 = 30_000;
@@ -60,10 +60,13 @@ impl FairQueueStage {
 
     async fn acquire(&self, caller: u64, waiting: bool) -> Acquired {
         let step = Acquire {
-            waiting: waiting.then_some(Waiting {
-                waited: 0,
-                grace: GRACE,
-            }),
+            if_busy: IfBusy {
+                entry: waiting.then_some(EntryRequest {
+                    waited: 0,
+                    grace: GRACE,
+                }),
+                ..IfBusy::GIVE_UP
+            },
             ..Acquire::new(&self.target, &owner(caller), LEASE)
         };
         self.perform(step).await
@@ -73,7 +76,7 @@ impl FairQueueStage {
     async fn poll(&self, caller: u64, grace: u64) -> Acquired {
         let waited = 60_000;
         let mut step = Acquire::new(&self.target, &owner(caller), LEASE);
-        step.waiting = Some(Waiting { waited, grace });
+        step.if_busy.entry = Some(EntryRequest { waited, grace });
         self.perform(step).await
     }
 
@@ -107,7 +110,7 @@ impl FairQueueStage {
 
     async fn release(&self, caller: u64) -> Released {
         let step = Release::new(&self.target, &owner(caller));
-        self.perform(step).await
+        self.perform(step).await.outcome
     }
 
     async fn inspect(&self) -> Inspection {

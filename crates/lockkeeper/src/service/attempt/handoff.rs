@@ -64,7 +64,6 @@ impl Attempt {
     /// with the same owner id, which confirms the grant and gets the full lease.
     pub(in crate::service) fn handed_off(self: &Arc<Self>, remote: RemoteGrant, now: Moment) -> Option<Grant> {
         let terms = &self.spec.terms;
-        // The length of the provisional lease.
         let life = remote.life;
         // Three cases need a request:
         //
@@ -79,8 +78,8 @@ impl Attempt {
         // (`life`) of 10 s. Less 1% for clock drift, that lease is certain to last 9.9 s (`certain_life`).
         //
         // 1. At 0 s, the waiter sends an acquire, and gets a busy reply.
-        // 2. At 3 s, the server hands the lock off. The provisional lease ends 13 s after the stamp of the busy reply,
-        //    so `outlasts` returns 13 s. That is `after_reply`.
+        // 2. At 3 s, the server hands the lock off. The provisional lease ends 13 s after the busy reply
+        //    (`after_reply`).
         // 3. At 3.5 s (`now`), the notice arrives. On the local clock, the lease `expires` at 12.87 s, which is 13 s
         //    less 1%. So 9.37 s are `left`. Less the margin, about 8.37 s are `trusted`.
         //
@@ -91,10 +90,7 @@ impl Attempt {
         if self.waits_since.is_some_and(|since| now.since(since) >= certain_life) {
             return None;
         }
-        // `outlasts` returns the time from the stamp of the busy reply to the end of the provisional lease. It returns
-        // `None` if the notice looks stale or forged. There is no stamp at all if the last request failed.
-        //
-        // To convert that time to the local clock, assume the earliest possible expiry: the server ran the request the
+        // To convert the expiry to the local clock, assume the earliest possible expiry: the server ran the request the
         // moment it was sent, and its clock is 1% fast. `first_sent` is normally that moment, because the dispatcher
         // resets it before each run (`forget_answered`). After a retry or an unanswered request it is earlier, which
         // only makes `expires` earlier too.

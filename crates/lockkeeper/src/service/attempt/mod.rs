@@ -15,7 +15,6 @@ mod handoff;
 #[cfg(test)]
 pub(super) mod tests;
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -30,7 +29,8 @@ use crate::base::lease::{Lease, Terms, whole_milliseconds};
 use crate::base::lock;
 use crate::base::timeouts::{RETRY_WINDOW, RetryDeadline};
 use crate::engine::{
-    Acquire, Acquired, Busy, Cause, ConnectionKind, RemovalNotice, SessionProof, Starving, StepError, Target, Waiting,
+    Acquire, Acquired, Busy, Cause, ConnectionKind, EntryRequest, IfBusy, RemovalNotice, SessionProof, Starving,
+    StepError, Target,
 };
 use crate::error::Effect;
 
@@ -41,9 +41,7 @@ pub(crate) struct Request {
     /// Set if the caller polls on a schedule, instead of waiting for signals.
     pub(crate) polling: Option<Polling>,
     pub(crate) wait_timeout: WaitTimeout,
-    /// Whether the caller is willing to wait, and so accepts a busy reply for a free object (`Acquire::yields`).
-    ///
-    /// The server gives such a reply during a yield or a priority, when it keeps the object for other waiters.
+    /// Whether the caller is willing to wait, and so accepts a busy reply for a free object (`IfBusy::yields`).
     ///
     /// This can be true although `wait_timeout` is `Try`. A set of locks first tries all its locks, and waits for the
     /// busy ones afterwards.
@@ -85,7 +83,6 @@ impl WaitTimeout {
 }
 
 impl Request {
-    /// Sets the number of permits.
     pub(crate) const fn with_permits(mut self, permits: u32) -> Self {
         self.spec.permits = permits;
         self
@@ -107,12 +104,8 @@ pub(super) struct Attempt {
     pub(super) starving: Mutex<Option<Starving>>,
     /// The time added to a fixed lease for local hand-offs. `new` explains why.
     handoff_time: Duration,
-    /// The stamp of the reply to the last request, or 0 if there is none.
-    ///
-    /// While the attempt waits in the server's queue, that reply was a busy one. `handed_off` uses its stamp to compute
-    /// the deadline of a remote hand-off, and to recognise a stale notice. The busy reply shows that this owner id did
-    /// not hold the lock at that time. So a notice of an earlier hand-off is about a hold that has already ended.
-    replied_at: AtomicU64,
+    /// The server's time in the reply to the last request. The deadline of a remote hand-off counts from there.
+    replied_at: Mutex<Option<u64>>,
 }
 
 /// The result of an attempt.
@@ -166,29 +159,30 @@ impl Attempt {
             extra_ms,
             permits: spec.permits,
             total_permits: spec.total_permits,
-            // `yields` accepts a busy reply while the server keeps a free object for other waiters. That suits only a
-            // caller that will ask again. A try, or a caller that polls at most once, would fail although the object is
-            // free.
-            yields: request.will_wait && request.polling.is_none_or(|polling| polling.limit() != Some(1)),
+            if_busy: IfBusy {
+                // A caller that asks only once would fail although the object is free.
+                yields: request.will_wait && request.polling.is_none_or(|polling| polling.limit() != Some(1)),
+                ..IfBusy::GIVE_UP
+            },
             candidate: spec.candidate.clone(),
             ..Acquire::new(target, &owner, spec.terms.milliseconds.saturating_add(extra_ms))
         };
         Self {
             has_successor: request.wait_timeout != WaitTimeout::Try,
-            ..Self::of_step(step, spec, handoff_time)
+            handoff_time,
+            ..Self::of_step(step, spec)
         }
     }
 
-    /// Wraps a prepared step in an attempt.
-    pub(super) const fn of_step(step: Acquire, spec: HoldSpec, handoff_time: Duration) -> Self {
+    pub(super) const fn of_step(step: Acquire, spec: HoldSpec) -> Self {
         Self {
             step,
             spec,
             has_successor: false,
             waits_since: None,
             starving: Mutex::new(None),
-            handoff_time,
-            replied_at: AtomicU64::new(0),
+            handoff_time: Duration::ZERO,
+            replied_at: Mutex::new(None),
         }
     }
 
@@ -196,34 +190,27 @@ impl Attempt {
     ///
     /// `since` is when the caller began to wait.
     pub(super) fn request_entry(&mut self, settings: &Settings, since: Moment) {
-        // `grace` is how long the server waits for this waiter if it goes silent:
-        //
-        // - With remote hand-offs, it is the TTL of a lock that is handed off to the waiter.
-        // - Otherwise it is how long the server keeps the waiter's entry, as in the queue of a fair mutex.
         let grace = if self.step.target.hands_off_remotely() {
             self.provisional_lease()
         } else {
             settings.fair_grace
         };
         self.waits_since = Some(since);
-        self.step.waiting = Some(Waiting {
+        self.step.if_busy.entry = Some(EntryRequest {
             // `run` sets this before each request.
             waited: 0,
             grace: whole_milliseconds(grace),
         });
     }
 
-    /// The stamp of the reply to the last request. `None` if that request failed.
     pub(super) fn replied_at(&self) -> Option<u64> {
-        Some(self.replied_at.load(Ordering::Acquire)).filter(|time| *time > 0)
+        *lock(&self.replied_at)
     }
 
     /// Whether this attempt and its queue entry can be reused for `request`.
     pub(super) fn suits(&self, request: &Request, block: u32) -> bool {
-        // `block` is the number of tokens that the caller wants to reserve for local hand-offs. If the entry asks for
-        // fewer, it is normally replaced. But where each waiter has its own entry (`keeps_entries`), as for a fair
-        // mutex, the waiter would lose its position. That costs more than one hold without local hand-offs, so the old
-        // entry stays.
+        // An entry that asks for too few tokens is replaced, unless the waiter would lose its position. That costs more
+        // than one hold without local hand-offs.
         self.spec == request.spec && (self.step.block >= block || self.step.target.keeps_entries())
     }
 
@@ -254,7 +241,6 @@ impl Attempt {
     ) -> BoxFuture<'a, AttemptOutcome> {
         Box::pin(async move {
             let (target, settings) = (&self.step.target, &core.settings);
-            // `window` is the longest time for which this attempt retries.
             let mut window = settings.unreachable_after.min(RETRY_WINDOW);
             // The lease counts from the first request, so a grant after many retries would have little of it left. The
             // retries therefore stop when the first renewal would be due, after a third of the trusted time. An upgrade
@@ -262,12 +248,6 @@ impl Attempt {
             if self.step.from.is_none() {
                 window = window.min((self.spec.terms.trusted() / 3).max(settings.response_timeout));
             }
-            // Choose which failures are retried here, under the same owner id:
-            //
-            // - A waiter retries only if the request may have been granted and its reply lost, because a retry under
-            //   the same owner id finds that grant. Any other failure ends the attempt, so that the wait queue can
-            //   handle the error for all its waiters. The dispatcher then decides when to try again.
-            // - A try has only this one attempt, so it retries after every transient failure.
             let is_retried = if self.has_successor {
                 may_find_own_grant
             } else {
@@ -276,19 +256,15 @@ impl Attempt {
             let retry_deadline = retry_deadline.at_most(core.clock_now().plus(window));
             let step = || {
                 let mut step = self.step.clone();
-                step.starving = *lock(&self.starving);
-                if let (Some(waiting), Some(since)) = (&mut step.waiting, self.waits_since) {
-                    waiting.waited = whole_milliseconds(core.clock_now().since(since));
+                step.if_busy.starving = *lock(&self.starving);
+                if let (Some(entry), Some(since)) = (&mut step.if_busy.entry, self.waits_since) {
+                    entry.waited = whole_milliseconds(core.clock_now().since(since));
                 }
                 step
             };
-            // Forget the stamp of the previous reply. `handed_off` computes a deadline from that stamp and from
-            // `first_sent`, which is safe only if `first_sent` is no later than the request that got the stamp.
-            //
-            // But before the dispatcher runs an attempt again, it calls `forget_answered`. `first_sent` then usually
-            // becomes the send time of the request below. If that request fails, it brings no new stamp. With the old
-            // stamp, the deadline would be too late by the time between the two requests.
-            self.replied_at.store(0, Ordering::Release);
+            // `handed_off` relates this time to `first_sent`, which is about to become that of the new request. If that
+            // request failed, the old time would give a deadline that is too late by the time between the two.
+            *lock(&self.replied_at) = None;
             let answer = match core
                 .ask_until(connection_kind, &target.name, retry_deadline, is_retried, step)
                 .await
@@ -301,7 +277,7 @@ impl Attempt {
                     return AttemptOutcome::Failed(failures);
                 }
             };
-            self.replied_at.store(answer.stamp, Ordering::Release);
+            *lock(&self.replied_at) = answer.server_time;
             let grant = match answer.reply {
                 Acquired::Granted { first_token, block } => self.grant(answer.sent, first_token, block),
                 Acquired::InSession {
@@ -317,19 +293,17 @@ impl Attempt {
                     let terms = match Lease::renewed(session.timeout).terms(self.spec.terms.margin) {
                         Ok(terms) => terms,
                         Err(error) => {
-                            // Note that the grant is unusable, so that its owner id gets revoked.
                             self.step.requests.undo();
                             let error = StepError::none(Cause::Invalid(Box::new(error)));
-                            return AttemptOutcome::Failed(FailureStreak::of(error, answer.sent, answer.sent));
+                            return AttemptOutcome::Failed(FailureStreak::of(error, answer.sent));
                         }
                     };
-                    let mut grant = self.grant(since, first_token, block);
-                    // `self.grant` counts the lease from the oldest request. But on a store with sessions, the engine
-                    // times the lease itself, from the `since` in its reply. So use that moment instead.
-                    grant.since = since;
-                    grant.session = Some((session, terms));
-                    grant.removal = Some(removal);
-                    grant
+                    Grant {
+                        since,
+                        session: Some((session, terms)),
+                        removal: Some(removal),
+                        ..self.grant(since, first_token, block)
+                    }
                 }
                 Acquired::Busy(busy) => return AttemptOutcome::Busy(busy),
             };
@@ -363,8 +337,6 @@ impl Attempt {
     }
 
     /// Whether the server may have, or may still make, a grant that no caller knows of.
-    ///
-    /// That is so if a request is unanswered, or if a grant turned out to be unusable.
     pub(super) fn is_unresolved(&self) -> bool {
         self.step.requests.is_open()
     }

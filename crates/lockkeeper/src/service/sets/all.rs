@@ -24,8 +24,6 @@
 //! A kept member may have a lease that is not renewed, or a `max_hold` that limits its total time. Both run down while
 //! the caller waits for the others. So the caller *refreshes* such a member now and then, with a request that starts
 //! them again.
-//!
-//! In this file, the noun *try* means a whole call that does not wait (`WaitTimeout::Try`).
 
 use std::future::pending;
 use std::sync::Arc;
@@ -80,8 +78,6 @@ pub(crate) async fn acquire_all(
             let releases = join_all(guards.into_iter().map(GuardInner::unlock));
             timeout.core.timeout_at(until, releases).await;
         }
-        // `report_call` counts the call in the metrics and the log: once for a failure, and for each member after a
-        // success.
         members[0]
             .queue
             .report_call(wait_timeout, timeout.waited(), Err(&error));
@@ -91,6 +87,13 @@ pub(crate) async fn acquire_all(
         guard.queue.report_call(wait_timeout, timeout.waited(), Ok(guard));
     }
     Ok(guards)
+}
+
+/// How a wait for a busy member went.
+#[derive(PartialEq, Eq)]
+enum MemberWait {
+    KeptOthers,
+    GaveWay,
 }
 
 /// The progress of one call: its members, and those that it has acquired so far.
@@ -128,9 +131,9 @@ impl PartialSet<'_> {
             let began = self.timeout.waited();
             let has_namesake = self.has_namesake(busy);
             let allowed = exception.map_or(hold_time, |_| FIRST_HOLD_TIME * 2);
-            // `wait_for` returns true if the caller gave way. The hold time changes only then, and not after a round
-            // with the exception, whose hold time was short on purpose.
-            if self.wait_for(busy, allowed.mul_f64(1.0 + fastrand::f64())).await? && exception.is_none() {
+            let wait = self.wait_for(busy, allowed.mul_f64(1.0 + fastrand::f64())).await?;
+            // In a round with the exception, the hold time was short on purpose.
+            if wait == MemberWait::GaveWay && exception.is_none() {
                 won = Some(busy);
                 // The next hold time depends on what it must outlast:
                 //
@@ -175,11 +178,7 @@ impl PartialSet<'_> {
                     Err(error) => errors.push((index, error)),
                 }
             }
-            // Find the errors that end the call. `outlasts` is true for those that do not: the error is retryable, as a
-            // busy reply is, and the caller has time left to wait.
-            //
-            // Of several final errors, report a real failure rather than a busy member. `min_by_key` picks a failure,
-            // because `false` sorts before `true`.
+            // Of several errors that end the call, report a real failure rather than a busy member.
             let final_errors = errors.iter().filter(|(_, error)| !timeout.outlasts(error));
             let is_no_failure = |error: &Error| error.is_busy() || matches!(error, Error::TimedOut { .. });
             if let Some((index, error)) = final_errors.min_by_key(|(_, error)| is_no_failure(error)) {
@@ -189,9 +188,7 @@ impl PartialSet<'_> {
                     self.holders_of_namesake(*index).await?;
                 }
                 return Err(match error {
-                    // For a caller that was willing to wait, a busy reply is final only because its time has run out,
-                    // so report a timeout. Keep the hint `is_unset`, which says that the member is a semaphore whose
-                    // number of permits was never set.
+                    // For a caller that was willing to wait, a busy reply is final only because its time has run out.
                     Error::Busy { is_unset, .. } if timeout.wait_timeout != WaitTimeout::Try => {
                         timeout.timed_out(&self.members[*index].queue).with_unset(*is_unset)
                     }
@@ -203,18 +200,18 @@ impl PartialSet<'_> {
         }
     }
 
-    /// Waits in the queue of a member until it is acquired. Returns whether the caller had to give way meanwhile.
+    /// Waits in the queue of a member until it is acquired.
     ///
     /// After `hold_time`, the caller releases the members that it keeps, and continues to wait.
-    async fn wait_for(&mut self, index: usize, hold_time: Duration) -> Result<bool, Error> {
+    async fn wait_for(&mut self, index: usize, hold_time: Duration) -> Result<MemberWait, Error> {
         let timeout = self.timeout;
         let SetMember { queue, request } = self.members[index];
-        let mut has_given_way = false;
+        let mut wait = MemberWait::KeptOthers;
         let giving_way = async {
             if self.kept.iter().any(Option::is_some) {
                 self.keep_for_hold_time(index, hold_time).await?;
                 self.kept.fill_with(|| None);
-                has_given_way = true;
+                wait = MemberWait::GaveWay;
             }
             // Giving way does not end the wait. This future finishes only with an error.
             pending().await
@@ -225,7 +222,7 @@ impl PartialSet<'_> {
             failure = giving_way => return failure,
         };
         self.kept[index] = Some(KeptMember::new(guard));
-        Ok(has_given_way)
+        Ok(wait)
     }
 
     /// Returns when the caller should give way in its wait for the member `busy`. Until then, it refreshes the kept
@@ -246,7 +243,6 @@ impl PartialSet<'_> {
         let mut holders = self.holders_of_namesake(busy).await?;
         loop {
             let end = core.clock_now().plus(hold_time);
-            // Until `end`, wake whenever a kept member needs a refresh.
             while let Some(stale) = self
                 .fresh_for()
                 .map(|left| core.clock_now().plus(left))

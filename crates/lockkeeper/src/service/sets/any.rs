@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 
 use super::search::Search;
 use super::{GuardResult, SetTimeout};
-use crate::engine::ConnectionKind;
+use crate::engine::{ConnectionKind, Freshness};
 use crate::error::Error;
 use crate::service::attempt::Request;
 use crate::service::wait_queue::WaitQueue;
@@ -47,7 +47,6 @@ pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) ->
     let timeout = SetTimeout::start(&first.core, request.wait_timeout);
     let chosen = &queues[fastrand::usize(..queues.len())];
     let mut result = match timeout.try_for(chosen, request).await {
-        // `outlasts`: the error is retryable, as a busy reply is, and the caller is willing to wait and has time left.
         Err(error) if timeout.outlasts(&error) => wait_for_any(&timeout, queues, chosen, request).await,
         Err(Error::Busy { .. }) => try_others(&timeout, queues, chosen, request).await,
         result => result,
@@ -63,7 +62,6 @@ pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) ->
     if let (Err(Error::TimedOut { held_by, .. }), 2..) = (&mut result, queues.len()) {
         *held_by = None;
     }
-    // The single acquires above are not counted. Report the whole call once in the metrics and the log.
     let queue = result.as_ref().map_or(first, |guard| &guard.queue);
     queue.report_call(request.wait_timeout, timeout.waited(), result.as_deref());
     result
@@ -95,13 +93,13 @@ async fn try_others(
     let (sender, mut candidates) = mpsc::unbounded_channel();
     let reading = async move {
         let (mut peeks, mut unread) = (
-            core.engine.peek(ConnectionKind::Foreground, &names, response_timeout),
+            core.engine
+                .peek(ConnectionKind::Foreground, Freshness::Current, &names, response_timeout),
             Vec::new(),
         );
         while let Some((index, found)) = peeks.next().await {
-            // `Some` describes a busy mutex, and `None` means that the mutex is free.
             match found {
-                Ok(Some(_)) => {}
+                Ok(Some(_occupied)) => {}
                 Ok(None) => _ = sender.send(index),
                 Err(_) => unread.push(index),
             }

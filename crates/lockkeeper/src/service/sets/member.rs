@@ -34,10 +34,7 @@ impl SetMember {
         (self.portable_rank(), addresses)
     }
 
-    /// Whether two members are *namesakes*: only the addresses of their servers decide their order.
-    ///
-    /// Another process may know those servers by other addresses, and so may sort the two the other way round. The
-    /// order then does not prevent a deadlock, so `all.rs` treats namesakes specially.
+    /// Whether only the addresses of their servers decide the order of two members.
     pub(super) fn is_namesake_of(&self, other: &Self) -> bool {
         self.portable_rank() == other.portable_rank()
     }
@@ -63,8 +60,8 @@ impl SetMember {
 
 /// A member that the caller has acquired, but cannot use until it has the others.
 ///
-/// A *fixed lease* is not renewed, and the option `max_hold` caps a hold's total time. Both keep running while the
-/// caller waits, so little might be left for its work. The set therefore *refreshes* the member, which restarts both.
+/// A fixed lease and `max_hold` keep running while the caller waits, so little might be left for its work. The set
+/// therefore *refreshes* the member, which restarts both.
 ///
 /// A member is *fresh*, and needs no refresh, until a tenth of the shorter of the two durations is spent.
 pub(super) struct KeptMember {

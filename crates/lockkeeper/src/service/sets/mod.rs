@@ -2,8 +2,6 @@
 //!
 //! Both kinds of call use the ordinary wait queues of their objects, so no engine knows of sets. This file has what
 //! they share: [`SetTimeout`], which applies one wait timeout to many acquires.
-//!
-//! In this file, a *call* is the user's one call for the whole set, and an *acquire* is its request for one object.
 
 mod all;
 mod any;
@@ -33,17 +31,15 @@ struct SetTimeout<'a> {
     core: &'a Core,
     wait_timeout: WaitTimeout,
     started: Moment,
-    /// When the call times out. [`Moment::MAX`] for a call without a wait timeout, and for a try, whose acquires each
-    /// have the usual timeout of a try.
-    deadline: Moment,
+    deadline: Option<Moment>,
 }
 
 impl<'a> SetTimeout<'a> {
     fn start(core: &'a Core, wait_timeout: WaitTimeout) -> Self {
         let started = core.now();
         let deadline = match wait_timeout {
-            WaitTimeout::Within(timeout) => started.plus(timeout),
-            WaitTimeout::Try | WaitTimeout::Unlimited => Moment::MAX,
+            WaitTimeout::Within(timeout) => Some(started.plus(timeout)),
+            WaitTimeout::Try | WaitTimeout::Unlimited => None,
         };
         Self {
             core,
@@ -57,21 +53,18 @@ impl<'a> SetTimeout<'a> {
         self.core.clock_now().since(self.started)
     }
 
-    fn left(&self) -> Duration {
-        self.deadline.since(self.core.clock_now())
+    fn left(&self) -> Option<Duration> {
+        Some(self.deadline?.since(self.core.clock_now()))
     }
 
     /// The moment `span` from now, or the deadline if that is earlier.
     fn after(&self, span: Duration) -> Moment {
-        self.core.clock_now().plus(span).min(self.deadline)
+        self.core.clock_now().plus(span).or_earlier(self.deadline)
     }
 
     /// Waits for one object, for the rest of the wait timeout.
     async fn wait_for(&self, queue: &Arc<WaitQueue>, request: &Request) -> GuardResult {
-        let wait_timeout = match self.wait_timeout {
-            WaitTimeout::Within(_) => WaitTimeout::Within(self.left()),
-            wait_timeout => wait_timeout,
-        };
+        let wait_timeout = self.left().map_or(self.wait_timeout, WaitTimeout::Within);
         if wait_timeout == WaitTimeout::Within(Duration::ZERO) {
             return Err(self.timed_out(queue));
         }
@@ -89,17 +82,12 @@ impl<'a> SetTimeout<'a> {
     async fn acquire(&self, queue: &Arc<WaitQueue>, request: &Request, wait_timeout: WaitTimeout) -> GuardResult {
         let request = Request {
             wait_timeout,
-            // `will_wait` makes the acquire accept a busy reply while the server keeps a free object for other waiters.
-            // It can be set even for a try, because a set first tries its objects, and waits for them afterwards.
             will_wait: request.will_wait || wait_timeout != WaitTimeout::Try,
             ..request.clone()
         };
-        // The retry deadline says when the acquire stops retrying failed requests. It must not be later than the call's
-        // deadline. But it is on the clock of the queue's keeper, which may not be the clock of `self.core`. So the cap
-        // is `since`, which is the current time on the queue's clock, plus the time that the call has left.
         let mut retry_deadline = queue.core.settings.retry_deadline(wait_timeout, queue.core.now());
-        if self.deadline < Moment::MAX {
-            retry_deadline = retry_deadline.at_most(retry_deadline.since.plus(self.left()));
+        if let Some(left) = self.left() {
+            retry_deadline = retry_deadline.at_most(retry_deadline.since.plus(left));
         }
         let mut result = Box::pin(queue.acquire_uncounted(&request, retry_deadline)).await;
         // Report how long the whole call has waited, and not just this acquire.
@@ -109,13 +97,9 @@ impl<'a> SetTimeout<'a> {
         result
     }
 
-    /// Whether the call should continue after an acquire has ended with `error`. All of this must be true:
-    ///
-    /// - The error is retryable, as a busy reply is.
-    /// - The call is not a try.
-    /// - Its wait timeout has not expired.
+    /// Whether the call should continue after an acquire has ended with `error`.
     fn outlasts(&self, error: &Error) -> bool {
-        error.is_retryable() && self.wait_timeout != WaitTimeout::Try && !self.left().is_zero()
+        error.is_retryable() && self.wait_timeout != WaitTimeout::Try && self.left() != Some(Duration::ZERO)
     }
 
     /// The error for a call that has timed out while the object of `queue` was busy.

@@ -30,7 +30,7 @@ use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::name::Name;
 use crate::base::random::HashMap;
 use crate::base::task::join_all;
-use crate::engine::{ConnectionKind, Layout, StepError, Subscription, Topic};
+use crate::engine::{ConnectionKind, Freshness, Layout, StepError, Subscription, Topic};
 use crate::error::Error;
 use crate::service::attempt::Request;
 use crate::service::wait_queue::WaitQueue;
@@ -90,7 +90,7 @@ struct WatchedName {
     /// A number that changes with each new holder, from the last read that found the name busy. If the next read gives
     /// another number, the name has moved.
     turn: Option<u64>,
-    /// When the name is read again without a signal. `Moment::MAX` until its first read.
+    /// When the name is read again without a signal.
     due: Moment,
 }
 
@@ -218,7 +218,7 @@ impl Offers {
             subscription: None,
             seen: 0,
             turn: None,
-            due: Moment::MAX,
+            due: core.clock_now(),
         }));
         // Phase 1: read all names.
         self.read(names.iter_mut().collect()).await;
@@ -250,17 +250,13 @@ impl Offers {
         let timer_pause = TIMER_PAUSE_PER_NAME * u32::try_from(names.len()).unwrap_or(u32::MAX);
         let mut next_round = core.now();
         loop {
-            // Sleep until any signal arrives, or until the next round. That round begins when the first name is due,
-            // but not before `next_round`.
-            let due = names.iter().map(|name| name.due).fold(Moment::MAX, Ord::min);
-            let due = due.max(next_round);
+            let due = names.iter().map(|name| name.due).min();
+            let due = due.map_or(next_round, |due| due.max(next_round));
             core.timeout_at(due, signals.next()).await;
             let now = core.now();
             if now >= due {
                 next_round = now.plus(timer_pause);
             }
-            // Read the names that had a signal. If a round has begun (`now >= due`), also read those whose timers are
-            // due.
             let is_stale = |name: &&mut WatchedName| name.signals() != name.seen || now >= due.max(name.due);
             let stale = names.iter_mut().filter(is_stale).collect();
             self.read(stale).await;
@@ -276,9 +272,13 @@ impl Offers {
             name.seen = name.signals();
             wanted.push(self.queues[name.index].target.name.clone());
         }
-        let mut peeks = core
-            .engine
-            .peek(ConnectionKind::Background, &wanted, settings.response_timeout);
+        // The signal of a release that this read misses causes another one.
+        let mut peeks = core.engine.peek(
+            ConnectionKind::Background,
+            Freshness::MayLag,
+            &wanted,
+            settings.response_timeout,
+        );
         while let Some((position, found)) = peeks.next().await {
             let name = &mut *names[position];
             let now = core.clock_now();
@@ -289,20 +289,15 @@ impl Offers {
             let mut pause = settings.recheck_unsubscribed;
             lock(&self.unread).remove(&index);
             match found {
-                // The mutex is busy, so withdraw any offer of it.
                 Ok(Some(found)) => {
                     lock(&self.free).remove(&index);
-                    // `turn` is a number that changes with each new holder. If the engine gives none, use the number of
-                    // releases that were signalled on the name's channel, which changes in the same way.
                     let turn = found.turn.or(channel.map(|channel| channel.messages()));
                     if std::mem::replace(&mut name.turn, turn).is_some_and(|last| Some(last) != turn) {
                         self.moved[index].set(now);
                     }
                     let is_live = channel.is_some_and(|channel| channel.is_live());
-                    // Read it again when an ordinary waiter would retry, at the latest when the holder's lease expires.
                     pause = recheck_after(settings, &self.queues[index].target, found.busy, is_live);
                 }
-                // The mutex is free.
                 Ok(None) => {
                     self.moved[index].set(now);
                     self.add(index);

@@ -37,8 +37,6 @@ fn is_withdrawing(state: &QueueState) -> bool {
 pub(super) struct WithdrawalFlush {
     /// Whether `unflushed` may be set. Every event of the queue checks this, and a flag is cheaper than the mutex.
     is_pending: AtomicBool,
-    /// The registration with `service/flush.rs`. The thread that called `begin` waits at its end until this value is
-    /// dropped, or until the timeout for that wait has passed.
     unflushed: Mutex<Option<Unflushed>>,
 }
 

@@ -8,11 +8,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
-use std::time::Duration;
 
 use super::state::DirectRole;
 use super::{GuardInner, WaitQueue};
-use crate::base::clock::Moment;
 use crate::base::timeouts::RetryDeadline;
 use crate::engine::{Acquire, Cause, ConnectionKind, StepError};
 use crate::error::{Effect, Error, InvalidInput, LossReason};
@@ -131,23 +129,17 @@ impl<'a> Conversion<'a> {
         let hold = &from.hold;
         // The new id is random, and not derived from the old one. Otherwise a conversion back would reuse the old id,
         // and a revocation of that id that is still running could end the new hold.
-        //
-        // Only the owner ids of a semaphore depend on the number of permits.
-        let permits = 1;
-        let owner = to.target.spec.owner_ids.next(&to.core.owners, permits);
         let mut spec = hold.spec().clone();
-        spec.max_hold =
-            (hold.max_deadline.get() < Moment::MAX).then(|| hold.max_deadline.get().since(to.core.clock_now()));
+        let owner = to.target.spec.owner_ids.next(&to.core.owners, spec.permits);
+        spec.max_hold = hold.max_deadline().map(|end| end.since(to.core.clock_now()));
         let mut step = Acquire::new(&to.target, &owner, spec.terms.milliseconds);
         step.from = Some(hold.owner().clone());
         // Count the step as a direct attempt, so that a closing keeper waits for it.
         lock(&to.state).begin_direct();
-        // A fixed lease is lengthened by the time that local hand-offs may take. A read-write lock has none.
-        let handoff_time = Duration::ZERO;
         Self {
             from,
             to,
-            attempt: Arc::new(Attempt::of_step(step, spec, handoff_time)),
+            attempt: Arc::new(Attempt::of_step(step, spec)),
             is_resolved: false,
         }
     }
@@ -182,10 +174,8 @@ impl Drop for Conversion<'_> {
         self.to.update(|state| state.end_direct(DirectRole::Independent));
         if !self.is_resolved {
             self.to.revoke(&self.attempt);
-            // Release the old hold too. Its queue counts the releases in flight, and `release_in_background` only
-            // lowers that count when it ends. So raise the count first.
             self.from.queue.begin_release();
-            self.from.queue.release_in_background(&self.from.hold);
+            self.from.queue.release_in_background(&self.from.hold, None);
         }
     }
 }

@@ -41,38 +41,30 @@ impl WaitQueue {
             entry::request_directly(self, &mut attempt, request, started);
         }
         let attempt = Arc::new(attempt);
-        // The caller may drop this future at any await. `end_direct` then tells the queue that the attempt is over, and
-        // `revoke` releases whatever the server may have granted.
         let end_direct = OnDrop::new(|| self.update(|state| state.end_direct(role)));
         let revoke = OnDrop::new(|| self.revoke_in_order(&attempt));
         let outcome = self.send_directly(&attempt, role, retry_deadline).await;
         let reply = match outcome {
-            // `guard_of` returns `None` if the grant has already expired. `revoke` is then not disarmed, so it runs on
-            // return and releases the lock.
+            // A grant that has already expired gives no guard, and is revoked.
             AttemptOutcome::Granted(grant) => return Ok(self.guard_of(grant).inspect(|_| revoke.disarm())),
             AttemptOutcome::Busy(busy) => Ok(busy),
             AttemptOutcome::Failed(failures) => Err(failures),
         };
         revoke.disarm();
         let now = core.now();
-        // A try ends here, and so does any call after an error that is not transient. Other callers enter the queue.
         let queued = match reply {
             Ok(busy) if !waits => {
                 let time_left = busy.time_left.map(Duration::from_millis);
                 Err(Error::busy(&self.target.name, time_left).with_unset(busy.is_unset))
             }
             Err(failures) if !waits || !failures.error.is_transient() => {
-                Err(self.attempt_error(failures, started, retry_deadline.deadline))
+                Err(self.attempt_error(failures, started, &retry_deadline))
             }
             reply => self.update(|state| {
                 core.check_open()?;
                 let waiter = state.enqueue_first(request, started)?;
-                // If the attempt has left an entry in the server's queue, the dispatcher's requests reuse it, so that
-                // the caller keeps its position there.
                 state.keep_entry(&attempt);
                 match reply {
-                    // `None` says that the request was sent without a subscription, so a release may have gone
-                    // unnoticed. The dispatcher therefore subscribes and retries without a pause.
                     Ok(busy) => state.found_busy(&waiter, busy, None, settings, now),
                     Err(failures) => state.failed(&waiter, failures, settings, now),
                 }
@@ -101,7 +93,6 @@ impl WaitQueue {
                 return AttemptOutcome::Failed(failures);
             }
         }
-        // Only a limited number of direct requests may be in flight, and each holds a *slot* until it ends.
         match server.direct_slot() {
             Some(_slot) => attempt.run(core, ConnectionKind::Foreground, retry_deadline).await,
             None => Box::pin(self.run_as_overflow(attempt, retry_deadline)).await,
@@ -110,11 +101,7 @@ impl WaitQueue {
 
     /// Waits until a direct attempt may be sent.
     async fn admitted(self: &Arc<Self>, server: &ServerTraffic) {
-        // Each abandoned acquire leaves a revocation to send. Wait if too many are pending (the *backlog*), or callers
-        // that give up and retry in a loop could create them faster than they finish.
         server.has_room().await;
-        // An earlier release of this process may be on another connection. An attempt that overtook it would find the
-        // lock busy.
         self.core.wait_for_releases(&self.target).await;
         while let Some(until) = self.update(|state| state.fairness_pause_end(self.core.clock_now())) {
             self.core.sleep_until(until).await;

@@ -24,7 +24,7 @@ use super::{HoldEnding, WaitQueue};
 use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
 use crate::base::task::join_all;
-use crate::engine::{Channel, MAX_YIELD_US, Starving, Subscription, Topic};
+use crate::engine::{Audience, Channel, MAX_YIELD_US, Starving, Subscription, Topic};
 use crate::service::attempt::{Attempt, AttemptOutcome, Grant, Request};
 use crate::service::hold::Hold;
 use crate::service::lock;
@@ -35,7 +35,6 @@ use crate::service::waiting::confirmation;
 /// expect this waiter's next poll.
 const POLL_ALLOWANCE: Duration = Duration::from_millis(100);
 
-/// Spawns the dispatcher of a queue.
 pub(super) fn start(queue: &Arc<WaitQueue>) {
     let dispatcher = Dispatcher {
         queue: Arc::clone(queue),
@@ -87,7 +86,7 @@ impl Dispatcher {
 
     /// Sleeps until the pause ends, a signal arrives, the queue changes or `hold` is lost.
     async fn pause(&self, pause: DispatcherPause, hold: Option<&Hold>) {
-        if pause.until <= self.queue.core.clock_now() {
+        if pause.is_over(self.queue.core.clock_now()) {
             return;
         }
         let signalled = async {
@@ -114,7 +113,7 @@ impl Dispatcher {
             () = signalled => {}
             () = hold_lost => {}
             () = self.queue.changed.notified() => {}
-            () = self.queue.core.sleep_until(pause.until), if pause.until < Moment::MAX => {}
+            () = self.queue.core.sleep_until(pause.until) => {}
         }
     }
 
@@ -124,7 +123,6 @@ impl Dispatcher {
         let followers = join_all((0..plan.followers).map(|_| queue.attempt_for_follower(&waiter.request)));
         let head = pin!(self.attempt(waiter, plan.block));
         match select(head, followers).await {
-            // The head's attempt has ended first. Wait for the others too, but cancel them if no waiter is left.
             Either::Left(((), followers)) => drop(select(followers, pin!(queue.empties())).await),
             Either::Right((_, head)) => head.await,
         }
@@ -137,10 +135,14 @@ impl Dispatcher {
         let attempt = self.attempt_for(waiter, block);
         *lock(&attempt.starving) = self.starving();
         let (queue, core) = (&self.queue, &self.queue.core);
-        // Read the signal count before sending, so that a signal which overtakes the reply is not missed. For a waiter
-        // with a queue entry, `seen` leaves out the signal that starts a yield, because a yield is for other clients.
         let releases = channel_of(&self.subscription);
-        let seen = releases.map(|channel| channel.seen(attempt.has_entry()));
+        let audience = if attempt.has_entry() {
+            Audience::Queue
+        } else {
+            Audience::All
+        };
+        // Read before sending, so that a signal which overtakes the reply is not missed.
+        let seen = releases.map(|channel| channel.seen(audience));
         let retry_deadline = lock(&queue.state).retry_deadline(&waiter.request, &core.settings, core.clock_now());
         let outcome = tokio::select! {
             biased;
@@ -148,7 +150,7 @@ impl Dispatcher {
             () = queue.empties().then(|()| core.linger_if_closing()) => return queue.revoke_in_order(&attempt),
         };
         let now = core.now();
-        self.entry.attempt_ended(&attempt, &outcome, releases);
+        self.entry.attempt_ended(&outcome, releases);
         if matches!(outcome, AttemptOutcome::Busy(busy) if busy.is_unset)
             && !std::mem::replace(&mut self.has_warned, true)
         {
@@ -191,8 +193,6 @@ impl Dispatcher {
         let may_enqueue = self.entry.may_enqueue(gets_signals);
         if let Some(entry) = queue.update(QueueState::take_entry) {
             if may_enqueue && entry.suits(request, block) {
-                // A grant's deadline counts from the attempt's first request. The earlier requests were not granted, so
-                // forget them. Otherwise a waiter that had waited 20 seconds would have only 10 left of a lease of 30.
                 entry.step.requests.forget_answered();
                 return entry;
             }
@@ -202,20 +202,19 @@ impl Dispatcher {
         if may_enqueue {
             attempt.request_entry(&queue.core.settings, waiter.since);
         }
-        // A waiter that depends on polling would never find a contended lock free. So after a busy reply it asks the
-        // server for yields: for the next `polls_for` milliseconds, releases occasionally leave the lock free. That
-        // time covers two pauses between polls, and one request's way to the server.
+        // A waiter that depends on polling would never find a contended lock free, so it asks for yields.
         let busy_since = lock(&queue.state).busy_since();
         if let Some((since, pause)) = busy_since.zip(self.poll_pause(request, gets_signals)) {
-            attempt.step.polls_for = whole_milliseconds(pause.saturating_mul(2).saturating_add(POLL_ALLOWANCE));
-            // With `yields`, the waiter gets a busy reply during a yield. But a yield is meant for waiters that poll,
-            // so they normally clear the flag. It is set in two cases:
+            let if_busy = &mut attempt.step.if_busy;
+            if_busy.polls_for = Some(whole_milliseconds(
+                pause.saturating_mul(2).saturating_add(POLL_ALLOWANCE),
+            ));
+            // A yield is meant for waiters that poll, so they stand back only in two cases:
             //
             // - The waiter gets signals, and polls only because other libraries release without one.
             // - The process has only just begun to wait. Its own release may have started the yield, so it must leave
             //   the lock to the others.
-            attempt.step.yields =
-                gets_signals || queue.core.clock_now().since(since) < Duration::from_micros(MAX_YIELD_US);
+            if_busy.yields = gets_signals || queue.core.clock_now().since(since) < Duration::from_micros(MAX_YIELD_US);
         }
         Arc::new(attempt)
     }
@@ -279,7 +278,7 @@ impl WaitQueue {
             return self.revoke_in_order(&attempt);
         };
         if !self.hand_off(&hold, now) && self.end_hold(&hold, HoldEnding::Release, now).is_ok() {
-            self.release_in_background(&hold);
+            self.release_in_background(&hold, None);
         }
     }
 }

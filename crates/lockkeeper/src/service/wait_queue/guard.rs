@@ -16,7 +16,7 @@ use crate::base::clock::Moment;
 use crate::base::lease::Terms;
 use crate::base::timeouts::{NO_REPLY_AFTER, RetryDeadline};
 use crate::base::token::Token;
-use crate::engine::{ConnectionKind, Release, Released, Renewed, StepError};
+use crate::engine::{ConnectionKind, Finality, Release, Released, RenewalKind, Renewed, StepError};
 use crate::error::{Error, LossReason};
 use crate::service::hold::{Hold, HoldState, Unlocked};
 use crate::service::meters::Counted;
@@ -36,6 +36,14 @@ pub(crate) struct GuardInner {
     ended: AtomicBool,
 }
 
+/// What is left to do after the part of an unlock that needs no request.
+#[derive(PartialEq, Eq)]
+enum LocalUnlock {
+    AlreadyEnded,
+    HandedOff,
+    NeedsRelease,
+}
+
 impl GuardInner {
     pub(super) fn new(queue: &Arc<WaitQueue>, hold: &Arc<Hold>, token: Token, started: Moment) -> Arc<Self> {
         hold.users.add_guard(token);
@@ -52,12 +60,10 @@ impl GuardInner {
         &self.queue.core
     }
 
-    /// The current state of the hold.
     pub(crate) fn state(&self) -> HoldState {
         self.hold.state_here(self.core().now())
     }
 
-    /// Why the hold is lost, if it is.
     pub(crate) fn loss(&self) -> Option<LossReason> {
         match self.state() {
             HoldState::Lost(reason) => Some(reason),
@@ -70,7 +76,6 @@ impl GuardInner {
         self.loss().map_or(Ok(()), |reason| Err(self.lost_error(reason)))
     }
 
-    /// The error that reports the loss of this hold.
     pub(crate) fn lost_error(&self, reason: LossReason) -> Error {
         Error::lost(&self.queue.target.name, reason)
     }
@@ -78,10 +83,8 @@ impl GuardInner {
     /// Extends the lease to at least `terms` from now. Transient failures are retried until the hold's deadline.
     pub(crate) async fn extend(&self, terms: Terms) -> Result<(), Error> {
         let (hold, core) = (&self.hold, self.core());
-        // If this process crashes, an inspection names the holder from its process record. So make the process record
-        // last longer than the new lease.
         core.process_record_task.cover(terms.milliseconds);
-        let renewal = || hold.renew_step(terms.milliseconds);
+        let renewal = || hold.renew_step(terms.milliseconds, RenewalKind::Requested);
         let retry_deadline = RetryDeadline::until(hold.deadline(), core.clock_now());
         let answer = core
             .ask_until(
@@ -94,7 +97,6 @@ impl GuardInner {
             .await;
         let answer = answer.map_err(|failed| failed.error.into_error("extending the hold", hold.target()))?;
         match answer.reply {
-            // The deadline moves to when the request was sent, plus the part of the lease that the holder may rely on.
             Renewed::Held => hold.confirm(answer.sent, terms.trusted(), core.now()),
             Renewed::Gone => hold.lose(LossReason::GoneOnServer),
         }
@@ -109,22 +111,16 @@ impl GuardInner {
             return Ok(Unlocked::StillHeld);
         };
         match guard.unlock_locally().map_err(|reason| guard.lost_error(reason))? {
-            Some(unlocked) => Ok(unlocked),
-            None => guard.queue.release(&guard.hold).await,
+            LocalUnlock::AlreadyEnded => Ok(Unlocked::StillHeld),
+            LocalUnlock::HandedOff => Ok(Unlocked::HandedOff),
+            LocalUnlock::NeedsRelease => guard.queue.release(&guard.hold).await,
         }
     }
 
-    /// The part of an unlock that needs no request.
-    ///
-    /// - `Ok(None)`: the hold has ended in this process, and the caller must send the release.
-    /// - `Ok(Some(_))`: no release is needed, and this is the result of the unlock.
-    /// - `Err(_)`: the hold was already lost. The caller sends nothing.
-    fn unlock_locally(&self) -> Result<Option<Unlocked>, LossReason> {
+    fn unlock_locally(&self) -> Result<LocalUnlock, LossReason> {
         let (queue, hold) = (&self.queue, &self.hold);
         if !self.mark_ended() {
-            // The guard is being dropped after `unlock` or `forget`. `drop` only checks for `None`, so the variant does
-            // not matter.
-            return Ok(Some(Unlocked::StillHeld));
+            return Ok(LocalUnlock::AlreadyEnded);
         }
         if !hold.is_of_this_process() {
             // This is a forked child, which must not release its parent's lock.
@@ -138,9 +134,10 @@ impl GuardInner {
         }
         if queue.target.hands_off_locally() && hold.state(now) == HoldState::Held && queue.hand_off(hold, now) {
             queue.core.meters.count(Counted::LocalHandoff);
-            return Ok(Some(Unlocked::HandedOff));
+            return Ok(LocalUnlock::HandedOff);
         }
-        queue.end_hold(hold, HoldEnding::Release, now).map(|()| None)
+        queue.end_hold(hold, HoldEnding::Release, now)?;
+        Ok(LocalUnlock::NeedsRelease)
     }
 
     /// Ends the guard and its renewal without a release, or returns why the hold was already lost.
@@ -171,9 +168,8 @@ impl GuardInner {
 
 impl Drop for GuardInner {
     fn drop(&mut self) {
-        // `Ok(None)`: the hold has ended in this process, and its release has yet to be sent.
-        if self.unlock_locally() == Ok(None) {
-            self.queue.release_in_background(&self.hold);
+        if self.unlock_locally() == Ok(LocalUnlock::NeedsRelease) {
+            self.queue.release_in_background(&self.hold, None);
         }
     }
 }
@@ -195,22 +191,14 @@ impl WaitQueue {
         let timeout = hold
             .request_timeout(core.settings.response_timeout)
             .min(deadline.since(now));
-        // Register the release, so that this keeper's next acquires of the name wait for it. An acquire that overtook
-        // it would find the lock busy.
-        //
-        // The caller may stop polling this future, and the release would then stay registered forever. So the acquires
-        // wait only until `overdue`, a time well after the request's timeout.
         let overdue = now.plus(timeout + NO_REPLY_AFTER);
-        let in_flight = core.releases.begin(&self.target, overdue);
-        // Each direct request in flight occupies one of a limited number of slots. `Err(Some(_))` means that the
-        // request failed, and `Err(None)` that no slot was free, so nothing was sent.
-        let sent = match server.direct_slot() {
-            Some(_slot) => self.release_directly(hold, timeout).await.map_err(Some),
-            None => Err(None),
-        };
-        let error = match sent {
-            Ok(released) => return self.unlock_result(Some(released)),
-            Err(error) => error,
+        let in_flight = core.releases.begin(&self.target, Some(overdue));
+        let error = match server.direct_slot() {
+            Some(_slot) => match self.release_directly(hold, timeout).await {
+                Ok(released) => return self.unlock_result(Some(released)),
+                Err(error) => Some(error),
+            },
+            None => None,
         };
         let first_reply = self.release_for_caller(hold, error.as_ref());
         // The revocation has registered a release of its own, so later acquires keep waiting without this one.
@@ -251,14 +239,11 @@ impl WaitQueue {
             .send::<Release>(ConnectionKind::Foreground, name, step, timeout)
             .await;
         cancelled.disarm();
-        let answer = answer?;
-        // Tell the queue, whose waiters may now send their acquire.
-        self.released(Some(answer.reply));
-        // If `open_for` is set, an unanswered acquire or renewal of this owner id may still run. This release is then
-        // not final, and a revocation continues in the background.
-        if answer.open_for.is_some() {
-            self.revoke_released(hold, &answer);
+        let reply = answer?.reply;
+        self.released(Some(reply.outcome));
+        if reply.finality != Finality::Final {
+            self.revoke_released(hold, reply.finality);
         }
-        Ok(answer.reply)
+        Ok(reply.outcome)
     }
 }

@@ -59,7 +59,7 @@ use super::{Core, OnDrop, lock};
 use crate::base::clock::Moment;
 use crate::base::timeouts::RetryDeadline;
 use crate::engine::{Cause, Released, StepError, Target};
-use crate::error::{Error, LossReason};
+use crate::error::{Error, LossReason, TimeoutCause};
 
 /// The waiters and holds of one keeper for one object.
 #[derive(Debug)]
@@ -119,9 +119,6 @@ impl WaitQueue {
         retry_deadline: RetryDeadline,
     ) -> Result<Arc<GuardInner>, Error> {
         let span = tracing::debug_span!("acquire", name = %self.target.name);
-        // Usually all callers wait in this shared queue. But the readers of a read-write lock and the waiters of a fair
-        // mutex must not wait for each other locally, because the server orders them. Each of them therefore gets a
-        // private queue, which no other caller uses. A try does not wait, so it needs no private queue.
         let queue = if self.target.spec.has_local_queue() || request.wait_timeout == WaitTimeout::Try {
             Arc::clone(self)
         } else {
@@ -147,11 +144,10 @@ impl WaitQueue {
         // The loop below stops starting over at `deadline`, which is normally the end of the wait timeout. A try has no
         // wait timeout, but must not loop forever. So it stops when it would give up on a silent server.
         let deadline = if is_try {
-            retry_deadline.end()
+            Some(retry_deadline.end())
         } else {
             retry_deadline.deadline
         };
-        // On a store with sessions, `prepare` returns a future if the session for this lease has yet to be opened.
         if is_try && let Some(opening) = core.engine.prepare(request.spec.terms.lease.duration()) {
             Box::pin(self.await_session(opening, &mut retry_deadline)).await?;
         }
@@ -172,7 +168,7 @@ impl WaitQueue {
             }
             core.check_open()?;
             retry_deadline.since = core.now();
-            if retry_deadline.since >= deadline {
+            if deadline.is_some_and(|deadline| retry_deadline.since >= deadline) {
                 let cause = Cause::Unreachable("too slow: the lease had expired when the grant arrived".to_owned());
                 return Err(if is_try {
                     StepError::possible(cause).into_error("acquiring", &self.target)
@@ -194,19 +190,18 @@ impl WaitQueue {
         retry_deadline: &mut RetryDeadline,
     ) -> Result<(), Error> {
         let core = &self.core;
-        let mut longer = core
-            .settings
-            .retry_deadline(WaitTimeout::Unlimited, retry_deadline.since)
-            .at_most(retry_deadline.deadline);
+        let mut longer = RetryDeadline {
+            silence: Some(core.settings.unreachable_after),
+            ..*retry_deadline
+        };
         let opened = core
             .wait_while_answered(&self.target.name, "session", &mut longer, opening)
             .await;
         let now = core.now();
-        // `Moment::ZERO` stands for the time of the server's last reply to another request: none is known here.
-        let failed = |error| FailureStreak::of(error, retry_deadline.since, Moment::ZERO);
+        let failed = |error| FailureStreak::of(error, retry_deadline.since);
         match opened.and_then(|opened| opened.map_err(failed)) {
             Err(failures) if !failures.error.is_transient() || now >= retry_deadline.end() => {
-                Err(self.attempt_error(failures, retry_deadline.since, retry_deadline.deadline))
+                Err(self.attempt_error(failures, retry_deadline.since, retry_deadline))
             }
             // Go on to the acquire if the session is open. Also do so after a transient error if the try has time left,
             // because the acquire can open the session too.
@@ -225,7 +220,7 @@ impl WaitQueue {
         self: &Arc<Self>,
         waiter: &Arc<LocalWaiter>,
         started: Moment,
-        deadline: Moment,
+        deadline: Option<Moment>,
     ) -> Result<Option<Arc<GuardInner>>, Error> {
         let leave = OnDrop::new(|| {
             // Dropping a guard that has just arrived hands it off or releases it.
@@ -238,19 +233,20 @@ impl WaitQueue {
         // With local hand-offs, the guard may be ready at every first poll, so a task that locks in a loop might never
         // yield to the runtime. `cooperative` makes it yield now and then.
         let mut ready = poll_fn(|context| waiter.poll_ready(context));
-        if deadline == Moment::MAX {
-            cooperative(ready).await;
-        } else {
+        if let Some(deadline) = deadline {
             // Wake once shortly before the deadline, to look up the holder for the error message.
             let mut until = lookup_time(started, deadline);
             while cooperative(self.core.timeout_at(until, &mut ready)).await.is_none() && until < deadline {
                 self.core.look_up_holder(&self.target.name);
                 until = deadline;
             }
+        } else {
+            cooperative(ready).await;
         }
         let Some(result) = waiter.take() else {
             // Build the error before `leave` runs. Once the last waiter has left, the queue forgets why it was waiting.
-            let is_late = self.core.now() >= deadline;
+            let now = self.core.now();
+            let is_late = deadline.is_some_and(|deadline| now >= deadline);
             return if is_late {
                 Err(self.deadline_error(started))
             } else {
@@ -264,17 +260,15 @@ impl WaitQueue {
     }
 
     /// The error of a call that ends because its direct attempt failed.
-    ///
-    /// `deadline` is the end of the call's wait timeout. If it has passed, the error is that of a call which ran out of
-    /// time, and otherwise that of the failed request.
-    ///
-    /// A single try has no wait timeout, so its `deadline` is `Moment::MAX`. A try on behalf of a set of locks has the
-    /// `deadline` of the call on that set.
-    fn attempt_error(&self, failures: FailureStreak, started: Moment, deadline: Moment) -> Error {
-        if self.core.clock_now() >= deadline {
-            let was_busy = false;
-            self.core
-                .deadline_error(&self.target, "acquiring", started, Some(failures), was_busy)
+    fn attempt_error(&self, failures: FailureStreak, started: Moment, retry_deadline: &RetryDeadline) -> Error {
+        if retry_deadline.has_timed_out(self.core.clock_now()) {
+            self.core.deadline_error(
+                &self.target,
+                "acquiring",
+                started,
+                Some(failures),
+                TimeoutCause::SlowServer,
+            )
         } else {
             failures.error.into_error("acquiring", &self.target)
         }
@@ -284,16 +278,10 @@ impl WaitQueue {
     pub(super) fn deadline_error(self: &Arc<Self>, started: Moment) -> Error {
         let core = &self.core;
         let now = self.core.now();
-        // `is_unset` means that the object is a semaphore whose number of permits is not set.
-        let (failures, was_busy, is_unset) = self.update_at(now, |state| {
-            (
-                state.failed_requests(&core.settings, now),
-                state.was_busy(started),
-                state.is_unset(),
-            )
+        let (failures, cause) = self.update_at(now, |state| {
+            (state.failed_requests(&core.settings, now), state.timeout_cause(started))
         });
-        core.deadline_error(&self.target, "waiting", started, failures, was_busy)
-            .with_unset(is_unset)
+        core.deadline_error(&self.target, "waiting", started, failures, cause)
     }
 
     /// Whether the server has granted the object, or has found it busy, after `since`.
@@ -333,8 +321,6 @@ impl WaitQueue {
             self.core.renewal.remove(&replaced);
         }
         self.core.renewal.add(&hold);
-        // Make this keeper's process record outlive the lease, so that an inspection can name the holder even after a
-        // crash.
         self.core.process_record_task.cover(hold.longest_lease_ms());
         Some(hold)
     }
@@ -351,8 +337,7 @@ impl WaitQueue {
     fn hand_off(self: &Arc<Self>, hold: &Arc<Hold>, now: Moment) -> bool {
         while let Some((next, token)) = self.update(|state| state.hand_off(hold, &self.core.settings, now)) {
             hold.is_picked_up.store(false, Ordering::Release);
-            // `finish` returns `None` if the waiter has received the guard. Otherwise it gives the guard back.
-            let Some(Ok(unwanted)) = next.finish(Ok(GuardInner::new(self, hold, token, now))) else {
+            let Err(Ok(unwanted)) = next.finish(Ok(GuardInner::new(self, hold, token, now))) else {
                 return true;
             };
             // The waiter has just left. Dropping its guard must not release the hold.
@@ -407,7 +392,6 @@ impl WaitQueue {
         let mut state = lock(&self.state);
         while let Some(expired) = state.expired(now) {
             drop(state);
-            // This marks the hold as lost and wakes its watchers, so it must run unlocked.
             expired.state(now);
             state = lock(&self.state);
         }
@@ -428,7 +412,7 @@ impl WaitQueue {
             self.revoke(&attempt);
         }
         for (waiter, error) in commands.fail {
-            waiter.finish(Err(error));
+            drop(waiter.finish(Err(error)));
         }
         if commands.start_dispatcher {
             dispatcher::start(self);

@@ -10,8 +10,8 @@
 //! Only the earliest waiter of the process can be next, so only that one polls. The others sleep without a timer, until
 //! they get a signal or become the first. The [`PollOrder`] tracks which waiter is first.
 //!
-//! The local order must match that of the server's queue, so it comes from the server. The busy reply to the request
-//! that enqueues a waiter has a *stamp*, a number that is higher for later entries. On Redis it is the server's time.
+//! The local order must match that of the server's queue, so each waiter's *rank* comes from the server. On Redis it is
+//! the time at which the waiter was enqueued, and on a store with sessions the position of its entry.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -31,9 +31,11 @@ const FIRST_POLL_DELAY: Duration = Duration::from_millis(50);
 /// clients that poll outside the queue, such as Redisson's spin lock.
 const CALLERS_PER_FREE_LOCK: u32 = 32;
 
-/// Orders the waiters: the stamp of a waiter's entry, and then the number that identifies its private queue, which
-/// keeps waiters with the same stamp apart.
-type PollKey = (u64, Option<u64>);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct PollKey {
+    rank: u64,
+    caller: Option<u64>,
+}
 
 /// The waiters of one process for one fair mutex, in the order of their entries on the server.
 #[derive(Debug, Default)]
@@ -55,8 +57,6 @@ impl PollOrder {
 ///
 /// Dropping it takes the waiter out of the order. If that waiter was the first, the next one starts to poll.
 pub(super) struct PollPosition {
-    /// The `WaitQueue` that all local callers of this mutex have in common, beside their private ones. It owns the
-    /// [`PollOrder`].
     shared: Arc<WaitQueue>,
     key: PollKey,
     /// How soon after the drop the next waiter polls.
@@ -64,10 +64,10 @@ pub(super) struct PollPosition {
 }
 
 impl PollPosition {
-    /// Adds the waiter of a private queue, whose entry has this stamp.
-    pub(super) fn new(queue: &Arc<WaitQueue>, stamp: u64) -> Self {
+    pub(super) fn new(queue: &Arc<WaitQueue>, rank: u64) -> Self {
         let shared = queue.shared();
-        let key = (stamp, queue.key.caller);
+        let caller = queue.key.caller;
+        let key = PollKey { rank, caller };
         // On Redis, a waiter's polls also keep its entry from expiring, so the next waiter must start soon. On a store
         // with sessions, the heartbeats do that. A poll there only makes up for a lost signal, so it can wait for the
         // setting `recheck`, 30 seconds by default.
@@ -82,19 +82,19 @@ impl PollPosition {
 
     /// Updates a waiter's position after a busy reply, on a store with sessions.
     ///
-    /// There each busy reply has the stamp of the waiter's entry. If that entry was lost and created again, it is at
-    /// the back of the server's queue, and has a higher stamp. The waiter then moves to the back here too.
-    pub(super) fn follow_entry(position: &mut Option<Self>, queue: &Arc<WaitQueue>, stamp: Option<u64>) {
-        if position.as_ref().map(|own| own.key.0) != stamp {
-            *position = stamp.map(|stamp| Self::new(queue, stamp));
+    /// If the waiter's entry was lost and created again, it is at the back of the server's queue. The waiter then moves
+    /// to the back here too.
+    pub(super) fn follow_entry(position: &mut Option<Self>, queue: &Arc<WaitQueue>, rank: Option<u64>) {
+        if position.as_ref().map(|own| own.key.rank) != rank {
+            *position = rank.map(|rank| Self::new(queue, rank));
         }
     }
 
-    /// Whether no local waiter was queued earlier. If several have the same stamp, any may be the first, so they all
+    /// Whether no local waiter was queued earlier. If several have the same rank, any may be the first, so they all
     /// poll.
     pub(super) fn is_first(&self) -> bool {
         let waiters = lock(&self.shared.poll_order.waiters);
-        waiters.keys().next().is_some_and(|first| first.0 == self.key.0)
+        waiters.keys().next().is_some_and(|first| first.rank == self.key.rank)
     }
 
     /// Makes all waiters poll at once, if this waiter is the first and its request has failed.
@@ -112,14 +112,10 @@ impl Drop for PollPosition {
     fn drop(&mut self) {
         let mut waiters = lock(&self.shared.poll_order.waiters);
         let _removed = waiters.remove(&self.key);
-        // Find the earliest remaining stamp. If it is later than this waiter's, this waiter was the only one polling,
-        // and the waiters with that stamp take over. Otherwise another waiter is polling already.
-        let first = waiters
-            .keys()
-            .next()
-            .map(|key| key.0)
-            .filter(|first| *first > self.key.0);
-        let next = waiters.iter().take_while(|(key, _)| Some(key.0) == first);
+        // If a waiter of this rank or an earlier one remains, it is polling already.
+        let first = waiters.keys().next().map(|key| key.rank);
+        let first = first.filter(|first| *first > self.key.rank);
+        let next = waiters.iter().take_while(|(key, _)| Some(key.rank) == first);
         let next: Vec<_> = next.map(|(_, queue)| Arc::clone(queue)).collect();
         // Unlock first. A dispatcher calls `is_first` while its queue's state is locked, and `resume_polling` locks
         // that state.

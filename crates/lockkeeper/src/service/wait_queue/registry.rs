@@ -88,8 +88,6 @@ impl QueueRegistry {
 
 impl Core {
     /// Returns the queue that all callers of an object share, and creates it if necessary.
-    ///
-    /// For a new queue, `adapted` asks the engine whether and how it supports the object, and notes that in the target.
     pub(crate) fn queue(self: &Arc<Self>, spec: &'static ObjectSpec, name: Name) -> Arc<WaitQueue> {
         let key = QueueKey::shared(spec, name);
         QueueRegistry::find_or_create(self, &key, || self.adapted(Target::new(spec, key.name.clone())))

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use super::WaitQueue;
 use crate::base::clock::Moment;
 use crate::base::timeouts::Backoff;
-use crate::engine::{Answer, Cause, ConnectionKind, InFlightRequests, Release, Released, StepError};
+use crate::engine::{Cause, ConnectionKind, Finality, InFlightRequests, Release, Released, StepError};
 use crate::error::{Effect, Refusal};
 use crate::service::attempt::Attempt;
 use crate::service::flush::Unflushed;
@@ -56,13 +56,8 @@ impl WaitQueue {
         first_reply
     }
 
-    /// Releases a hold that has ended locally, without waiting for the reply.
-    pub(super) fn release_in_background(self: &Arc<Self>, hold: &Hold) {
-        Revocation::of_hold(self, hold).in_order().start();
-    }
-
-    /// Like [`release_in_background`](Self::release_in_background), and sends the first reply to `caller`.
-    pub(super) fn release_and_report(self: &Arc<Self>, hold: &Hold, caller: Option<FirstReply>) {
+    /// Releases a hold that has ended locally. The first reply goes to `caller`.
+    pub(super) fn release_in_background(self: &Arc<Self>, hold: &Hold, caller: Option<FirstReply>) {
         let mut revocation = Revocation::of_hold(self, hold).in_order();
         revocation.caller = caller;
         revocation.start();
@@ -74,12 +69,9 @@ impl WaitQueue {
     }
 
     /// Continues a release that was answered, but is not final, because an earlier request may still run.
-    pub(super) fn revoke_released(self: &Arc<Self>, hold: &Hold, answer: &Answer<Released>) {
+    pub(super) fn revoke_released(self: &Arc<Self>, hold: &Hold, finality: Finality) {
         let mut revocation = Revocation::of_hold(self, hold).after_fault();
-        // On a quorum, a release returns once a majority of the masters has replied. `outvotes_leftovers` says that
-        // this majority is free, so later acquires can already succeed, and need not wait for this revocation. If they
-        // did, each attempt after an unlock would wait for the slowest master.
-        revocation.only_retries = answer.outvotes_leftovers;
+        revocation.finality = finality;
         revocation.start();
     }
 
@@ -106,7 +98,6 @@ impl WaitQueue {
 pub(super) struct Revocation {
     queue: Arc<WaitQueue>,
     release: Release,
-    /// Tracks the requests that were sent for the owner id, including those that are still unanswered.
     requests: Arc<InFlightRequests>,
     /// The hold's lease, which caps the timeout of each request.
     lease: Duration,
@@ -116,11 +107,8 @@ pub(super) struct Revocation {
     /// Whether an earlier release without a reply may have ended the hold. If a later release then finds no hold, the
     /// lock may have been either released or lost, so the result is `Released::Unclear`.
     may_have_released: bool,
-    /// Whether a majority of a quorum has already released the lock, so that only its slower masters remain.
-    ///
-    /// The lock is then available. So no attempt, no other release and no exit of the process waits for this
-    /// revocation.
-    only_retries: bool,
+    /// What the latest reply has said.
+    finality: Finality,
     /// Whether the revocation is in order, and has yet to report its first reply to the queue.
     queue_waits: bool,
     /// The `unlock` call that is waiting for the first reply.
@@ -139,7 +127,7 @@ impl Revocation {
             lease: Duration::from_millis(attempt.step.lease),
             expires: queue.core.latest_expiry(lease_ms),
             may_have_released: false,
-            only_retries: false,
+            finality: Finality::Open,
             queue_waits: false,
             caller: None,
             unflushed: None,
@@ -174,6 +162,12 @@ impl Revocation {
         self
     }
 
+    /// Whether the lock may be unavailable because of this owner id. If not, nothing waits for the revocation, or each
+    /// attempt after an unlock would wait for the slowest master of a quorum.
+    fn may_block_lock(&self) -> bool {
+        self.finality != Finality::OpenOnMinority
+    }
+
     /// Starts the background task, unless no request of the owner id can have had an effect.
     pub(super) fn start(mut self) {
         // Forbid further acquires under this owner id. Otherwise one could follow this release:
@@ -182,26 +176,19 @@ impl Revocation {
         // 3. The keeper's thread sends the acquire, and gets a lock that no caller uses.
         self.requests.retire();
         if self.requests.had_no_effect() {
-            // No request had an effect, so there is nothing to undo. The server may not even be reachable.
             return self.report(Some(Released::NotThere));
         }
         let core = Arc::clone(&self.queue.core);
         let running = core.revocations.begin();
-        if !self.only_retries {
+        if self.may_block_lock() {
             self.unflushed = core.flush.begin();
         }
         let server = core.server_of(&self.release.target.name);
-        // Until its first request has ended, the revocation is registered in two places:
-        //
-        // - In `releases`, so that direct attempts on this name wait for it. `Moment::MAX` sets no end to that wait,
-        //   because the request has a timeout of its own.
-        // - In the server's *backlog* of revocations. If too many pile up there, new attempts have to wait.
-        let register = || core.releases.begin(&self.release.target, Moment::MAX);
-        let first = (!self.only_retries).then(|| (register(), server.add_to_backlog()));
+        let register = || core.releases.begin(&self.release.target, None);
+        let first = self.may_block_lock().then(|| (register(), server.add_to_backlog()));
         let task = FutureExt::boxed(async move {
             let core = Arc::clone(&self.queue.core);
             let mut backoff = Backoff::new();
-            // When to send the next release. `None` once no further one is needed.
             let mut next = Some(core.clock_now());
             // Direct attempts wait only for the first request, whether or not it is answered.
             if let Some(_pending) = first {
@@ -211,14 +198,12 @@ impl Revocation {
             while let Some(again) = next.filter(|again| *again < self.expires) {
                 core.sleep_until(again).await;
                 let server = core.server_of(&self.release.target.name);
-                let slot = if self.only_retries {
-                    // A *slot* is the permission to have one request in flight, and each class of requests has a
-                    // limited number. If a master of a quorum is silent, these retries are many and slow, and would
-                    // fill the slots for releases. So they take a slot of the class for ordinary calls, and only if one
-                    // is free.
-                    server.free_slot(RequestClass::Call)
-                } else {
+                let slot = if self.may_block_lock() {
                     Some(server.slot(RequestClass::Release).await)
+                } else {
+                    // If a master of a quorum is silent, these retries are many and slow, and would fill the slots for
+                    // releases.
+                    server.free_slot(RequestClass::Call)
                 };
                 next = match slot {
                     Some(_slot) => self.send(&mut backoff).boxed().await,
@@ -237,9 +222,7 @@ impl Revocation {
     async fn send(&mut self, backoff: &mut Backoff) -> Option<Moment> {
         let core = &self.queue.core;
         let sent = self.queue.core.clock_now();
-        // `pace` lengthens the timeout if the previous request was slow.
         let timeout = self.requests.pace.timeout(core.settings.response_timeout, self.lease);
-        // From the unanswered requests, the engine works out whether this release is final.
         self.release.unanswered = self.requests.if_open();
         let name = &self.release.target.name;
         let step = self.release.clone().into();
@@ -251,21 +234,18 @@ impl Revocation {
         self.requests.pace.note(core.clock_now().since(sent));
         let pause = match result {
             Ok(answer) => {
-                self.report(Some(match answer.reply {
+                self.report(Some(match answer.reply.outcome {
                     Released::NotThere if self.may_have_released => Released::Unclear,
                     released => released,
                 }));
-                self.only_retries = answer.outvotes_leftovers;
-                // `open_for` is how much longer an earlier request may still run. It is `None` if the reply is final,
-                // and `?` then ends the revocation.
-                //
-                // Otherwise one more release is needed just after that time. But a delayed acquire usually arrives much
-                // sooner, and its grant would block the lock until then. So also release in between, after each
-                // backoff.
-                answer
-                    .open_for?
-                    .saturating_add(Duration::from_millis(1))
-                    .min(backoff.next())
+                self.finality = answer.reply.finality;
+                match self.finality {
+                    Finality::Final => return None,
+                    // One more release is needed just after that time. But a delayed acquire usually arrives much
+                    // sooner, and its grant would block the lock until then. So also release in between.
+                    Finality::OpenFor(left) => left.saturating_add(Duration::from_millis(1)).min(backoff.next()),
+                    Finality::Open | Finality::OpenOnMinority => backoff.next(),
+                }
             }
             Err(error) => {
                 self.may_have_released |= error.effect == Effect::Possible;

@@ -19,9 +19,7 @@ type WaitResult = Result<Arc<GuardInner>, Error>;
 #[derive(Debug)]
 pub(super) struct LocalWaiter {
     pub(super) request: Request,
-    /// When the caller began to wait.
     pub(super) since: Moment,
-    /// The number of attempts made for this waiter.
     pub(super) attempts: AtomicU32,
     slot: Mutex<ResultSlot>,
 }
@@ -50,11 +48,11 @@ impl LocalWaiter {
         self.request.polling.is_none() && other.request.polling.is_none() && self.request.spec == other.request.spec
     }
 
-    /// Stores the result and wakes the caller. If the caller no longer waits, it returns the result without storing it.
-    pub(super) fn finish(&self, result: WaitResult) -> Option<WaitResult> {
+    /// Stores the result and wakes the caller. If the caller no longer waits, the result comes back as the error.
+    pub(super) fn finish(&self, result: WaitResult) -> Result<(), WaitResult> {
         let mut slot = lock(&self.slot);
         let ResultSlot::Waiting(waker) = &mut *slot else {
-            return Some(result);
+            return Err(result);
         };
         let waker = waker.take();
         *slot = ResultSlot::Ready(result);
@@ -62,7 +60,7 @@ impl LocalWaiter {
         if let Some(waker) = waker {
             waker.wake();
         }
-        None
+        Ok(())
     }
 
     /// Ready once [`finish`](Self::finish) has been called.

@@ -52,7 +52,7 @@ impl WaitQueue {
         let is_awaited = self.core.check_open().is_err() || hold.state(now) == HoldState::Lost(LossReason::Resigned);
         if is_awaited {
             self.update(|state| state.release_hold(hold, now));
-            self.release_and_report(hold, caller);
+            self.release_in_background(hold, caller);
         } else {
             self.revoke_hold(hold);
             self.update(|state| state.abandon_hold(hold, now));

@@ -25,9 +25,9 @@ use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::process::ProcessId;
 use crate::engine::{
-    Answer, ConnectionKind, Cursor, Engine, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest,
-    Release, Released, Reply, SignalTable, Step, StepError, StepFuture, Subscription, Support, Target, Topic,
-    peek_in_batches,
+    Answer, ConnectionKind, Cursor, Engine, Freshness, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture,
+    ProcessRequest, Release, Released, Reply, SignalTable, Step, StepError, StepFuture, Subscription, Support, Target,
+    Topic, UseBy, peek_in_batches,
 };
 use crate::simulation::network::{Call, CallKind, Link, connection_reset};
 
@@ -147,11 +147,7 @@ impl ModelEngine {
                 .map_err(|error| StepError::possible(error.cause))?
                 .unwrap_or(receivers);
         }
-        Ok(Some(Answer::new(
-            Reply::Released(Released::Freed { receivers }),
-            sent,
-            0,
-        )))
+        Ok(Some(Answer::new(Reply::released(Released::Freed { receivers }), sent)))
     }
 
     async fn perform_step(&self, mut step: Step, timeout: Duration) -> Result<Answer, StepError> {
@@ -170,11 +166,11 @@ impl ModelEngine {
         // The use-by as a time on the server's clock. A quorum compares it with the timestamps in the server's replies.
         let last = micros(EPOCH.saturating_add(use_by));
         let in_flight = match &step {
-            Step::Acquire(_) => vec![trackers[0].acquiring(sent, last)?],
+            Step::Acquire(_) => vec![trackers[0].acquiring(sent, UseBy::At(last))?],
             _ => Vec::from_iter(trackers.iter().map(|tracker| tracker.sending_until(sent, last))),
         };
-        let unanswered = match &step {
-            Step::Release(release) => release.unanswered.clone(),
+        let release = match &step {
+            Step::Release(release) => Some(release.clone()),
             _ => None,
         };
         let (call, use_by) = (describe(&step, self.server.node()), trackers.first().map(|_| use_by));
@@ -188,15 +184,13 @@ impl ModelEngine {
                 Err(_) => {}
             }
         }
-        let served = result?;
-        let open_until = unanswered.map_or(0, |requests| requests.open_until());
-        let open_for = open_until.checked_sub(micros(EPOCH + served.at));
+        let mut served = result?;
+        if let (Some(release), Reply::Released(reply)) = (release, &mut served.reply) {
+            reply.finality = release.finality_at(Some(micros(EPOCH + served.at)));
+        }
         let counts_from_the_answer = self.server.has(RedisDefect::CountsFromTheAnswer);
         let sent = if counts_from_the_answer { self.now() } else { sent };
-        Ok(Answer {
-            open_for: open_for.map(Duration::from_micros),
-            ..Answer::new(served.reply, sent, served.stamp)
-        })
+        Ok(Answer::new(served.reply, sent).ran_at(served.server_time))
     }
 }
 
@@ -219,7 +213,13 @@ impl Engine for ModelEngine {
         })
     }
 
-    fn peek<'a>(&'a self, _connection_kind: ConnectionKind, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
+    fn peek<'a>(
+        &'a self,
+        _connection_kind: ConnectionKind,
+        _: Freshness,
+        names: &'a [Name],
+        timeout: Duration,
+    ) -> Peeks<'a> {
         peek_in_batches(names, PEEK_BATCH, move |batch| {
             let call = Call {
                 names: batch.iter().map(|name| name.as_str().to_owned()).collect(),

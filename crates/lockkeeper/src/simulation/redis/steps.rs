@@ -16,7 +16,7 @@ use crate::simulation::network::{Call, CallKind};
 pub(super) struct Served {
     pub(super) reply: Reply,
     /// When the step ran, on the server's clock and in microseconds.
-    pub(super) stamp: u64,
+    pub(super) server_time: u64,
     /// When the step ran, on the network's clock.
     pub(super) at: Duration,
 }
@@ -108,13 +108,13 @@ impl ModelServer {
         if self.has(RedisDefect::ForgetsTokens) {
             self.remove(CLOCK_KEY);
         }
-        let stamp = self.now().server_time;
+        let server_time = self.now().server_time;
         let mut reply = self.with_store(|store| dispatch(step, store))?;
         if let Reply::Acquired(Acquired::Busy(busy)) = &mut reply
             && self.has(RedisDefect::OmitsTimeLeft)
         {
             (busy.time_left, busy.retry_after) = (None, None);
         }
-        Ok(Served { reply, stamp, at })
+        Ok(Served { reply, server_time, at })
     }
 }

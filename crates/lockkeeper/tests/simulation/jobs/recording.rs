@@ -99,7 +99,7 @@ async fn a_mark_that_arrives_after_its_lock_was_lost_leaves_the_next_run_alone(s
     let (first, second) = (fleet.replica(), fleet.replica());
     let _late = first.link.on(mark_writes()).inject(Fault::DelayRequest(secs(40)));
     assert!(matches!(runs(&first.job).await, Err(Error::Unrecorded { .. })));
-    let outlasting = |_| succeeding(tokio::time::sleep(secs(60)));
+    let outlasting = |_| succeeding(sleep(secs(60)));
     assert_eq!(second.job.run(outlasting).await, Ok(Some(())));
     assert_eq!(runs(&fleet.replica().job).await, Ok(false));
 }
@@ -121,7 +121,7 @@ async fn work_does_not_start_if_the_lock_was_lost_while_the_mark_was_read(store:
     let fleet = Fleet::on(store, 1);
     let replica = fleet.replica();
     let deciding_reads = Matcher::requests().when(|call| {
-        call.detail.contains("holds_lock: true") || (call.kind == CallKind::Read && call.detail.contains("durable"))
+        call.detail.contains("ReadMark(Current)") || (call.kind == CallKind::Read && call.detail.contains("durable"))
     });
     replica.link.on(deciding_reads).inject(Fault::DelayReply(ms(1_500)));
     let job = replica.job.max_hold(secs(1));

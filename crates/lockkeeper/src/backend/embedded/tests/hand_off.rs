@@ -7,7 +7,8 @@ use super::steps::Stage;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::engine::{
-    Acquire, Acquired, Busy, FAIR_MUTEX, MUTEX, Notice, PLAIN_MUTEX, Release, Released, Subscription, Target, Waiting,
+    Acquire, Acquired, Audience, Busy, EntryRequest, FAIR_MUTEX, IfBusy, MUTEX, Notice, PLAIN_MUTEX, Release, Released,
+    Subscription, Target,
 };
 
 const LEASE: u64 = 30_000;
@@ -64,9 +65,12 @@ impl Scene {
 
     fn ask(&self, process: &WaitingProcess) -> Acquire {
         Acquire {
+            if_busy: IfBusy {
+                entry: Some(EntryRequest { waited: 0, grace: LIFE }),
+                yields: true,
+                ..IfBusy::GIVE_UP
+            },
             block: 7,
-            waiting: Some(Waiting { waited: 0, grace: LIFE }),
-            yields: true,
             ..Acquire::new(&self.target, &process.owner, LEASE)
         }
     }
@@ -95,7 +99,10 @@ impl Scene {
     /// Sends one acquire from outside the queue, whose caller then counts as polling.
     fn poll(&self, polls_for: u64) -> Acquired {
         self.acquire(Acquire {
-            polls_for,
+            if_busy: IfBusy {
+                polls_for: Some(polls_for),
+                ..IfBusy::GIVE_UP
+            },
             ..Acquire::new(&self.target, &self.stage.owner(), LEASE)
         })
     }
@@ -105,7 +112,7 @@ impl Scene {
             queue_entry: self.ask(process).queue_entry().filter(|_| waits),
             ..Release::new(&self.target, &process.owner)
         };
-        self.stage.reply(step).unwrap()
+        self.stage.reply(step).unwrap().outcome
     }
 
     fn left(&self) -> Option<u64> {
@@ -325,9 +332,12 @@ fn a_lone_holder_yields_for_as_long_as_another_client_polls() {
             scene.stage.pass(milliseconds);
             scene.release(&holder, false);
             scene.acquire(Acquire {
-                waiting: None,
-                // Its own busy replies during a yield must not prolong the record.
-                polls_for: 300,
+                if_busy: IfBusy {
+                    yields: true,
+                    // Its own busy replies during a yield must not prolong the record.
+                    polls_for: Some(300),
+                    ..IfBusy::GIVE_UP
+                },
                 ..scene.ask(&holder)
             })
         };
@@ -371,7 +381,7 @@ fn turn_of_others(scene: &Scene) -> (WaitingProcess, WaitingProcess) {
     assert!(released.has_the_lock());
     scene.stage.pass(LONG_TURN);
     scene.enqueue(&first);
-    let seen = first.ears[1].channel().seen(true);
+    let seen = first.ears[1].channel().seen(Audience::Queue);
     scene.release(&released, false);
     assert_eq!(first.messages(), [retry_after(5)], "the turn of others");
     assert!(first.ears[1].channel().is_unchanged(seen), "the queue was woken");
@@ -384,7 +394,10 @@ fn a_queueing_client_cannot_take_the_turn_of_outside_waiters() {
     let (released, _first) = turn_of_others(&scene);
     // The first attempt of a caller has no entry yet.
     let again = Acquire {
-        waiting: None,
+        if_busy: IfBusy {
+            yields: true,
+            ..IfBusy::GIVE_UP
+        },
         ..scene.ask(&released)
     };
     let Acquired::Busy(busy) = scene.acquire(again) else {

@@ -9,8 +9,8 @@ use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Acquired, Busy, Cause, ForceRelease, READER, Release, Released, Renewed, Step, StepError, Target, WRITER,
-    Waiting,
+    Acquire, Acquired, Busy, Cause, EntryRequest, ForceRelease, IfBusy, READER, Release, Released, Renewed, Step,
+    StepError, Target, WRITER,
 };
 
 const READING: Acquired = Acquired::Granted {
@@ -25,7 +25,10 @@ fn sides(name: &str) -> (Arc<Target>, Arc<Target>) {
 
 fn asking(target: &Arc<Target>, owner: &Owner, lease: u64, waited: Option<u64>) -> Acquire {
     Acquire {
-        waiting: waited.map(|waited| Waiting { waited, grace: 5_000 }),
+        if_busy: IfBusy {
+            entry: waited.map(|waited| EntryRequest { waited, grace: 5_000 }),
+            ..IfBusy::GIVE_UP
+        },
         ..Acquire::new(target, owner, lease)
     }
 }

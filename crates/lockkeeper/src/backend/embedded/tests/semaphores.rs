@@ -12,8 +12,8 @@ use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::engine::{
     Acquire, Acquired, Action, Busy, COUNTING_SEMAPHORE, Cause, InFlightRequests, Inspect, Inspection, LATCH,
-    LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, ObjectSpec, Operation, Outcome, Release, Released, Renew, Renewed,
-    SEMAPHORE, StepError, Target, TypedStep,
+    LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, ObjectSpec, Operation, Outcome, Release, Released, Renew, RenewalKind,
+    Renewed, SEMAPHORE, StepError, Target, TypedStep,
 };
 
 const EPOCH: u64 = 1_800_000_000_000_000;
@@ -44,7 +44,7 @@ impl Stage {
     /// The server's time, in microseconds.
     fn now(&self) -> u64 {
         let step = Inspect(self.target.name.clone());
-        self.engine.perform_now(step).unwrap().stamp
+        self.engine.perform_now(step).unwrap().server_time.unwrap()
     }
 
     fn reply<S: TypedStep>(&self, step: S) -> Result<S::Reply, StepError> {
@@ -74,11 +74,12 @@ impl Stage {
 
     fn release(&self, owner: &Owner) -> Released {
         let step = Release::new(&self.target, owner);
-        self.reply(step).unwrap()
+        self.reply(step).unwrap().outcome
     }
 
     fn renew(&self, owner: &Owner, lease: u64, longest: u64) -> Renewed {
         let step = Renew {
+            kind: RenewalKind::Scheduled,
             target: Arc::clone(&self.target),
             owner: owner.clone(),
             lease,
@@ -310,33 +311,35 @@ fn leased_permits_are_no_plain_number() {
 #[test]
 fn a_waiter_learns_how_a_latch_ended_since_its_last_poll() {
     let stage = Stage::new(&LATCH);
-    assert_eq!(stage.operate(Action::AwaitLatch { since: 0 }), LATCH_OPENED);
+    assert_eq!(stage.operate(Action::AwaitLatch { since: None }), LATCH_OPENED);
     stage.operate(Action::SetCount(1));
-    assert_eq!(stage.operate(Action::AwaitLatch { since: 0 }), 1);
+    assert_eq!(stage.operate(Action::AwaitLatch { since: None }), 1);
     let looked = stage.now();
     stage.pass(1);
     stage.operate(Action::CountDown);
     stage.operate(Action::SetCount(7));
     assert_eq!(
-        stage.operate(Action::AwaitLatch { since: looked }),
+        stage.operate(Action::AwaitLatch { since: Some(looked) }),
         LATCH_OPENED,
         "though it is closed again"
     );
     stage.pass(1);
     assert_eq!(
-        stage.operate(Action::AwaitLatch { since: stage.now() }),
+        stage.operate(Action::AwaitLatch {
+            since: Some(stage.now())
+        }),
         7,
         "for a later waiter"
     );
     stage.pass(1);
     stage.operate(Action::RemoveLatch);
-    assert_eq!(stage.operate(Action::AwaitLatch { since: looked }), LATCH_REMOVED);
+    assert_eq!(stage.operate(Action::AwaitLatch { since: Some(looked) }), LATCH_REMOVED);
     stage.pass(1);
     let looked = stage.now();
     stage.engine.put_foreign("s", Foreign::Text("1".to_owned()), None);
-    assert_eq!(stage.operate(Action::AwaitLatch { since: looked }), 1);
+    assert_eq!(stage.operate(Action::AwaitLatch { since: Some(looked) }), 1);
     stage.engine.remove_key("s");
-    assert_eq!(stage.operate(Action::AwaitLatch { since: looked }), LATCH_GONE);
+    assert_eq!(stage.operate(Action::AwaitLatch { since: Some(looked) }), LATCH_GONE);
 }
 
 #[test]
@@ -345,12 +348,12 @@ fn the_ends_of_a_latch_are_told_apart_while_the_time_stands_still() {
     let version_when_closed = || {
         let step = Operation::new(
             &stage.target,
-            Action::AwaitLatch { since: 0 },
+            Action::AwaitLatch { since: None },
             &Owner::from_text("waiter"),
         );
         let answer = stage.engine.perform_now(step).unwrap();
         match answer.reply {
-            Outcome::Latch { count: 1, version, .. } => version.unwrap_or(answer.stamp),
+            Outcome::Latch { count: 1, version, .. } => version.or(answer.server_time),
             other => panic!("{other:?}"),
         }
     };

@@ -13,7 +13,7 @@ use crate::base::owner::{Owner, OwnerSource};
 use crate::base::token::Token;
 use crate::engine::{
     Acquire, Acquired, Cause, Engine, ForceRelease, InFlightRequests, Inspect, Inspection, Layout, Release, Released,
-    Renew, Renewed, StepError, Target, TypedStep, mutex_in,
+    Renew, RenewalKind, Renewed, StepError, Target, TypedStep, mutex_in,
 };
 use crate::error::{Effect, Refusal};
 
@@ -84,7 +84,7 @@ impl Stage {
 
     pub(super) fn release(&self, target: &Arc<Target>, owner: &Owner) -> Result<Released, StepError> {
         let step = Release::new(target, owner);
-        self.reply(step)
+        self.reply(step).map(|reply| reply.outcome)
     }
 
     pub(super) fn force_release(&self, target: &Arc<Target>) -> Result<bool, StepError> {
@@ -104,6 +104,7 @@ fn target(layout: Layout, name: &str) -> Arc<Target> {
 
 pub(super) fn renewal(target: &Arc<Target>, owner: &Owner, lease: u64, longest: u64) -> Renew {
     Renew {
+        kind: RenewalKind::Scheduled,
         target: Arc::clone(target),
         owner: owner.clone(),
         lease,
@@ -526,9 +527,9 @@ fn an_answer_carries_its_times_and_leaves_no_request_in_flight() {
         ..Acquire::new(&target(Layout::Redisson, "a"), &stage.owner(), 1000)
     });
     let answer = answer.unwrap();
-    assert_eq!(answer.stamp, EPOCH + 250_000);
+    assert_eq!(answer.server_time.unwrap(), EPOCH + 250_000);
     assert_eq!(requests.first_sent(), Some(answer.sent));
-    assert_eq!(requests.open_until(), 0);
+    assert_eq!(requests.open_until(), None);
     assert_eq!(stage.engine.round_trips(), 1);
 }
 

@@ -8,7 +8,9 @@ use crate::backend::embedded::{EmbeddedEngine, ScheduledWork};
 use crate::base::clock::Moment;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
-use crate::engine::{Acquire, Acquired, Busy, Engine, InFlightRequests, Inspect, MUTEX, Renew, Renewed, Target};
+use crate::engine::{
+    Acquire, Acquired, Busy, Engine, InFlightRequests, Inspect, MUTEX, Renew, RenewalKind, Renewed, Target,
+};
 
 fn target(name: &str) -> Arc<Target> {
     Arc::new(Target::new(&MUTEX, Name::new(name).unwrap()))
@@ -79,6 +81,7 @@ impl ScheduledWork for Renewing {
     fn run_due(&self, at: Moment, engine: &EmbeddedEngine) {
         let lease = u64::try_from(self.lease.as_millis()).unwrap();
         let step = Renew {
+            kind: RenewalKind::Scheduled,
             target: Arc::clone(&self.target),
             owner: self.owner.clone(),
             lease,

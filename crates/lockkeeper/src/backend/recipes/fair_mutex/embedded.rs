@@ -30,7 +30,7 @@ impl Steps for FairMutexSteps {
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
         let (target, owner) = (&*step.target, step.owner.as_str());
         // `None` for a caller that will not wait.
-        let grace = step.waiting.map(|waiting| span(Some(waiting.grace)).max(1));
+        let grace = step.if_busy.entry.map(|waiting| span(Some(waiting.grace)).max(1));
         let mut busy = Busy::until(None);
         busy.retry_after = grace.and(Some(FAIR_POLL_INTERVAL));
         let mut queue = FairQueue::new(store, target);

@@ -25,7 +25,7 @@ impl Calls for FairMutexSteps {
         // and here only the prefix of the wake-up records, which say which processes were woken.
         let keys = [queue, &timeouts, target.channel(), target.queue_key()];
         // How long the waiter may stay silent before it loses its position. 0 says that the caller will not wait.
-        let grace = step.waiting.map_or(0, |waiting| waiting.grace.max(1));
+        let grace = step.if_busy.entry.map_or(0, |waiting| waiting.grace.max(1));
         Ok(grant_call(&ACQUIRE, step, window, &keys, &grace))
     }
 

@@ -6,7 +6,7 @@ use super::JobSteps;
 use crate::backend::recipes::steps::Steps;
 use crate::backend::recipes::store::{Store, wrong_kind};
 use crate::backend::recipes::stored::parse_mark;
-use crate::engine::{Action, NO_MARK, Operation, Outcome, StepError, Target};
+use crate::engine::{Action, Operation, Outcome, StepError, Target};
 
 impl Steps for JobSteps {
     /// Clears the mark, and returns whether there was one.
@@ -14,27 +14,29 @@ impl Steps for JobSteps {
         let key = target.mark_key();
         let mark = read_mark(store, &key)?;
         store.remove(&key);
-        Ok(mark != NO_MARK)
+        Ok(mark.is_some())
     }
 
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
         let key = step.target.mark_key();
-        Ok(Outcome::Number(match step.action {
-            Action::ReadMark { .. } => read_mark(store, &key)?,
+        Ok(match step.action {
+            Action::ReadMark(_) => Outcome::Mark(read_mark(store, &key)?),
             Action::RaiseMark { start, ttl_ms } => {
-                if read_mark(store, &key)? <= start {
+                if read_mark(store, &key)? <= Some(start) {
                     store.put_text(&key, &start.to_string(), ttl_ms);
                 }
                 // This operation has no result, and always replies 0.
-                0
+                Outcome::Number(0)
             }
             _ => return Err(StepError::not_offered(&step.target)),
-        }))
+        })
     }
 }
 
 /// Returns the mark, or [`NO_MARK`]. Fails if the key has other data.
-fn read_mark(store: &mut Store<'_>, key: &str) -> Result<i64, StepError> {
+fn read_mark(store: &mut Store<'_>, key: &str) -> Result<Option<i64>, StepError> {
     store.check_kind(key, "string")?;
-    (store.text(key)).map_or(Ok(NO_MARK), |text| parse_mark(text).ok_or_else(|| wrong_kind("string")))
+    (store.text(key))
+        .map(|text| parse_mark(text).ok_or_else(|| wrong_kind("string")))
+        .transpose()
 }

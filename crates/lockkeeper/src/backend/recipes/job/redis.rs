@@ -6,7 +6,10 @@ use super::JobSteps;
 use crate::backend::recipes::calls::{Calls, Window};
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
-use crate::engine::{Action, MARK_LIMIT, NO_MARK, Operation, StepError, Target};
+use crate::engine::{Action, MARK_LIMIT, Operation, StepError, Target};
+
+/// What the scripts read and reply for a missing mark. It is lower than every mark.
+const NO_MARK: i64 = -1;
 
 /// The function that reads a mark. It uses the upper bound of a valid mark, and the number that stands for no mark.
 const MARK_LUA: LuaLibrary = library!("shared.lua", MARK_LIMIT, NO_MARK);
@@ -29,7 +32,7 @@ impl Calls for JobSteps {
     fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
         let keys = [&*step.target.mark_key()];
         Ok(match step.action {
-            Action::ReadMark { .. } => READ_MARK.call(&keys, &[]),
+            Action::ReadMark(_) => READ_MARK.call(&keys, &[]),
             Action::RaiseMark { start, ttl_ms } => RAISE_MARK.call(&keys, &[&window, &start, &ttl_ms]),
             _ => return Err(StepError::not_offered(&step.target)),
         })

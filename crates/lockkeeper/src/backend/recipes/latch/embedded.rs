@@ -44,12 +44,12 @@ impl Steps for LatchSteps {
             Action::Count => count,
             Action::AwaitLatch { since } => {
                 let end = last_end(store, target);
-                // `since` is the server time at which the waiter last saw the latch closed, or 0 in its first request.
+                // `since` is the server time at which the waiter last saw the latch closed.
                 // If the latch has ended after that, the reply has `LATCH_OPENED` or `LATCH_REMOVED` in place of the
                 // count. That holds even if the latch has been set again, or a slow waiter would miss the opening.
                 let count = match end {
-                    Some((how, at)) if since > 0 && at > since => how,
-                    _ if count > 0 || since == 0 => count,
+                    Some((how, at)) if since.is_some_and(|since| at > since) => how,
+                    _ if count > 0 || since.is_none() => count,
                     // The latch has vanished without an end record, as when it expires or another library ends it.
                     _ => LATCH_GONE,
                 };

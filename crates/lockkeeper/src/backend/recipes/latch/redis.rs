@@ -31,7 +31,7 @@ impl Calls for LatchSteps {
             Action::RemoveLatch => counter_call(&REMOVE, target, &[channel, result, end], &[&window]),
             Action::Count => counter_call(&COUNT, target, &[], &[]),
             // `since` is when the waiter last saw the latch closed. The script reports any end after that.
-            Action::AwaitLatch { since } => counter_call(&AWAIT, target, &[end], &[&since]),
+            Action::AwaitLatch { since } => counter_call(&AWAIT, target, &[end], &[&since.unwrap_or(0)]),
             _ => return Err(StepError::not_offered(target)),
         })
     }

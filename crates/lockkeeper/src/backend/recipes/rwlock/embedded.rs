@@ -93,7 +93,7 @@ impl Steps for RwLockSteps {
 /// Acquires a read hold. A retry gets the same reply and never shortens the lease.
 fn read(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Acquired {
     let target = &*step.target;
-    let waited = step.waiting.map(|waiting| waiting.waited);
+    let waited = step.if_busy.entry.map(|waiting| waiting.waited);
     let is_overdue = waited.is_some_and(|waited| waited > READER_PRIORITY_AFTER);
     if let Some(lock) = lock.filter(|lock| lock.writes) {
         // An overdue reader sets the reader priority. That key must outlast the writer's lease, so that the readers get
@@ -170,7 +170,7 @@ fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Re
     // Next comes the priority among the writers. If one process keeps losing to other writers, it goes first, and the
     // others get a busy reply even for a free lock.
     if let Some(mut busy) = check_priority(store, step, busy_for.map(Busy::until)) {
-        if step.waiting.is_some() {
+        if step.if_busy.entry.is_some() {
             fairness::store_intent(store, target, &step.owner);
             busy.retry_after = Some(WRITER_POLL_INTERVAL);
         }

@@ -51,7 +51,7 @@ impl Calls for RwLockSteps {
                 let keys = [target.key(), &target.hold_key(owner), &intents, &reader_priority];
                 // For how many milliseconds the reader has waited, which decides whether it gets the reader priority.
                 // -1 tells the script that the caller does not wait.
-                let waited = step.waiting.map_or(-1, |waiting| signed(waiting.waited));
+                let waited = step.if_busy.entry.map_or(-1, |waiting| signed(waiting.waited));
                 ACQUIRE_READ.call(&keys, &[owner, &step.lease, &waited, &window])
             }
             (true, Some(from)) => {
@@ -75,7 +75,7 @@ impl Calls for RwLockSteps {
                 // The script's last two arguments:
                 // - Whether the writer will wait, and so stores an intent.
                 // - Whether it ignores, respects or claims the priority among the writers.
-                let terms = (step.waiting.is_some(), priority_terms(step));
+                let terms = (step.if_busy.entry.is_some(), priority_terms(step));
                 grant_call(&ACQUIRE_WRITE, step, window, &keys, &terms)
             }
             (false, Some(from)) => {

@@ -40,7 +40,7 @@ enum PriorityRole {
 }
 
 fn role_of(step: &Acquire) -> PriorityRole {
-    match step.starving {
+    match step.if_busy.starving {
         // The fair mutex has its own queue, and its script does not implement priorities.
         _ if step.target.spec == &FAIR_MUTEX => PriorityRole::Outside,
         // A waiter in the server's queue gets the lock by a hand-off, so it need not claim the priority.
@@ -48,7 +48,7 @@ fn role_of(step: &Acquire) -> PriorityRole {
         Some(starving) => PriorityRole::Starving(starving),
         // `yields` is set for a caller that accepts a busy reply while a free object is kept for others, typically
         // because it is going to wait anyway.
-        None if step.yields => PriorityRole::Waiting,
+        None if step.if_busy.yields => PriorityRole::Waiting,
         None => PriorityRole::Outside,
     }
 }

@@ -48,7 +48,10 @@ pub(crate) fn yield_terms(step: &Acquire) -> (bool, u64) {
         (true, 0)
     } else if step.target.hands_off_locally() {
         // A mutex, but the caller has no queue entry. The client has then chosen both values.
-        (step.yields, step.polls_for.min(MAX_POLLS_FOR))
+        (
+            step.if_busy.yields,
+            step.if_busy.polls_for.unwrap_or(0).min(MAX_POLLS_FOR),
+        )
     } else {
         // Other objects have no hand-offs, and so need no yields.
         (false, 0)

@@ -69,7 +69,7 @@ async fn a_retry_on_another_connection_is_no_confirmation() {
             assert!(is_unconfirmed(&one) && is_unconfirmed(&other), "{one:?} {other:?}");
         }
         assert!(acquire.requests.is_open(), "it is to be undone");
-        assert_eq!(acquire.requests.open_until(), 0, "nothing more can come of it");
+        assert_eq!(acquire.requests.open_until(), None, "nothing more can come of it");
         stage.group.restore_link(1).await;
         // On a busy machine the replica may confirm too late.
         let confirmed = wait_until("a confirmation", LONG_TIMEOUT, async || stage.acquire(&acquire).await).await;

@@ -93,7 +93,7 @@ async fn one_late_reply_corrects_a_wrong_estimate() {
         stage.acquire_on(ConnectionKind::Background, late.clone()).await,
         Err(StepError::none(Cause::Late))
     );
-    assert_eq!(late.requests.open_until(), 0, "a refused copy can do nothing more");
+    assert_eq!(late.requests.open_until(), None, "a refused copy can do nothing more");
     ask().await.unwrap();
 
     // A renewal corrects the estimate and retries by itself.
@@ -123,9 +123,9 @@ async fn every_answer_brings_its_times() {
         let (ours, theirs) = (SystemClock.now(), server_time(&stage).await);
         let answer = stage.perform(step).await.unwrap();
         assert!(answer.sent.as_nanos() >= u64::try_from(ours.as_nanos()).unwrap());
-        assert!((theirs..=server_time(&stage).await).contains(&answer.stamp));
+        assert!((theirs..=server_time(&stage).await).contains(&answer.server_time.unwrap()));
         first_sent.get_or_insert(answer.sent);
     }
     assert_eq!(acquire.requests.first_sent(), first_sent);
-    assert_eq!(acquire.requests.open_until(), 0);
+    assert_eq!(acquire.requests.open_until(), None);
 }

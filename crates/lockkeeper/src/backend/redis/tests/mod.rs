@@ -34,7 +34,7 @@ use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
     Acquire, Acquired, Answer, ConnectionKind, Engine, ForceRelease, InFlightRequests, Inspect, Inspection, Layout,
-    Release, Released, Renew, Renewed, Reply, Step, StepError, Target, TypedStep, mutex_in,
+    Release, Released, Renew, RenewalKind, Renewed, Reply, Step, StepError, Target, TypedStep, mutex_in,
 };
 use crate::error::Error;
 
@@ -148,7 +148,7 @@ impl Stage {
 
     async fn release(&self, target: &Arc<Target>, owner: &Owner) -> Result<Released, StepError> {
         let step = Release::new(target, owner);
-        Ok(self.perform(step).await?.reply)
+        Ok(self.perform(step).await?.reply.outcome)
     }
 
     async fn force_release(&self, target: &Arc<Target>) -> Result<bool, StepError> {
@@ -197,6 +197,7 @@ fn asking(target: &Arc<Target>, owner: &Owner) -> Acquire {
 /// A renewal of a hold that was taken with [`asking`].
 fn renewing(target: &Arc<Target>, owner: &Owner) -> Renew {
     Renew {
+        kind: RenewalKind::Scheduled,
         target: Arc::clone(target),
         owner: owner.clone(),
         lease: 30_000,

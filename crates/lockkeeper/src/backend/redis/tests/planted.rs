@@ -8,7 +8,7 @@ use crate::backend::embedded::EmbeddedEngine;
 use crate::backend::embedded::tests::Foreign;
 use crate::backend::recipes::samples;
 use crate::backend::redis::loading::all;
-use crate::engine::{Busy, FAIR_MUTEX, ObjectSpec, SEMAPHORE, Waiting, all_specs};
+use crate::engine::{Busy, EntryRequest, FAIR_MUTEX, IfBusy, ObjectSpec, SEMAPHORE, all_specs};
 
 /// The server CPU time allowed per script. Unlike elapsed time, it does not depend on the machine's load.
 ///
@@ -261,10 +261,13 @@ async fn the_queue_length_is_limited() {
     let waiters = (1..=10_000).map(|number| format!("waiter:{number}")).collect();
     embedded.put_foreign(target.fair_queue_key(), Foreign::Queue(waiters), None);
     let late = Acquire {
-        waiting: Some(Waiting {
-            waited: 0,
-            grace: 2_000,
-        }),
+        if_busy: IfBusy {
+            entry: Some(EntryRequest {
+                waited: 0,
+                grace: 2_000,
+            }),
+            ..IfBusy::GIVE_UP
+        },
         ..asking(&target, &owner())
     };
     let reported = stage.perform(late.clone()).await.unwrap();

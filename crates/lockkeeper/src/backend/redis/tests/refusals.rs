@@ -35,7 +35,7 @@ async fn a_full_server_grants_nothing_but_renews_and_releases() {
             "{error:?}"
         );
         assert_eq!(error.effect, Effect::None);
-        assert_eq!(refused.requests.open_until(), 0);
+        assert_eq!(refused.requests.open_until(), None);
         assert!(
             !stage.server.keys().await.iter().any(|key| key == free.grant_key()),
             "nothing is half written"
@@ -217,7 +217,7 @@ async fn a_missing_permission_is_reported_and_nothing_is_written() {
         ..Release::new(&held, &owner)
     };
     let released = stage.perform(release).await.unwrap().reply;
-    assert_eq!(released, Released::Freed { receivers: 0 });
+    assert_eq!(released.outcome, Released::Freed { receivers: 0 });
 
     stage.ask::<()>(&["SCRIPT", "FLUSH"]).await;
     as_user(&mut stage, "noload").await;

@@ -117,7 +117,7 @@ async fn a_big_batch_is_split_and_its_results_are_in_order() {
     let held = held.map(|(entry, _)| entry.clone()).collect();
     assert!(stage.counting(stage.renew(held)).await.1 <= 6);
     for entry in &entries {
-        assert_eq!(entry.requests.open_until(), 0);
+        assert_eq!(entry.requests.open_until(), None);
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::StreamExt;
 
 use super::*;
-use crate::engine::{Cause, READER, WRITER, Waiting};
+use crate::engine::{Cause, EntryRequest, IfBusy, READER, WRITER};
 
 fn sides(name: &str) -> (Arc<Target>, Arc<Target>) {
     let side = |kind| Arc::new(Target::new(kind, Name::new(name).unwrap()));
@@ -229,7 +229,7 @@ async fn every_key_has_a_ttl_and_one_slot() {
         let (read, write) = sides(name);
         let (one, waiting) = (
             owner(),
-            Some(Waiting {
+            Some(EntryRequest {
                 waited: 5_000,
                 grace: 60_000,
             }),
@@ -237,7 +237,10 @@ async fn every_key_has_a_ttl_and_one_slot() {
         stage.granted(&asking(&write, &one.writing())).await;
         for target in [&read, &write] {
             let asking = Acquire {
-                waiting,
+                if_busy: IfBusy {
+                    entry: waiting,
+                    ..IfBusy::GIVE_UP
+                },
                 ..asking(target, &owner())
             };
             assert!(matches!(stage.acquire(&asking).await, Ok(Acquired::Busy(_))));
@@ -284,9 +287,12 @@ async fn a_full_server_renews_and_frees() {
         })
     ));
     let patient = Acquire {
-        waiting: Some(Waiting { waited: 0, grace: 1 }),
-        yields: false,
-        polls_for: 0,
+        if_busy: IfBusy {
+            entry: Some(EntryRequest { waited: 0, grace: 1 }),
+            yields: false,
+            polls_for: None,
+            ..IfBusy::GIVE_UP
+        },
         ..asking(&write, &owner().writing())
     };
     // The reply is "busy" even if the writer cannot register as waiting.

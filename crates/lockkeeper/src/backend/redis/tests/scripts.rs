@@ -23,7 +23,7 @@ async fn a_server_that_forgot_the_scripts_is_given_them_unseen() {
         let acquire = asking(&target, &owner);
         let (first, requests) = stage.counting(stage.granted(&acquire)).await;
         assert_eq!(requests, 3 + stage.connections_made(layout));
-        assert_eq!(acquire.requests.open_until(), 0);
+        assert_eq!(acquire.requests.open_until(), None);
         forget().await;
         assert_eq!(stage.granted(&asking(&target, &owner)).await, first);
         forget().await;

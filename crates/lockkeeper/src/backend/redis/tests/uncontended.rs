@@ -8,7 +8,7 @@ use super::*;
 use crate::backend::embedded::tests::HandClock;
 use crate::backend::recipes::keys::CLOCK_KEY;
 use crate::base::kind::ObjectKind;
-use crate::engine::{Cause, FAIR_MUTEX, Notice, Waiting};
+use crate::engine::{Cause, EntryRequest, FAIR_MUTEX, IfBusy, Notice};
 use crate::error::{Effect, Refusal};
 
 const FREED: Result<Released, StepError> = Ok(Released::Freed { receivers: 0 });
@@ -28,15 +28,18 @@ async fn unlock(stage: &Stage, hold: &Acquire) -> Result<Released, StepError> {
         is_uncontended: true,
         ..Release::new(&hold.target, &hold.owner)
     };
-    Ok(stage.perform(step).await?.reply)
+    Ok(stage.perform(step).await?.reply.outcome)
 }
 
 fn waiting(target: &Arc<Target>, owner: &str) -> Acquire {
     Acquire {
-        waiting: Some(Waiting {
-            waited: 0,
-            grace: 20_000,
-        }),
+        if_busy: IfBusy {
+            entry: Some(EntryRequest {
+                waited: 0,
+                grace: 20_000,
+            }),
+            ..IfBusy::GIVE_UP
+        },
         ..asking(target, &Owner::from_text(owner))
     }
 }
@@ -200,7 +203,10 @@ async fn a_poller_unknown_to_the_holder_starts_the_count_for_a_yield() {
         let hold = asking(&target(layout, "a"), &owner());
         stage.granted(&hold).await;
         let polling = Acquire {
-            polls_for: 60_000,
+            if_busy: IfBusy {
+                polls_for: Some(60_000),
+                ..IfBusy::GIVE_UP
+            },
             ..asking(&hold.target, &owner())
         };
         of_other_process(&stage, polling).await;

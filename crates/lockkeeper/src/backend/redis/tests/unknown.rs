@@ -40,8 +40,9 @@ async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
         let outcome = acquire_within(&stage, &acquire, timeout).await;
         assert_in_time!(began.elapsed() < LIMIT);
         assert!(is_unreachable(&outcome, Effect::Possible), "{outcome:?}");
-        let use_by = acquire.requests.open_until();
-        assert!(use_by > 0, "the request is still in flight");
+        let Some(crate::engine::UseBy::At(use_by)) = acquire.requests.open_until() else {
+            panic!("the request is no longer in flight")
+        };
         // A rougher estimate of the server's clock makes the use-by time later. The server shares this machine's clock.
         wait_until("its use-by to pass", LONG_TIMEOUT, async || {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -84,7 +85,7 @@ async fn a_lost_reply_is_unknown_and_the_same_owner_gets_the_same_tokens() {
         lost.fired().await;
         assert!(is_unreachable(&outcome, Effect::Possible), "{outcome:?}");
         let open_until = acquire.requests.open_until();
-        assert!(open_until > 0);
+        assert!(open_until.is_some());
 
         let (first, _) = stage.granted(&acquire).await;
         assert_eq!(stage.inspect(&acquire.target).await.token.map(Token::get), Some(first));
@@ -237,7 +238,7 @@ async fn dropped_calls_do_not_disturb_the_others() {
         let held = stage.inspect(&mine).await;
         assert_eq!(held.holders[0].owner, owner.as_str());
         if dropped && impatient.requests.first_sent().is_some() {
-            assert!(impatient.requests.open_until() > 0);
+            assert!(impatient.requests.open_until().is_some());
         }
     }
 }

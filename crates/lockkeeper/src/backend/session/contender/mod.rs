@@ -60,7 +60,7 @@ pub(in crate::backend) type ReplySender<T> = oneshot::Sender<Result<T, StepError
 pub(super) enum ContenderStep {
     /// Acquires the object or waits for it. The reply comes with the waiter's [stamp](Contender::stamp), a number that
     /// orders it among the other waiters.
-    Acquire(ReplySender<(Acquired, u64)>),
+    Acquire(ReplySender<Acquired>),
     /// Reads the entries, and extends the lease if they still exist.
     Renew(Duration, ReplySender<Renewed>),
     Release(ReplySender<Released>),
@@ -285,9 +285,10 @@ impl Contender {
             // A closed channel means that the caller has stopped waiting for the reply.
             ContenderStep::Acquire(reply) if reply.is_closed() => {}
             ContenderStep::Acquire(reply) => {
-                let unread = reply.send(self.acquire().await.map(|acquired| (acquired, self.stamp())));
-                // A try has no `waiting`. If the caller is gone, `send` returns the unsent result inside `Err`.
-                self.has_unread_busy = self.step.waiting.is_none() && matches!(unread, Err(Ok((Acquired::Busy(_), _))));
+                let unread = reply.send(self.acquire().await.map(|acquired| self.with_position(acquired)));
+                // If the caller is gone, `send` returns the unsent result inside `Err`.
+                self.has_unread_busy =
+                    self.step.if_busy.entry.is_none() && matches!(unread, Err(Ok(Acquired::Busy(_))));
             }
             ContenderStep::Renew(.., reply) if reply.is_closed() => {}
             ContenderStep::Renew(lease, reply) => drop(reply.send(self.renew(lease).await)),
@@ -371,18 +372,16 @@ impl Contender {
         }
     }
 
-    /// The *stamp* of a reply: a number that orders the waiters of a name like their entries in the queue.
-    ///
-    /// Waiters also poll, in case a watch misses a change. The stamp lets a process choose one of its waiters to poll
-    /// for all of them: the one with the lowest stamp (`service/wait_queue/poll_order.rs`).
-    ///
-    /// 0 means no stamp, because the owner id is not queued, or has no watch that would wake it.
-    fn stamp(&self) -> u64 {
-        let entry = self
-            .entries
-            .first()
-            .filter(|_| self.is_queued() && self.watch.is_some());
-        entry.map_or(0, |entry| entry.position.unsigned_abs() + 1)
+    /// Tells a waiter its position, so that it can leave the polling to an earlier one (`wait_queue/poll_order.rs`).
+    /// Without a watch to wake it, it must poll itself.
+    fn with_position(&self, mut acquired: Acquired) -> Acquired {
+        if let Acquired::Busy(busy) = &mut acquired
+            && self.is_queued()
+            && self.watch.is_some()
+        {
+            busy.position = Some(self.entries[0].position.unsigned_abs());
+        }
+        acquired
     }
 
     /// Whether the owner id waits in the queue.

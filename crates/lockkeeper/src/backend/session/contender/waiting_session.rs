@@ -35,10 +35,10 @@ impl Contender {
     /// back at the grant.
     pub(super) async fn request_in_short_session(&mut self) -> Result<Standing, StepError> {
         if let Some(timeout) = self.shorter_timeout() {
-            // `step.waiting` asks to wait in the queue. Take it out for one request, which makes that request a try.
-            let waiting = self.step.waiting.take();
+            // `step.if_busy.entry` asks to wait in the queue. Take it out for one request, which makes that request a try.
+            let waiting = self.step.if_busy.entry.take();
             let tried = self.request().await;
-            self.step.waiting = waiting;
+            self.step.if_busy.entry = waiting;
             if let granted @ Standing::Holding(_) = tried? {
                 return Ok(granted);
             }
@@ -51,7 +51,7 @@ impl Contender {
     /// The timeout of the shorter session to wait in. `None` if the contender stays in its current session.
     fn shorter_timeout(&self) -> Option<Duration> {
         let fits_one_commit = self.step.permits as usize <= MAX_ENTRIES_PER_COMMIT;
-        let may_change = self.step.waiting.is_some() && !self.must_move && fits_one_commit;
+        let may_change = self.step.if_busy.entry.is_some() && !self.must_move && fits_one_commit;
         let timeout = self.engine.ensemble.max_waiting_timeout()?;
         (may_change && timeout < lease_of(&self.step)).then_some(timeout)
     }

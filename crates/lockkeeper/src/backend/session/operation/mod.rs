@@ -292,7 +292,7 @@ impl RecordWriter {
         match action {
             // `since` is 0 at a caller's first step. A caller that will wait subscribes before that step. So if no
             // local caller is subscribed, this one only wants the count.
-            Action::AwaitLatch { since } => since == 0 && !self.waiters.is_watched,
+            Action::AwaitLatch { since } => since.is_none() && !self.waiters.is_watched,
             _ => action.is_query(),
         }
     }

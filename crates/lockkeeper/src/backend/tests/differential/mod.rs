@@ -18,8 +18,8 @@ use self::tally::Tally;
 use self::walk::{Disagreement, LONG_TIMEOUT, Walk};
 use super::stopped_timers::stop_timers;
 use crate::engine::{
-    Action, BarrierAction, COUNTING_SEMAPHORE, ELECTION, ForceRelease, Inspect, MUTEX, Operation, READER, Release,
-    SEMAPHORE, Step, Target, WRITER, Waiting,
+    Action, BarrierAction, COUNTING_SEMAPHORE, ELECTION, EntryRequest, ForceRelease, Inspect, MUTEX, Operation, READER,
+    Release, SEMAPHORE, Step, Target, WRITER,
 };
 
 /// This many walks run at the same time, each on its own server.
@@ -112,14 +112,14 @@ const PLANTED: &[(&str, Alteration)] = &[
     }),
     ("a queue position with a longer timeout", |step| {
         if let Step::Acquire(acquire) = step
-            && let Some(waiting) = &mut acquire.waiting
+            && let Some(waiting) = &mut acquire.if_busy.entry
         {
             waiting.grace += 1_000;
         }
     }),
     ("a queue position for a caller that does not wait", |step| {
         if let Step::Acquire(acquire) = step {
-            acquire.waiting.get_or_insert(Waiting {
+            acquire.if_busy.entry.get_or_insert(EntryRequest {
                 waited: 0,
                 grace: 1_000,
             });
@@ -127,22 +127,22 @@ const PLANTED: &[(&str, Alteration)] = &[
     }),
     ("a poll that is not recorded", |step| {
         if let Step::Acquire(acquire) = step {
-            acquire.polls_for = 0;
+            acquire.if_busy.polls_for = None;
         }
     }),
     ("a caller that takes the lock during a yield", |step| {
         if let Step::Acquire(acquire) = step {
-            acquire.yields = false;
+            acquire.if_busy.yields = false;
         }
     }),
     ("a starving process that claims no priority", |step| {
         if let Step::Acquire(acquire) = step {
-            acquire.starving = None;
+            acquire.if_busy.starving = None;
         }
     }),
     ("not enqueued", |step| {
         if let Step::Acquire(acquire) = step {
-            acquire.waiting = None;
+            acquire.if_busy.entry = None;
         }
     }),
     ("a participant with a longer lease", |step| {
@@ -163,7 +163,7 @@ const PLANTED: &[(&str, Alteration)] = &[
     ("a reader that gets priority at once", |step| {
         if let Step::Acquire(acquire) = step
             && acquire.target.spec == &READER
-            && let Some(waiting) = &mut acquire.waiting
+            && let Some(waiting) = &mut acquire.if_busy.entry
         {
             waiting.waited = 5_000;
         }
@@ -171,7 +171,7 @@ const PLANTED: &[(&str, Alteration)] = &[
     ("a reader that never gets priority", |step| {
         if let Step::Acquire(acquire) = step
             && acquire.target.spec == &READER
-            && let Some(waiting) = &mut acquire.waiting
+            && let Some(waiting) = &mut acquire.if_busy.entry
         {
             waiting.waited = 0;
         }
@@ -251,7 +251,7 @@ const PLANTED: &[(&str, Alteration)] = &[
         if let Step::Operate(operation) = step
             && let Action::AwaitLatch { since } = &mut operation.action
         {
-            *since = 0;
+            *since = None;
         }
     }),
     ("a block of one more", |step| {

@@ -67,7 +67,7 @@ impl<'a> Sides<'a> {
                     .with_store(|store| native::serve_waiters(store, &release.target))
             };
             let receivers = replies.shows_waiters.then(serve).flatten().unwrap_or(replies.receivers);
-            return Ok(Reply::Released(Released::Freed { receivers }));
+            return Ok(Reply::released(Released::Freed { receivers }));
         }
         Ok(self.embedded.perform_now(step)?.reply)
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::moves::fair_waiters;
 use crate::engine::{
-    Acquired, Cause, Notice, Outcome, ParticipantState, READER, Release, Released, Renewed, Reply, Step, StepError,
-    WRITER,
+    Acquired, Cause, Notice, Outcome, ParticipantState, READER, Release, ReleaseReply, Released, Renewed, Reply, Step,
+    StepError, WRITER,
 };
 
 /// The coverage of a walk. A walk that met too few cases proves nothing.
@@ -49,7 +49,13 @@ impl Tally {
                 (spec, Acquired::Busy(_)) if spec == &WRITER => Some("not writing"),
                 _ => None,
             },
-            (Step::Release(Release { target, .. }), Ok(Reply::Released(Released::Freed { .. }))) => match target.spec {
+            (
+                Step::Release(Release { target, .. }),
+                Ok(Reply::Released(ReleaseReply {
+                    outcome: Released::Freed { .. },
+                    ..
+                })),
+            ) => match target.spec {
                 spec if spec == &READER => Some("read"),
                 spec if spec == &WRITER => Some("written"),
                 _ => None,
@@ -69,10 +75,22 @@ impl Tally {
                 Ok(Renewed::Gone) => count("gone"),
                 Err(_) => count("renewal failed"),
             }),
-            Ok(Reply::Released(Released::Freed { receivers: 0 })) => count("freed without subscribers"),
-            Ok(Reply::Released(Released::Freed { .. })) => count("freed with subscribers"),
-            Ok(Reply::Released(Released::NotThere)) => count("not there"),
-            Ok(Reply::Released(Released::Unclear)) => count("unclear"),
+            Ok(Reply::Released(ReleaseReply {
+                outcome: Released::Freed { receivers: 0 },
+                ..
+            })) => count("freed without subscribers"),
+            Ok(Reply::Released(ReleaseReply {
+                outcome: Released::Freed { .. },
+                ..
+            })) => count("freed with subscribers"),
+            Ok(Reply::Released(ReleaseReply {
+                outcome: Released::NotThere,
+                ..
+            })) => count("not there"),
+            Ok(Reply::Released(ReleaseReply {
+                outcome: Released::Unclear,
+                ..
+            })) => count("unclear"),
             Ok(Reply::ForceReleased(true)) => count("forced"),
             Ok(Reply::ForceReleased(false)) => count("nothing to force"),
             Ok(Reply::Operated(Outcome::ParticipantState(state))) => count(match state {

@@ -80,7 +80,7 @@ pub(super) trait EntryMode: Send + Sync {
 
     fn subscribed(&self, _state: &mut QueueState, _releases: &Channel) {}
 
-    fn attempt_ended(&mut self, _attempt: &Attempt, _outcome: &AttemptOutcome, _releases: Option<&Channel>) {}
+    fn attempt_ended(&mut self, _outcome: &AttemptOutcome, _releases: Option<&Channel>) {}
 
     /// The state has set the pause after a busy reply to a subscribed waiter.
     fn paused(&self, _state: &mut QueueState, _seen: Seen) {}

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::EntryMode;
 use crate::base::clock::Moment;
-use crate::engine::{Channel, Notice, Seen};
-use crate::service::attempt::{Attempt, AttemptOutcome, Grant, Request};
+use crate::engine::{Audience, Channel, Notice, Seen};
+use crate::service::attempt::{AttemptOutcome, Grant, Request};
 use crate::service::lock;
 use crate::service::wait_queue::WaitQueue;
 use crate::service::wait_queue::poll_order::PollPosition;
@@ -52,7 +52,7 @@ impl EntryMode for PerCaller {
     fn will_subscribe(&mut self) {
         if !self.queue.target.is_in_session() {
             let enqueued = lock(&self.queue.state).entry_confirmed_at();
-            self.position = enqueued.map(|stamp| PollPosition::new(&self.queue, stamp));
+            self.position = enqueued.map(|time| PollPosition::new(&self.queue, time));
         }
     }
 
@@ -60,18 +60,18 @@ impl EntryMode for PerCaller {
     /// local waiter cannot have missed its turn. On a store with sessions, it may have missed the loss of its entry.
     fn subscribed(&self, state: &mut QueueState, releases: &Channel) {
         if !self.queue.target.is_in_session() && releases.messages() == 0 {
-            self.paused(state, releases.seen(true));
+            self.paused(state, releases.seen(Audience::Queue));
         }
     }
 
-    fn attempt_ended(&mut self, attempt: &Attempt, outcome: &AttemptOutcome, releases: Option<&Channel>) {
+    fn attempt_ended(&mut self, outcome: &AttemptOutcome, releases: Option<&Channel>) {
         let was_woken = self.was_handed_off || releases.is_some_and(|channel| channel.messages() > 0);
         match (outcome, &mut self.position) {
             (AttemptOutcome::Failed(_), Some(position)) => position.report_failure(),
             // The server may have lost its queue, and then it will not wake the next waiter either.
             (AttemptOutcome::Granted(_), Some(position)) if !was_woken => position.next_poll = Duration::ZERO,
-            (AttemptOutcome::Busy(_), position) if self.queue.target.is_in_session() => {
-                PollPosition::follow_entry(position, &self.queue, attempt.replied_at());
+            (AttemptOutcome::Busy(busy), position) if self.queue.target.is_in_session() => {
+                PollPosition::follow_entry(position, &self.queue, busy.position);
             }
             _ => {}
         }

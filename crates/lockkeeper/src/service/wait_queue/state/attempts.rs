@@ -21,7 +21,7 @@ use super::dispatching::{DispatcherPause, LastBusyReply};
 use crate::base::clock::Moment;
 use crate::base::timeouts::{NO_REPLY_AFTER, RetryDeadline};
 use crate::engine::{Busy, MAX_YIELD_US, Notice, Seen, StepError};
-use crate::error::Error;
+use crate::error::{Error, TimeoutCause};
 use crate::service::Settings;
 use crate::service::attempt::{Attempt, Grant, Request, WaitTimeout};
 use crate::service::hold::HoldState;
@@ -30,7 +30,7 @@ use crate::service::wait_queue::waiter::LocalWaiter;
 use crate::service::waiting::recheck_after;
 
 impl QueueState {
-    /// Puts a caller whose direct attempt was not granted at the *head*, the front of the queue.
+    /// Puts a caller whose direct attempt was not granted at the head of the queue.
     ///
     /// Any callers that are already in the queue have arrived during that attempt, so this one goes before them.
     ///
@@ -46,9 +46,6 @@ impl QueueState {
     }
 
     /// Counts an attempt that found the object busy, and fails the waiter if that was its last one.
-    ///
-    /// A caller may choose a *polling schedule*: it retries after pauses of its own choice, instead of waiting for
-    /// signals. Only such a schedule can limit the number of attempts.
     pub(crate) fn count_attempt(&mut self, waiter: &Arc<LocalWaiter>) {
         let attempts = waiter.attempts.fetch_add(1, Ordering::Relaxed) + 1;
         if let Err(error) = self.check_attempts(&waiter.request, attempts)
@@ -58,7 +55,6 @@ impl QueueState {
         }
     }
 
-    /// Fails if the request limits its number of attempts, and `attempts` has reached that limit.
     fn check_attempts(&self, request: &Request, attempts: u32) -> Result<(), Error> {
         match request.polling.and_then(|polling| polling.limit()) {
             Some(limit) if attempts >= limit => Err(Error::AttemptsExhausted {
@@ -90,11 +86,11 @@ impl QueueState {
         self.attempt_answered(now);
         self.mode.found_busy();
         let expires = busy.time_left.map(|left| now.plus(Duration::from_millis(left)));
+        let recheck = now.plus(settings.recheck_plain);
         self.dispatcher.last_busy_reply = Some(LastBusyReply {
             since,
             expires,
-            // Until then, a try by a local caller is told that the object is busy, without a request of its own.
-            fresh_until: expires.unwrap_or(Moment::MAX).min(now.plus(settings.recheck_plain)),
+            fresh_until: recheck.or_earlier(expires),
             is_unset: busy.is_unset,
         });
         let Some(head) = self.waiters.front() else { return };
@@ -112,7 +108,7 @@ impl QueueState {
             let pause = yield_left.map_or(pause, |left| pause.min(Duration::from_millis(left + 1)));
             self.dispatcher.pause = Some(DispatcherPause::until(now.plus(pause)));
         } else if let (Some(_), Some(channel)) = (seen, self.wanted_channel()) {
-            let until = now.plus(recheck_after(settings, &self.target, busy, channel.is_live()));
+            let until = Some(now.plus(recheck_after(settings, &self.target, busy, channel.is_live())));
             self.dispatcher.pause = Some(DispatcherPause { until, seen });
         }
     }
@@ -173,9 +169,7 @@ impl QueueState {
             .as_ref()
             .filter(|_| request.wait_timeout == WaitTimeout::Unlimited)
         {
-            // Use the time that is left until the server counts as unreachable. If that is so short that even a healthy
-            // server might not reply (`NO_REPLY_AFTER`), allow a quarter of the response timeout. Otherwise the attempt
-            // would fail even if the server has recovered.
+            // With too little time, the attempt would fail even if the server has recovered.
             silence = failures.since().plus(silence).since(now);
             if silence < NO_REPLY_AFTER {
                 silence = silence.max(settings.response_timeout / 4);
@@ -205,10 +199,9 @@ impl QueueState {
                 releasing.or(self.dispatcher.asks_since)?
             }
         };
-        // The two zeros are placeholders for the length of the silence and the time of the last reply. `deadline_error`
-        // works those out itself.
+        // `error_at` fills in the length of the silence.
         let silent = StepError::no_answer(&settings.servers, Duration::ZERO);
-        Some(FailureStreak::of(silent, since, Moment::ZERO))
+        Some(FailureStreak::of(silent, since))
     }
 
     /// Whether the object is known to have had a holder at some time after `started`, when a waiter began its call.
@@ -216,9 +209,14 @@ impl QueueState {
         self.last_busy > started || self.shared_hold().is_some() || self.dispatcher.last_busy_reply.is_some()
     }
 
-    /// Whether the waiters wait for a semaphore whose number of permits is not set.
-    pub(crate) fn is_unset(&self) -> bool {
-        self.dispatcher.last_busy_reply.is_some_and(|busy| busy.is_unset)
+    pub(crate) fn timeout_cause(&self, started: Moment) -> TimeoutCause {
+        if self.dispatcher.last_busy_reply.is_some_and(|busy| busy.is_unset) {
+            TimeoutCause::PermitsNotSet
+        } else if self.was_busy(started) {
+            TimeoutCause::Busy
+        } else {
+            TimeoutCause::SlowServer
+        }
     }
 
     // The entry in the server's queue.
@@ -243,39 +241,28 @@ impl QueueState {
         keep
     }
 
-    /// The *stamp* of the last reply to the attempt that has the queue entry. On Redis, that is the server's time.
-    ///
-    /// The local waiters of a fair mutex are ordered by it, to decide which of them polls (`poll_order.rs`).
-    ///
-    /// `None` if there is no such attempt, or its last request failed.
+    /// The server's time in the last reply to the attempt that has the queue entry.
     pub(crate) fn entry_confirmed_at(&self) -> Option<u64> {
         self.dispatcher.entry.as_ref()?.replied_at()
     }
 
-    /// Makes the dispatcher sleep without a timer, until the first signal after `seen`.
-    ///
-    /// Each local waiter of a fair mutex has a dispatcher of its own. Only the earliest of them needs to retry on a
-    /// timer, because the others cannot be next (`poll_order.rs`). Those others call this.
+    /// Makes the dispatcher sleep without a timer, until the first signal after `seen` (`poll_order.rs`).
     ///
     /// It does nothing unless the server has confirmed the subscription, because otherwise no signal might wake the
     /// dispatcher.
     pub(crate) fn suspend_polling(&mut self, seen: Seen) {
         if self.wanted_channel().is_some_and(|channel| channel.is_live()) {
-            let until = Moment::MAX;
-            let seen = Some(seen);
-            self.dispatcher.pause = Some(DispatcherPause { until, seen });
+            self.dispatcher.pause = Some(DispatcherPause {
+                until: None,
+                seen: Some(seen),
+            });
         }
     }
 
-    /// Sets the time of the next poll, if polling is suspended. A suspended pause lasts until `Moment::MAX`.
+    /// Sets the time of the next poll, if polling is suspended.
     pub(crate) fn resume_polling(&mut self, at: Moment) {
-        if let Some(pause) = self
-            .dispatcher
-            .pause
-            .as_mut()
-            .filter(|pause| pause.until == Moment::MAX)
-        {
-            pause.until = at;
+        if let Some(pause) = self.dispatcher.pause.as_mut().filter(|pause| pause.until.is_none()) {
+            pause.until = Some(at);
             self.wake_dispatcher();
         }
     }
@@ -285,8 +272,7 @@ impl QueueState {
         self.dispatcher.entry.take()
     }
 
-    /// Applies a *notice*, the server's message about a remote hand-off. Returns the grant if this process can use it
-    /// without a request.
+    /// Returns the grant of a remote hand-off if this process can use it without a request.
     pub(crate) fn apply_notice(&mut self, message: Notice, now: Moment) -> Option<Grant> {
         let dispatcher = &mut self.dispatcher;
         match message {
@@ -303,14 +289,12 @@ impl QueueState {
                 }
                 grant
             }
-            // The lock may become free after this time without a signal, as when it was handed off to a frozen process
-            // and its provisional lease expires. So end the pause by then.
             Notice::RetryAfter(after) => {
                 let pause = dispatcher.pause.as_mut()?;
                 // Zero means that the lock is free now. Any other time is a TTL. Redis keeps a key through the last
                 // millisecond of its TTL, so wait one millisecond more.
                 let delay = Duration::from_millis(u64::from(!after.is_zero()));
-                pause.until = pause.until.min(now.plus(after + delay));
+                pause.until = Some(now.plus(after + delay).or_earlier(pause.until));
                 None
             }
         }

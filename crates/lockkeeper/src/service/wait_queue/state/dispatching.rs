@@ -54,19 +54,23 @@ pub(super) struct LastBusyReply {
     pub(super) is_unset: bool,
 }
 
-/// A pause of the dispatcher. It ends at `until`, or earlier if a signal arrives.
-///
-/// `seen` is the number of signals that had arrived before, so that only a further one ends the pause. If it is `None`,
-/// signals do not end the pause.
+/// A pause of the dispatcher. It ends at `until` or at the first signal after `seen`, whichever of them it has.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::service::wait_queue) struct DispatcherPause {
-    pub(crate) until: Moment,
+    pub(crate) until: Option<Moment>,
     pub(crate) seen: Option<Seen>,
 }
 
 impl DispatcherPause {
     pub(super) const fn until(until: Moment) -> Self {
-        Self { until, seen: None }
+        Self {
+            until: Some(until),
+            seen: None,
+        }
+    }
+
+    pub(crate) fn is_over(&self, now: Moment) -> bool {
+        self.until.is_some_and(|until| now >= until)
     }
 }
 
@@ -80,9 +84,7 @@ pub(in crate::service::wait_queue) enum DispatcherStep {
     TakeBack(Arc<LocalWaiter>),
     /// Sleep until the pause ends, or until the given shared hold is lost.
     Pause(DispatcherPause, Option<Arc<Hold>>),
-    /// Subscribe to the topic.
     Subscribe(Topic),
-    /// Try to acquire for this waiter.
     Attempt(Arc<LocalWaiter>, AttemptPlan),
 }
 

@@ -69,9 +69,7 @@ pub(super) struct QueueState {
 /// The side effects of an event. The queue runs them in this order, after unlocking the state.
 #[derive(Debug, Default)]
 pub(super) struct QueueCommands {
-    /// An attempt whose owner id must be revoked.
     pub(super) revoke: Option<Arc<Attempt>>,
-    /// The waiters that get an error.
     pub(super) fail: Vec<(Arc<LocalWaiter>, Error)>,
     pub(super) start_dispatcher: bool,
     pub(super) wake_dispatcher: bool,
@@ -80,9 +78,7 @@ pub(super) struct QueueCommands {
 /// The decision for a caller that has just arrived.
 #[derive(Debug)]
 pub(super) enum Admission {
-    /// The caller makes a direct attempt.
     Direct(DirectRole),
-    /// The caller waits in the queue.
     Queued(Arc<LocalWaiter>),
     /// A `try` call fails without a request. The value is the holder's remaining time, if known.
     Busy(Option<Duration>),
@@ -167,9 +163,7 @@ impl QueueState {
     /// Removes a waiter that timed out or was cancelled.
     pub(super) fn leave(&mut self, waiter: &Arc<LocalWaiter>) {
         if self.remove(waiter) == Some(0) {
-            // The head has left. The dispatcher may be pausing because that waiter got a busy reply. The pause goes on
-            // if the new head would get the same reply: both waiters want the same hold, and both wait for signals
-            // (`waits_like`). Otherwise end the pause, so that the new head gets an attempt.
+            // The head has left. The pause after its busy reply goes on only if the new head would get the same reply.
             if !self.waiters.front().is_some_and(|next| next.waits_like(waiter)) {
                 self.dispatcher.pause = None;
             }

@@ -63,13 +63,16 @@ impl QueueState {
         if let Some(pause) = self.local_pause(settings, answered, now) {
             return DispatcherStep::Pause(pause, self.shared_hold().cloned());
         }
-        // Rule 4. The pause continues if its time is not up, and no signal that would end it has arrived.
-        if let Some(DispatcherPause { until, seen }) = self.dispatcher.pause
-            && now < until
-            && Option::zip(self.dispatcher.channel(), seen).is_none_or(|(channel, seen)| channel.is_unchanged(seen))
+        // Rule 4.
+        if let Some(mut pause) = self.dispatcher.pause
+            && !pause.is_over(now)
+            && Option::zip(self.dispatcher.channel(), pause.seen)
+                .is_none_or(|(channel, seen)| channel.is_unchanged(seen))
         {
-            let until = take_back_at.map_or(until, |due| due.min(until));
-            return DispatcherStep::Pause(DispatcherPause { until, seen }, None);
+            if let Some(due) = take_back_at {
+                pause.until = Some(due.or_earlier(pause.until));
+            }
+            return DispatcherStep::Pause(pause, None);
         }
         // Rule 5.
         self.dispatcher.pause = None;
@@ -98,7 +101,6 @@ impl QueueState {
     /// Starts an attempt for the head of the queue. After a busy reply, the dispatcher subscribes first.
     fn attempt(&mut self, settings: &Settings, now: Moment) -> DispatcherStep {
         let waiter = Arc::clone(&self.waiters[0]);
-        // A waiter with the option `polling` retries on a schedule, and needs no subscription.
         let needs_signals = self.dispatcher.last_busy_reply.is_some() && waiter.request.polling.is_none();
         if needs_signals && self.wanted_channel().is_none() {
             return DispatcherStep::Subscribe(self.wanted_topic());
@@ -120,15 +122,12 @@ impl QueueState {
         DispatcherStep::Stop(entry)
     }
 
-    /// Notes that the dispatcher has subscribed to `topic`.
     pub(crate) fn subscribed(&mut self, topic: Topic, channel: &Arc<Channel>) {
         self.dispatcher.subscription = Some((topic, Arc::clone(channel)));
     }
 
     /// The topic whose signals wake the head of the queue.
     fn wanted_topic(&self) -> Topic {
-        // Some objects, such as the fair mutex, wake one waiter at a time, on a channel named after its owner id. The
-        // topic then includes the owner id of this process's entry. Otherwise all waiters share one topic.
         let entry = self.dispatcher.entry.as_ref();
         let entry = entry.filter(|_| self.target.wakes_each_waiter());
         Topic::Change {

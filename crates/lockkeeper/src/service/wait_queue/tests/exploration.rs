@@ -12,7 +12,8 @@ use super::{Bench, trying, waiting};
 use crate::base::clock::Moment;
 use crate::base::token::Token;
 use crate::engine::{
-    Busy, Cause, FENCED_MUTEX, MUTEX, ObjectSpec, Released, SEMAPHORE, Seen, SignalTable, StepError, Subscription,
+    Audience, Busy, Cause, FENCED_MUTEX, MUTEX, ObjectSpec, Released, SEMAPHORE, Seen, SignalTable, StepError,
+    Subscription,
 };
 use crate::error::LossReason;
 use crate::service::hold::Hold;
@@ -130,7 +131,7 @@ impl Model {
                 Task::Ready => true,
                 Task::Asleep(pause, hold) => {
                     self.is_woken
-                        || self.bench.now() >= pause.until
+                        || pause.is_over(self.bench.now())
                         || pause
                             .seen
                             .is_some_and(|seen| !self.subscription.channel().is_unchanged(seen))
@@ -218,7 +219,7 @@ impl Model {
                 let is_releasing = self.bench.target.spec != &SEMAPHORE && self.releases > 0;
                 self.check(!self.holds_mutex() && !is_releasing, "attempts follow the release");
                 self.sent
-                    .push_back(Sent::Dispatched(waiter, plan.block, channel.seen(false)));
+                    .push_back(Sent::Dispatched(waiter, plan.block, channel.seen(Audience::All)));
                 Task::AwaitingReply
             }
         };
@@ -254,7 +255,7 @@ impl Model {
             state.found_busy(&waiter, Busy::until(None), seen, settings, now);
         } else {
             let error = StepError::possible(Cause::no_reply("reply", "host", Duration::from_millis(1)));
-            state.failed(&waiter, FailureStreak::of(error, now, now), settings, now);
+            state.failed(&waiter, FailureStreak::of(error, now), settings, now);
         }
     }
 

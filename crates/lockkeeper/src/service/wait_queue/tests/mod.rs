@@ -15,8 +15,8 @@ use crate::base::clock::Moment;
 use crate::base::name::Name;
 use crate::base::process::ProcessId;
 use crate::engine::{
-    Busy, COUNTING_SEMAPHORE, Cause, FENCED_MUTEX, MUTEX, ObjectSpec, Released, SEMAPHORE, StepError, Target, Topic,
-    WRITER,
+    Audience, Busy, COUNTING_SEMAPHORE, Cause, FENCED_MUTEX, MUTEX, ObjectSpec, Released, SEMAPHORE, StepError, Target,
+    Topic, WRITER,
 };
 use crate::error::{Error, LossReason};
 use crate::object::options::Options;
@@ -88,7 +88,7 @@ impl Bench {
         let channel = EmbeddedEngine::new();
         let subscription = crate::engine::Engine::subscribe(&channel, &self.target, &Topic::CHANGE);
         self.state.subscribed(Topic::CHANGE, subscription.channel());
-        let seen = subscription.channel().seen(false);
+        let seen = subscription.channel().seen(Audience::All);
         self.state.count_attempt(waiter);
         self.state
             .found_busy(waiter, Busy::until(None), Some(seen), &self.settings, self.now());
@@ -242,7 +242,7 @@ fn an_outage_counts_from_the_arrival_of_each_waiter() {
     let fail = |bench: &mut Bench, waiter: &Arc<LocalWaiter>| {
         let (began, settings) = (bench.now(), bench.settings.clone());
         bench.now += 2_000;
-        let failures = FailureStreak::of(silent(), began, Moment::ZERO);
+        let failures = FailureStreak::of(silent(), began);
         bench.state.failed(waiter, failures, &settings, bench.now());
     };
     fail(&mut bench, &old);
@@ -285,7 +285,11 @@ fn an_outage_counts_from_an_answer_to_others_in_the_middle_of_an_attempt() {
             let sent = bench.now();
             bench.now += 2_000;
             answered = if is_busy { bench.now() } else { answered };
-            failures = Some(FailureStreak::of(silence.clone(), sent, answered).after(failures));
+            failures = Some(
+                FailureStreak::of(silence.clone(), sent)
+                    .beside_answer(answered)
+                    .after(failures),
+            );
         }
         bench.state.failed(&waiter, failures.unwrap(), &settings, bench.now());
         bench.state.has_waiters()

@@ -17,8 +17,8 @@ use crate::base::owner::OwnerSource;
 use crate::base::pattern::Pattern;
 use crate::doctor::redis::permissions::{BASE, LISTING, ObjectCommands};
 use crate::engine::{
-    Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, Cause, Cursor, FAIR_MUTEX, ForceRelease, Inspect, JOB, LATCH,
-    MUTEX, ObjectSpec, Operation, PLAIN_MUTEX, READER, Release, SEMAPHORE, Starving, WRITER, Waiting,
+    Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, Cause, Cursor, EntryRequest, FAIR_MUTEX, ForceRelease, IfBusy,
+    Inspect, JOB, LATCH, MUTEX, ObjectSpec, Operation, PLAIN_MUTEX, READER, Release, SEMAPHORE, Starving, WRITER,
 };
 use crate::error::Refusal;
 
@@ -164,8 +164,11 @@ impl Trial {
 
     async fn acquire(&self, target: &Arc<Target>, owner: &Owner, lease: u64, waited: Option<u64>) {
         let acquire = Acquire {
+            if_busy: IfBusy {
+                entry: waited.map(|waited| EntryRequest { waited, grace: 2000 }),
+                ..IfBusy::GIVE_UP
+            },
             lease,
-            waiting: waited.map(|waited| Waiting { waited, grace: 2000 }),
             ..asking(target, owner)
         };
         self.step(Step::Acquire(acquire)).await;
@@ -174,7 +177,10 @@ impl Trial {
     /// Claims the priority if the object is busy, and otherwise uses it.
     async fn starve(&self, target: &Arc<Target>, owner: &Owner) {
         let acquire = Acquire {
-            starving: Some(Starving { id: 7, waited: 5_000 }),
+            if_busy: IfBusy {
+                starving: Some(Starving { id: 7, waited: 5_000 }),
+                ..IfBusy::GIVE_UP
+            },
             ..asking(target, owner)
         };
         self.step(Step::Acquire(acquire)).await;
@@ -276,7 +282,10 @@ impl Trial {
                 // A release that meets a poller.
                 self.acquire(&target, &first, 5_000, None).await;
                 let polling = Acquire {
-                    polls_for: 1_000,
+                    if_busy: IfBusy {
+                        polls_for: Some(1_000),
+                        ..IfBusy::GIVE_UP
+                    },
                     ..asking(&target, &second)
                 };
                 self.step(polling.into()).await;
@@ -284,7 +293,10 @@ impl Trial {
                 self.release(&target, &first).await;
                 // The turn of the starving process starts, and it takes that turn.
                 let waiting = Acquire {
-                    yields: true,
+                    if_busy: IfBusy {
+                        yields: true,
+                        ..IfBusy::GIVE_UP
+                    },
                     ..asking(&target, &first)
                 };
                 self.step(waiting.into()).await;
@@ -334,9 +346,9 @@ impl Trial {
                 Action::SetCount(2),
                 Action::CountDown,
                 Action::Count,
-                Action::AwaitLatch { since: 0 },
+                Action::AwaitLatch { since: None },
                 last,
-                Action::AwaitLatch { since: 5 },
+                Action::AwaitLatch { since: Some(5) },
             ] {
                 act(action).await;
             }

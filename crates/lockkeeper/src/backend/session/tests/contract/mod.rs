@@ -19,7 +19,6 @@ use self::subject::Subject;
 use self::subject::Where::{self, Model, Real};
 use crate::backend::session::mark::mark_in;
 use crate::backend::session::snapshot::Role;
-use crate::engine::NO_MARK;
 use crate::simulation::Flavour::{self, Etcd, Postgres, ZooKeeper};
 use crate::simulation::SessionDefect;
 
@@ -48,7 +47,7 @@ async fn a_mark_expires_by_the_clock_of_the_servers(place: Where) {
     let (session, name, ttl) = (subject.open().await, promises::name("mark"), Duration::from_secs(2));
     let began = Instant::now();
     session.add_mark(&name, 7, ttl).await.unwrap();
-    let has_expired = async || mark_in(&session.read(&name).await.unwrap()) == NO_MARK;
+    let has_expired = async || mark_in(&session.read(&name).await.unwrap()).is_none();
     wait_until("the expiry", ttl * 10, has_expired).await;
     assert!(began.elapsed() >= ttl, "{:?}", began.elapsed());
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Moves, Owner, PROCESS, Step};
-use crate::engine::{Acquire, Release, Waiting};
+use crate::engine::{Acquire, EntryRequest, IfBusy, Release};
 
 /// Waiters of two processes, of which most accept a hand-off, and two with Redisson's ids. The first two do not
 /// subscribe.
@@ -31,10 +31,13 @@ impl Moves {
             return Step::Release(Release::new(&target, holder.unwrap_or(&owner)));
         }
         Step::Acquire(Acquire {
-            waiting: (what < 11).then(|| Waiting {
-                waited: [0, 0, 1_000][self.random.usize(0..3)],
-                grace: [1, 5_000, 200_000][self.random.usize(0..3)],
-            }),
+            if_busy: IfBusy {
+                entry: (what < 11).then(|| EntryRequest {
+                    waited: [0, 0, 1_000][self.random.usize(0..3)],
+                    grace: [1, 5_000, 200_000][self.random.usize(0..3)],
+                }),
+                ..IfBusy::GIVE_UP
+            },
             ..Acquire::new(&target, &owner, 60_000)
         })
     }

@@ -8,8 +8,9 @@ use super::{
 };
 use crate::backend::recipes::samples;
 use crate::engine::{
-    Acquire, Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, ForceRelease, InFlightRequests, Inspect, JOB, LATCH,
-    MUTEX, Operation, PLAIN_MUTEX, READER, Release, Renew, SEMAPHORE, Starving, Target, Waiting, all_specs,
+    Acquire, Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, EntryRequest, ForceRelease, Freshness, IfBusy,
+    InFlightRequests, Inspect, JOB, LATCH, MUTEX, Operation, PLAIN_MUTEX, READER, Release, Renew, RenewalKind,
+    SEMAPHORE, Starving, Target, all_specs,
 };
 
 impl Moves {
@@ -50,6 +51,15 @@ impl Moves {
     pub(super) fn acquire(&mut self) -> Step {
         let (target, owner) = self.target_and_owner();
         let acquire = Acquire {
+            if_busy: IfBusy {
+                entry: self.random.bool().then(|| EntryRequest {
+                    waited: [0, 600, 1_000, 1_500][self.random.usize(0..4)],
+                    grace: self.random.u64(1..=8_000),
+                }),
+                yields: self.random.bool(),
+                polls_for: [None, None, None, Some(3_000)][self.random.usize(0..4)],
+                starving: self.starving(),
+            },
             permits: self.random.u32(1..4),
             total_permits: (target.spec == &SEMAPHORE && self.random.u32(0..3) == 0).then(|| self.random.u32(0..7)),
             block: if self.random.bool() {
@@ -57,13 +67,6 @@ impl Moves {
             } else {
                 self.random.u32(1..=LARGEST_BLOCK)
             },
-            waiting: self.random.bool().then(|| Waiting {
-                waited: [0, 600, 1_000, 1_500][self.random.usize(0..4)],
-                grace: self.random.u64(1..=8_000),
-            }),
-            yields: self.random.bool(),
-            polls_for: [0, 0, 0, 3_000][self.random.usize(0..4)],
-            starving: self.starving(),
             candidate: self
                 .random
                 .bool()
@@ -109,14 +112,16 @@ impl Moves {
             });
         }
         let acquire = Acquire {
+            if_busy: IfBusy {
+                entry: (what < 10).then(|| EntryRequest {
+                    waited: 0,
+                    grace: [2_000, 2_000, 12_000][self.random.usize(0..3)],
+                }),
+                yields: self.random.u32(0..4) > 0,
+                polls_for: [None, Some(3_000), Some(100_000)][self.random.usize(0..3)],
+                starving: self.starving(),
+            },
             block: self.random.u32(1..3),
-            waiting: (what < 10).then(|| Waiting {
-                waited: 0,
-                grace: [2_000, 2_000, 12_000][self.random.usize(0..3)],
-            }),
-            yields: self.random.u32(0..4) > 0,
-            polls_for: [0, 3_000, 100_000][self.random.usize(0..3)],
-            starving: self.starving(),
             ..Acquire::new(&target, &owner, 30_000)
         };
         self.waits(acquire)
@@ -164,7 +169,7 @@ impl Moves {
                     life: Some(self.lease()),
                 };
             }
-            2..7 => Action::ReadMark { holds_lock: true },
+            2..7 => Action::ReadMark(Freshness::Current),
             _ => Action::RaiseMark {
                 start: self.random.i64(0..6) * 1_000_000_000_000,
                 ttl_ms: self.lease() * 10,
@@ -187,7 +192,7 @@ impl Moves {
             2 | 3 => Action::CountDown,
             4 => Action::Count,
             5 | 6 => Action::AwaitLatch {
-                since: [0, 1, u64::MAX >> 11][self.random.usize(0..3)],
+                since: [None, Some(1), Some(u64::MAX >> 11)][self.random.usize(0..3)],
             },
             _ => Action::RemoveLatch,
         };
@@ -330,6 +335,7 @@ impl Moves {
             }
             let lease = self.lease();
             entries.push(Renew {
+                kind: RenewalKind::Scheduled,
                 target,
                 owner,
                 lease,

@@ -7,12 +7,23 @@
 use crate::base::clock::Moment;
 use crate::service::{HandoffBudget, Settings};
 
+#[derive(Clone, Copy, Debug)]
+struct GrantRun {
+    started: Moment,
+    /// Includes local hand-offs.
+    grants: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PauseEnd {
+    at_time: Moment,
+    at_signal_count: u64,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct FairnessPause {
-    /// The start of the run and its number of grants, including local hand-offs.
-    run: Option<(Moment, u32)>,
-    /// The end of the pause, and the signal count at which it ends early.
-    pause: Option<(Moment, u64)>,
+    run: Option<GrantRun>,
+    pause: Option<PauseEnd>,
     /// How many signals the dispatcher had received when the latest release began. The early end of a pause counts from
     /// there.
     signals_at_release: u64,
@@ -20,8 +31,11 @@ pub(super) struct FairnessPause {
 
 impl FairnessPause {
     pub(super) fn count_grant(&mut self, now: Moment) {
-        let (_, grants) = self.run.get_or_insert((now, 0));
-        *grants = grants.saturating_add(1);
+        let run = self.run.get_or_insert(GrantRun {
+            started: now,
+            grants: 0,
+        });
+        run.grants = run.grants.saturating_add(1);
     }
 
     /// Ends the run because another process has the lock. Processes that alternate therefore never pause.
@@ -40,7 +54,9 @@ impl FairnessPause {
     /// configure a smaller budget than the default, to have fewer local hand-offs. That should not cause more pauses,
     /// so at least the default budget applies here.
     pub(super) fn freed(&mut self, receivers: u64, is_subscribed: bool, settings: &Settings, now: Moment) {
-        let Some((started, grants)) = self.run else { return };
+        let Some(GrantRun { started, grants }) = self.run else {
+            return;
+        };
         let (budget, least) = (settings.handoff, HandoffBudget::default());
         if grants < budget.count.max(least.count) && now.since(started) <= budget.time.max(least.time) {
             return;
@@ -49,13 +65,18 @@ impl FairnessPause {
         if receivers > u64::from(is_subscribed) {
             // The pause ends early once each other subscriber can have had its turn. For example, with this process and
             // two others, that is after three signals: that of this release, and one for each other's release.
-            self.pause = Some((now.plus(settings.fairness_pause), self.signals_at_release + receivers));
+            self.pause = Some(PauseEnd {
+                at_time: now.plus(settings.fairness_pause),
+                at_signal_count: self.signals_at_release + receivers,
+            });
         }
     }
 
     /// The end of the current pause, given the number of signals received so far.
     pub(super) fn until(&mut self, signals: u64, now: Moment) -> Option<Moment> {
-        self.pause = self.pause.filter(|&(until, enough)| now < until && signals < enough);
-        self.pause.map(|(until, _)| until)
+        self.pause = self
+            .pause
+            .filter(|end| now < end.at_time && signals < end.at_signal_count);
+        self.pause.map(|end| end.at_time)
     }
 }

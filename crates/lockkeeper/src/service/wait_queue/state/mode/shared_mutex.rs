@@ -11,7 +11,7 @@ use super::{LocalMode, Obstacle, QueueView};
 use crate::base::clock::Moment;
 use crate::base::timeouts::RetryDeadline;
 use crate::base::token::Token;
-use crate::engine::Target;
+use crate::engine::{Audience, Target};
 use crate::service::Settings;
 use crate::service::attempt::{Request, WaitTimeout};
 use crate::service::hold::{Hold, HoldState};
@@ -95,9 +95,12 @@ impl LocalMode for SharedMutex {
                 return Some(Obstacle::Outage { since: silence.since });
             }
         }
-        let until = self.fairness_pause_end(queue.dispatcher, now)?;
+        let until = Some(self.fairness_pause_end(queue.dispatcher, now)?);
         // The signals of the other processes' releases can end this pause early.
-        let seen = queue.dispatcher.live_channel().map(|channel| channel.seen(false));
+        let seen = queue
+            .dispatcher
+            .live_channel()
+            .map(|channel| channel.seen(Audience::All));
         Some(Obstacle::Pause(DispatcherPause { until, seen }))
     }
 
