@@ -9,7 +9,7 @@ use lockkeeper_testkit::RedisServer;
 
 use crate::contender::Contender;
 use crate::figure::{Figure, Figures};
-use crate::line::Line;
+use crate::line::{JVM_WARM_UP, Line};
 use crate::load::Names;
 use crate::server::{Deployment, Server};
 use crate::shared_core::SharedCore;
@@ -27,6 +27,7 @@ pub(crate) struct Pace {
     pub(crate) rounds: u16,
     /// The time of each contender in each round.
     pub(crate) turn: Duration,
+    pub(crate) jvm_warm_up: Duration,
 }
 
 /// A server and the contenders that use it.
@@ -53,7 +54,7 @@ impl<'a> Arena<'a> {
     }
 
     /// Lets the JVMs compile the code for these lines. ZooKeeper is one too, and sees other requests from each library.
-    pub(crate) async fn warm_up_jvms(&mut self, lines: &[&Line], length: Duration) {
+    pub(crate) async fn warm_up_jvms(&mut self, lines: &[&Line]) {
         let mut turns = Vec::new();
         for contender in Vec::from_iter(self.workers.keys().copied()) {
             if contender.needs_jvm() || self.deployment.is_zookeeper() {
@@ -61,12 +62,12 @@ impl<'a> Arena<'a> {
                 turns.extend(
                     lines
                         .iter()
-                        .filter(|line| line.admits(contender))
+                        .filter(|line| line.admits(contender) && line.processes == 1)
                         .map(|line| (contender, line)),
                 );
             }
         }
-        let start = Instant::now();
+        let (start, length) = (Instant::now(), self.pace.jvm_warm_up);
         for &(contender, line) in turns.iter().cycle().take_while(|_| start.elapsed() < length) {
             self.turn(contender, line, WARM_UP_TURN).await;
         }
@@ -81,9 +82,14 @@ impl<'a> Arena<'a> {
             let masters = self.server.masters().into_iter().map(RedisServer::pid);
             SharedCore::confine(workers.chain(masters).collect())
         });
-        let (url, length) = (self.server.url(line.delay), self.pace.turn);
+        let (url, length) = (self.server.url(line.delay), self.pace.turn * line.turn_factor);
         for &contender in &contenders {
+            let starts_jvms = contender.needs_jvm() && self.workers[&contender].len() < line.processes;
             self.connect(contender, line.processes, &url).await;
+            if starts_jvms {
+                self.turn(contender, &JVM_WARM_UP, self.pace.jvm_warm_up).await;
+                self.turn(contender, line, length).await;
+            }
             // The first pairs open connections and load scripts.
             self.turn(contender, line, WARM_UP_TURN).await;
         }

@@ -1,38 +1,57 @@
-//! Draws the chart of the repository's README: a panel of bars for each main workload on each store.
+//! Shows the main workloads on each store: as the chart of the repository's README, and as a short table.
 //!
 //! The background is transparent, and the colours have enough contrast on both white and black.
 
 use crate::arena::Round;
 use crate::contender::Contender;
-use crate::figure::Figure;
+use crate::figure::Figure::{self, LongestWait, Rate};
 use crate::server::Deployment;
 use crate::table::{result, rounded};
 
-/// The two lines of each column's heading.
-const COLUMNS: [[&str; 2]; 4] = [
-    ["one task", "on one name"],
-    ["64 tasks", "always on new names"],
-    ["32 tasks on one name", "no work inside"],
-    ["32 tasks on one name", "two round trips inside"],
+/// A workload with one panel for each of its figures.
+struct ChartColumn {
+    line: &'static str,
+    heading: [&'static str; 2],
+    figures: &'static [Figure],
+}
+
+const COLUMNS: [ChartColumn; 4] = [
+    ChartColumn {
+        line: "work-and-pause",
+        heading: ["8 processes, one name", "5 ms of work, pauses of 40 ms"],
+        figures: &[Rate, LongestWait],
+    },
+    ChartColumn {
+        line: "work",
+        heading: ["8 processes, one name", "5 ms of work, no pauses"],
+        figures: &[Rate, LongestWait],
+    },
+    ChartColumn {
+        line: "new-names",
+        heading: ["one process", "new names"],
+        figures: &[Rate],
+    },
+    ChartColumn {
+        line: "one-name",
+        heading: ["one process", "one name, no work"],
+        figures: &[Rate],
+    },
 ];
 
-const REDIS_PANELS: &[&str] = &["one-core", "new-names", "one-name", "one-name-work"];
-const ENSEMBLE_PANELS: &[&str] = &["one-task", "new-names", "one-name"];
-
-/// The heading of each row, and the names of the workloads in its panels.
-const ROWS: [(Deployment, &str, &[&str]); 3] = [
-    (Deployment::Redis, "Redis", REDIS_PANELS),
-    (Deployment::EtcdThree, "etcd", ENSEMBLE_PANELS),
-    (Deployment::ZooKeeperThree, "ZooKeeper", ENSEMBLE_PANELS),
+const ROWS: [(Deployment, &str); 4] = [
+    (Deployment::Redis, "Redis"),
+    (Deployment::Postgres, "PostgreSQL"),
+    (Deployment::EtcdThree, "etcd"),
+    (Deployment::ZooKeeperThree, "ZooKeeper"),
 ];
 
 const GREY: &str = "#737b85";
 const BLUE: &str = "#2f7de1";
 
 // In pixels.
-const LABEL_WIDTH: f64 = 100.0;
-const PANEL_WIDTH: f64 = 190.0;
-const LONGEST_BAR: f64 = 110.0;
+const LABEL_WIDTH: f64 = 110.0;
+const PANEL_WIDTH: f64 = 140.0;
+const LONGEST_BAR: f64 = 66.0;
 const LINE_HEIGHT: f64 = 20.0;
 
 /// The rounds of all measured lines.
@@ -44,48 +63,80 @@ impl Chart {
         self.0.push((deployment, line, rounds));
     }
 
-    fn rate(&self, deployment: Deployment, line: &str, contender: Contender) -> Option<f64> {
+    /// Whether the chart shows this workload.
+    pub(crate) fn needs(deployment: Deployment, line: &str) -> bool {
+        ROWS.iter().any(|(shown, _)| *shown == deployment) && COLUMNS.iter().any(|column| column.line == line)
+    }
+
+    fn value(&self, deployment: Deployment, line: &str, contender: Contender, figure: Figure) -> Option<f64> {
         let mut lines = self.0.iter();
         let (.., rounds) = lines.find(|measured| (measured.0, measured.1) == (deployment, line))?;
-        result(rounds, contender, Figure::Rate)
+        result(rounds, contender, figure)
+    }
+
+    /// The same values as a Markdown table.
+    pub(crate) fn summary(&self) -> String {
+        let headings = COLUMNS.map(|column| column.heading.join(": "));
+        let mut table = format!(
+            "| store | library | {} |\n|---|---|{}\n",
+            headings.join(" | "),
+            "--:|".repeat(COLUMNS.len())
+        );
+        for (deployment, mut store) in ROWS {
+            for contender in libraries(deployment) {
+                let cells = COLUMNS.map(|column| {
+                    let shown = |&figure| {
+                        let unit = if figure == Rate { "" } else { " ms" };
+                        Some(rounded(self.value(deployment, column.line, contender, figure)?) + unit)
+                    };
+                    Vec::from_iter(column.figures.iter().filter_map(shown)).join("; ")
+                });
+                table += &format!(
+                    "| {} | {} | {} |\n",
+                    std::mem::take(&mut store),
+                    contender.title(),
+                    cells.join(" | ")
+                );
+            }
+        }
+        table
     }
 
     /// The chart as SVG.
     pub(crate) fn draw(&self) -> String {
-        let left_edges = [0.0, 1.0, 2.0, 3.0].map(|column| LABEL_WIDTH + column * PANEL_WIDTH);
-        let (width, mut y) = (LABEL_WIDTH + 4.0 * PANEL_WIDTH, LINE_HEIGHT);
-        let mut shapes = text(
-            0.0,
-            y,
-            GREY,
-            "normal",
-            "Locks per second. Longer is better, and each panel has its own scale.",
-        );
-        y += 2.5 * LINE_HEIGHT;
-        for (x, [heading, detail]) in left_edges.into_iter().zip(COLUMNS) {
-            shapes += &text(x, y - LINE_HEIGHT, GREY, "bold", heading);
-            shapes += &text(x, y, GREY, "normal", detail);
+        let caption = "Each panel has its own scale, and its best value is bold.";
+        let mut shapes = text(0.0, LINE_HEIGHT, GREY, "normal", caption);
+        let (mut width, mut y) = (LABEL_WIDTH, 4.5 * LINE_HEIGHT);
+        let mut panels = Vec::new();
+        for ChartColumn { line, heading, figures } in COLUMNS {
+            shapes += &text(width, y - 2.0 * LINE_HEIGHT, GREY, "bold", heading[0]);
+            shapes += &text(width, y - LINE_HEIGHT, GREY, "normal", heading[1]);
+            for &figure in figures {
+                let unit = if figure == Rate {
+                    "locks per second"
+                } else {
+                    figure.title()
+                };
+                shapes += &text(width, y, GREY, "normal", unit);
+                panels.push((width, line, figure));
+                width += PANEL_WIDTH;
+            }
         }
-        for (deployment, heading, lines) in ROWS {
+        for (deployment, heading) in ROWS {
             shapes += &format!(
                 "<path d='M0 {}h{width}' stroke='{GREY}' opacity='.4'/>\n",
                 y + LINE_HEIGHT / 2.0
             );
             y += 1.5 * LINE_HEIGHT;
             shapes += &text(0.0, y, GREY, "bold", heading);
-            let mut contenders = Contender::on(deployment).to_vec();
-            contenders.retain(|&contender| contender != Contender::Plain);
-            for &contender in &contenders {
+            for contender in libraries(deployment) {
                 y += LINE_HEIGHT;
                 let colour = if contender.is_ours() { BLUE } else { GREY };
                 shapes += &text(0.0, y, colour, "normal", contender.title());
-                for (x, line) in left_edges.into_iter().zip(lines) {
-                    let rates = contenders
-                        .iter()
-                        .filter_map(|&other| self.rate(deployment, line, other));
-                    let best = rates.fold(0.0, f64::max);
-                    let rate = self.rate(deployment, line, contender);
-                    shapes.extend(rate.map(|rate| bar(x, y, colour, rate, best)));
+                for &(x, line, figure) in &panels {
+                    let value = |contender| self.value(deployment, line, contender, figure);
+                    let panel = Vec::from_iter(libraries(deployment).filter_map(value));
+                    shapes.extend(value(contender).map(|value| bar(x, y, colour, figure, value, &panel)));
                 }
             }
         }
@@ -97,11 +148,18 @@ impl Chart {
     }
 }
 
-/// A bar that starts at zero, and its value. That of the fastest library is bold.
-fn bar(x: f64, baseline: f64, colour: &str, rate: f64, best: f64) -> String {
-    let (top, length) = (baseline - 12.0, (LONGEST_BAR * rate / best).round().max(1.0));
-    let weight = if rate < best { "normal" } else { "bold" };
-    let value = text(x + length + 6.0, baseline, colour, weight, &rounded(rate));
+fn libraries(deployment: Deployment) -> impl Iterator<Item = Contender> {
+    let contenders = Contender::on(deployment).iter().copied();
+    contenders.filter(|&contender| contender != Contender::Plain)
+}
+
+/// A bar that starts at zero, and its value.
+fn bar(x: f64, baseline: f64, colour: &str, figure: Figure, value: f64, panel: &[f64]) -> String {
+    let largest = panel.iter().copied().fold(value, f64::max);
+    let (top, length) = (baseline - 12.0, (LONGEST_BAR * value / largest).round().max(1.0));
+    let is_best = panel.iter().all(|&other| figure.better(value, other) == value);
+    let weight = if is_best { "bold" } else { "normal" };
+    let value = text(x + length + 6.0, baseline, colour, weight, &rounded(value));
     format!("<rect x='{x}' y='{top}' width='{length}' height='14' fill='{colour}'/>\n{value}")
 }
 
@@ -111,13 +169,13 @@ fn text(x: f64, baseline: f64, colour: &str, weight: &str, content: &str) -> Str
 
 #[cfg(test)]
 mod tests {
-    use super::ROWS;
+    use super::{COLUMNS, ROWS};
     use crate::line::LINES;
 
     #[test]
     fn each_panel_shows_a_line_that_is_measured() {
-        for (deployment, _, names) in ROWS {
-            for &name in names {
+        for (deployment, _) in ROWS {
+            for name in COLUMNS.map(|column| column.line) {
                 let line = LINES.iter().find(|line| line.name == name);
                 assert!(
                     line.is_some_and(|line| line.deployments.contains(&deployment)),

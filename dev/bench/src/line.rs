@@ -19,6 +19,8 @@ pub(crate) struct Line {
     /// What each process runs.
     pub(crate) load: Load,
     pub(crate) processes: usize,
+    /// How many times as long as `--turn` its turns are.
+    pub(crate) turn_factor: u32,
     /// Whether the clients and the server share one core.
     pub(crate) shares_core: bool,
     /// The time added to each round trip.
@@ -37,6 +39,7 @@ const USUAL: Line = Line {
     deployments: &[Redis],
     load: Load::new(1, Names::One, Section::Empty),
     processes: 1,
+    turn_factor: 1,
     shares_core: false,
     delay: None,
     figures: &[Rate, LongestWait],
@@ -46,7 +49,33 @@ const MANY_NAMES: Load = Load::new(64, Names::PerTask, Section::Empty);
 const NEW_NAMES: Load = Load::new(64, Names::Fresh, Section::Empty);
 const ONE_NAME: Load = Load::new(32, Names::One, Section::Yield);
 
+/// Their turns are longer, because they have few pairs in a second.
+const EIGHT_PROCESSES: Line = Line {
+    deployments: &[Redis, Postgres, EtcdThree, ZooKeeperThree],
+    processes: 8,
+    turn_factor: 2,
+    ..USUAL
+};
+
 pub(crate) const LINES: &[Line] = &[
+    Line {
+        name: "work-and-pause",
+        title: "8 processes on one name, 5 ms of work, pauses of 40 ms",
+        load: Load::new(1, Names::One, Section::WorkThenPause),
+        ..EIGHT_PROCESSES
+    },
+    Line {
+        name: "work",
+        title: "8 processes on one name, 5 ms of work, no pauses",
+        load: Load::new(1, Names::One, Section::Work),
+        ..EIGHT_PROCESSES
+    },
+    Line {
+        name: "no-work",
+        title: "8 processes on one name, no work, no pauses",
+        deployments: &[Redis],
+        ..EIGHT_PROCESSES
+    },
     Line {
         name: "one-core",
         title: "one task, one core",
@@ -236,9 +265,15 @@ pub(crate) const LINES: &[Line] = &[
     },
 ];
 
+/// Brings several new JVMs up to speed at once. On a shared name, each would get too few pairs for that.
+pub(crate) const JVM_WARM_UP: Line = Line {
+    load: Load::new(2, Names::PerTask, Section::Empty),
+    ..USUAL
+};
+
 impl Line {
-    /// Whether a contender takes part. Several JVMs would take minutes to warm up.
+    /// Whether a contender takes part. Several JVMs would take minutes to reach the rate of many tasks.
     pub(crate) fn admits(&self, contender: Contender) -> bool {
-        contender.has(self.load.object) && (self.processes == 1 || !contender.needs_jvm())
+        contender.has(self.load.object) && (self.processes == 1 || self.load.tasks == 1 || !contender.needs_jvm())
     }
 }

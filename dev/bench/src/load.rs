@@ -11,6 +11,12 @@ pub(crate) const PERMITS: u32 = 128;
 /// The length of [`Section::Sleep`]. The Java worker has the same number.
 pub(crate) const SLEEP: Duration = Duration::from_millis(20);
 
+/// The length of [`Section::Work`]. The other workers have the same number.
+pub(crate) const WORK: Duration = Duration::from_millis(5);
+
+/// The longest pause of [`Section::WorkThenPause`]. The other workers have the same number.
+pub(crate) const LONGEST_PAUSE: Duration = Duration::from_millis(80);
+
 /// The parameters of a load. It displays as the words of a worker's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Args)]
 #[group(skip)]
@@ -58,6 +64,10 @@ pub(crate) enum Section {
     TwoRoundTrips,
     /// Sleeps for [`SLEEP`].
     Sleep,
+    /// Blocks its thread for [`WORK`].
+    Work,
+    /// Like `Work`. After the release, the task pauses for a random time up to [`LONGEST_PAUSE`].
+    WorkThenPause,
 }
 
 impl Load {

@@ -70,6 +70,10 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["only", "contenders"])]
     write: bool,
 
+    /// Run only the workloads of the chart, and write it and the short table in `dev/bench/README.md`.
+    #[arg(long, conflicts_with_all = ["stores", "only", "contenders", "write"])]
+    chart: bool,
+
     /// Serve as a worker for this contender.
     #[arg(long, hide = true)]
     worker: Option<Contender>,
@@ -94,19 +98,24 @@ fn main() {
             let tables = String::from_iter(tables.iter().map(|table| format!("{table}\n")));
             print!("{tables}");
             if arguments.write {
-                let page = fs::read_to_string(README).expect("the README is readable");
-                fs::write(README, with_tables(&page, deployment, &tables)).expect("the README is writable");
+                write_section(&format!("{deployment:?}"), &tables);
             }
         }
     }
-    if arguments.write && arguments.stores.is_empty() {
+    if arguments.chart || arguments.write && arguments.stores.is_empty() {
         fs::write(CHART, chart.draw()).expect("the chart is writable");
+        write_section("Summary", &(chart.summary() + "\n"));
     }
 }
 
-/// Replaces the text between the deployment's marker and the next one.
-fn with_tables(page: &str, deployment: Deployment, tables: &str) -> String {
-    let marker = format!("<!-- {deployment:?} -->\n");
+fn write_section(section: &str, tables: &str) {
+    let page = fs::read_to_string(README).expect("the README is readable");
+    fs::write(README, with_tables(&page, section, tables)).expect("the README is writable");
+}
+
+/// Replaces the text between the section's marker and the next one.
+fn with_tables(page: &str, section: &str, tables: &str) -> String {
+    let marker = format!("<!-- {section} -->\n");
     let (before, rest) = page.split_once(&marker).expect("a marker before the tables");
     let end = rest.find("<!--").expect("a marker after the tables");
     [before, &marker, tables, &rest[end..]].concat()
@@ -116,6 +125,7 @@ fn with_tables(page: &str, deployment: Deployment, tables: &str) -> String {
 async fn measure_on(deployment: Deployment, arguments: &Arguments, chart: &mut Chart) -> Vec<Table> {
     let is_selected = |name: &str, deployments: &[Deployment]| {
         deployments.contains(&deployment)
+            && (!arguments.chart || Chart::needs(deployment, name))
             && (arguments.only.is_empty() || arguments.only.iter().any(|only| only == name))
     };
     let lines = Vec::from_iter(LINES.iter().filter(|line| is_selected(line.name, line.deployments)));
@@ -154,9 +164,10 @@ async fn compare(
     let pace = Pace {
         rounds: arguments.rounds,
         turn: arguments.turn,
+        jvm_warm_up: arguments.jvm_warm_up,
     };
     let mut arena = Arena::new(deployment, server, &contenders, pace);
-    arena.warm_up_jvms(lines, arguments.jvm_warm_up).await;
+    arena.warm_up_jvms(lines).await;
     for line in lines {
         eprintln!("{deployment:?}: {}", line.title);
         let rounds = arena.measure(line).await;
@@ -174,7 +185,7 @@ mod tests {
     fn only_the_tables_of_one_deployment_are_replaced() {
         let mut page = include_str!("../README.md").to_owned();
         for &deployment in Deployment::value_variants() {
-            page = with_tables(&page, deployment, "new\n");
+            page = with_tables(&page, &format!("{deployment:?}"), "new\n");
         }
         assert!(page.starts_with("# Benchmark\n") && page.contains("## Method") && !page.contains("pairs/s |"));
         assert_eq!(

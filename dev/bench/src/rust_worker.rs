@@ -16,7 +16,7 @@ use tokio::task::{JoinSet, yield_now};
 
 use crate::contender::Contender;
 use crate::crowd::{Crowd, Members};
-use crate::load::{Load, Names, Object, PERMITS, SLEEP, Section};
+use crate::load::{LONGEST_PAUSE, Load, Names, Object, PERMITS, SLEEP, Section, WORK};
 use crate::postgres::{Pool, SqlLock};
 
 /// The lease of rslock's locks. Equals Lockkeeper's default.
@@ -213,7 +213,7 @@ struct Shared {
 async fn run(client: &Client, url: &str, name: &str, length: Duration, load: Load) -> String {
     let data = match load.section {
         Section::TwoRoundTrips => Some(data_connection(url).await.expect("the server answers")),
-        Section::Empty | Section::Yield | Section::Sleep => None,
+        _ => None,
     };
     let shared = Arc::new(Shared {
         client: client.clone(),
@@ -265,6 +265,9 @@ async fn task(shared: Arc<Shared>, name: String) -> (u64, Duration) {
                 yield_now().await;
             } else if load.section == Section::Sleep {
                 tokio::time::sleep(SLEEP).await;
+            } else if matches!(load.section, Section::Work | Section::WorkThenPause) {
+                // tokio's timer would add a millisecond, which those of Go and Java do not.
+                std::thread::sleep(WORK);
             }
             if is_shared {
                 shared.holders.fetch_sub(1, Ordering::AcqRel);
@@ -275,6 +278,9 @@ async fn task(shared: Arc<Shared>, name: String) -> (u64, Duration) {
             return (pairs, longest_wait);
         }
         pairs += 1;
+        if load.section == Section::WorkThenPause {
+            tokio::time::sleep(LONGEST_PAUSE.mul_f64(fastrand::f64())).await;
+        }
     }
 }
 

@@ -5,6 +5,7 @@ package main
 import (
 	"bufio"
 	"fmt"
+	"math/rand/v2"
 	"net/url"
 	"os"
 	"runtime"
@@ -14,6 +15,11 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+)
+
+const (
+	work         = 5 * time.Millisecond
+	longestPause = 80 * time.Millisecond
 )
 
 func main() {
@@ -36,13 +42,14 @@ func load(client client, name string, length time.Duration, tasks int, names, se
 	var pairsInTime atomic.Int64
 	var group sync.WaitGroup
 	longestWait, isShared, start := make([]time.Duration, tasks), names == "One", time.Now()
+	isContended := isShared && (tasks > 1 || strings.HasPrefix(section, "Work"))
 	for task := range tasks {
 		group.Go(func() {
 			own := name
 			if !isShared {
 				own += ":" + strconv.Itoa(task)
 			}
-			acquire, counter := client.lock(own, task, isShared && tasks > 1), own+":counter"
+			acquire, counter := client.lock(own, task, isContended), own+":counter"
 			for pair := 0; ; pair++ {
 				if names == "Fresh" {
 					acquire = client.lock(own+":"+strconv.Itoa(pair), task, false)
@@ -58,6 +65,8 @@ func load(client client, name string, length time.Duration, tasks int, names, se
 					runtime.Gosched()
 				case "TwoRoundTrips":
 					client.increment(counter)
+				case "Work", "WorkThenPause":
+					time.Sleep(work)
 				}
 				if isShared {
 					isHeld.Store(false)
@@ -66,6 +75,9 @@ func load(client client, name string, length time.Duration, tasks int, names, se
 				if isOver.Load() {
 					pairsInTime.Add(int64(pair))
 					return
+				}
+				if section == "WorkThenPause" {
+					time.Sleep(rand.N(longestPause))
 				}
 			}
 		})

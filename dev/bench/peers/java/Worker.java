@@ -7,6 +7,7 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
+import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.atomic.AtomicInteger;
 
 /** Runs the benchmark's loads, one thread per task. dev/bench/src/worker.rs describes the protocol. */
@@ -14,6 +15,8 @@ abstract class Worker {
     static final int LEASE_MS = 30_000;
     static final int PERMITS = 128;
     private static final int SLEEP_MS = 20;
+    private static final int WORK_MS = 5;
+    private static final int LONGEST_PAUSE_MS = 80;
 
     interface Lock {
         /** Returns what releases the lock. */
@@ -89,6 +92,8 @@ abstract class Worker {
         boolean isShared = load.names().equals("One");
         boolean isFresh = load.names().equals("Fresh");
         boolean sleeps = load.section().equals("Sleep");
+        boolean pauses = load.section().equals("WorkThenPause");
+        boolean works = pauses || load.section().equals("Work");
         int mostHolders = load.object().equals("Semaphore") ? PERMITS : 1;
         String counter = load.section().equals("TwoRoundTrips") ? name + ":counter" : null;
         Lock kept = lock(load.object(), name);
@@ -105,6 +110,8 @@ abstract class Worker {
                 increment(counter);
             } else if (sleeps) {
                 Thread.sleep(SLEEP_MS);
+            } else if (works) {
+                Thread.sleep(WORK_MS);
             }
             if (isShared) {
                 holders.decrementAndGet();
@@ -112,6 +119,9 @@ abstract class Worker {
             held.close();
             if (isOver) {
                 return new TaskResult(pair, longestWait);
+            }
+            if (pauses) {
+                Thread.sleep(ThreadLocalRandom.current().nextInt(LONGEST_PAUSE_MS + 1));
             }
         }
     }
