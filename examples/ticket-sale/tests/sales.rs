@@ -271,7 +271,7 @@ async fn the_mutex_oversells_nothing_while_its_server_is_killed_and_restarted_wi
     let status = sale.wait(Duration::from_secs(30)).await.expect("the end");
     assert!(status.success(), "{status} after {line}");
     assert_exact(&report(&line), tickets);
-    println!("{line}");
+    note!("{line}");
     assert_eq!(server.keys().await, Vec::<String>::new());
 }
 

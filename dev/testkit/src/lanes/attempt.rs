@@ -1,6 +1,7 @@
 //! Runs one test once, on a thread of its own.
 
 use std::any::Any;
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::cell::{OnceCell, RefCell};
 use std::fmt::Display;
 use std::panic::{self, AssertUnwindSafe, catch_unwind};
@@ -10,6 +11,7 @@ use std::thread;
 
 use super::Row;
 use super::gate::assert_servers_are_allowed;
+use super::notes::{TestNotes, add_note};
 
 /// A panic whose message starts with this is marked as a timeout.
 pub const TIMEOUT_PREFIX: &str = "timed out: ";
@@ -82,8 +84,7 @@ fn message_of(payload: &dyn Any) -> String {
 ///
 /// A test's own message is not enough, because it may time out while it waits for a task that has found two holders.
 pub(super) fn record_panics() {
-    let print = panic::take_hook();
-    panic::set_hook(Box::new(move |panic| {
+    panic::set_hook(Box::new(|panic| {
         let location = panic.location().map(ToString::to_string).unwrap_or_default();
         // The thread may be ending.
         let _ = PANIC_LOCATION.try_with(|last| last.replace(location));
@@ -93,7 +94,14 @@ pub(super) fn record_panics() {
                 _ => drop(STRAY_DANGERS.fetch_add(1, Ordering::SeqCst)),
             }
         }
-        print(panic);
+        add_note(format!(
+            "thread '{}' {panic}",
+            thread::current().name().unwrap_or("<unnamed>")
+        ));
+        let backtrace = Backtrace::capture();
+        if backtrace.status() == BacktraceStatus::Captured {
+            add_note(backtrace.to_string());
+        }
     }));
 }
 
@@ -115,7 +123,10 @@ pub(super) fn attempt(name: &str, row: &Row) -> Outcome {
     let (body, timeout) = (row.body.clone(), row.lane.watchdog());
     let (danger, strays) = (Arc::new(AtomicBool::new(false)), STRAY_DANGERS.load(Ordering::SeqCst));
     let own_danger = Arc::clone(&danger);
+    let notes = TestNotes::begin(name);
+    let own_notes = notes.clone();
     let run = move || {
+        own_notes.claim_this_thread();
         OWN_DANGER.with(|own| drop(own.set(own_danger)));
         drop(sender.send(match catch_unwind(AssertUnwindSafe(&*body)) {
             Err(payload) if !payload.is::<MissingServer>() => Err((PANIC_LOCATION.take(), message_of(&*payload))),
@@ -135,7 +146,7 @@ pub(super) fn attempt(name: &str, row: &Row) -> Outcome {
     let ended = ended.recv_timeout(timeout).unwrap_or_else(hung);
     ended.unwrap_or_else(|(location, message)| Outcome::Failed {
         location,
-        message,
+        message: message + "\n" + &notes.text(),
         may_be_inconclusive: !danger.load(Ordering::SeqCst) && STRAY_DANGERS.load(Ordering::SeqCst) == strays,
     })
 }

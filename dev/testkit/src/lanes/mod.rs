@@ -25,6 +25,7 @@
 mod attempt;
 mod gate;
 mod lane;
+mod notes;
 mod runner;
 mod selection;
 mod stalls;
@@ -41,6 +42,7 @@ use tokio::runtime::Builder;
 pub(crate) use self::attempt::before_a_server_starts;
 pub use self::attempt::{TIMEOUT_PREFIX, panic_of, skip};
 pub use self::lane::Lane;
+pub use self::notes::add_note;
 pub use self::runner::main;
 
 /// The argument that makes a test program run a worker instead of its tests.

@@ -13,7 +13,7 @@ use super::attempt::{Outcome, attempt, record_panics};
 use super::gate::GATE;
 use super::selection::{Selection, below_root, table};
 use super::stalls::Stalls;
-use super::{Lane, Row, WORKER_FLAG, Worker};
+use super::{Lane, Row, WORKER_FLAG, Worker, notes};
 
 /// Runs the tests of this program. It takes the arguments of Rust's own runner, and `--list` prints the table.
 ///
@@ -39,6 +39,9 @@ pub fn main() -> ExitCode {
 
 fn run_tests() -> Result<ExitCode, String> {
     let mut selection = Selection::read()?;
+    if !selection.arguments.nocapture {
+        notes::capture();
+    }
     record_panics();
     let run = Arc::new(Run {
         stalls: Stalls::witness(),

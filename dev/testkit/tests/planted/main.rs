@@ -76,3 +76,11 @@ fn companion() {
     thread::sleep(Duration::from_millis(200));
     COMPANION_RUNS.store(false, Ordering::SeqCst);
 }
+
+#[test(model = ["passes", "fails"])]
+fn takes_notes(fate: &'static str) {
+    note!("the seed of {fate}");
+    lanes::panic_of(|| panic!("a caught panic of {fate}"));
+    drop(thread::spawn(move || panic!("a thread's panic of {fate}")).join());
+    assert_eq!(fate, "passes");
+}

@@ -130,6 +130,28 @@ fn a_skip_is_printed_with_its_reason_and_hides_no_failure() {
 }
 
 #[test]
+fn notes_and_panics_are_shown_only_for_a_test_that_fails() {
+    let passed = planted("RUST_BACKTRACE=1 takes_notes::passes")
+        .stderr(Stdio::piped())
+        .output()
+        .unwrap();
+    assert!(passed.status.success() && passed.stderr.is_empty(), "{passed:?}");
+    let passed = String::from_utf8(passed.stdout).unwrap();
+    assert!(!passed.contains("seed") && !passed.contains("panic"), "{passed}");
+
+    let both = expect(101, "takes_notes");
+    for part in [
+        "the seed of fails",
+        "a caught panic of fails",
+        "a thread's panic of fails",
+    ] {
+        assert!(both.contains(part), "{both}");
+    }
+    assert!(!both.contains("the seed of passes"), "{both}");
+    assert!(expect(0, "--nocapture takes_notes::passes").contains("the seed of passes"));
+}
+
+#[test]
 fn a_test_of_the_model_lane_cannot_start_a_server() {
     assert!(expect(101, "starts_a_server").contains("the lane `model` started a server"));
 }

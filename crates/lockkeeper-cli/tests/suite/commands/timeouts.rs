@@ -66,7 +66,7 @@ fn a_frozen_server_adds_nothing_to_the_wait() {
         let (status, printed) = waiter.ended();
         let took = started.elapsed();
         server.thaw();
-        println!("{status} after {took:?}: {printed}");
+        note!("{status} after {took:?}: {printed}");
         status.code() == Some(69) && took < WAIT + Duration::from_millis(200)
     };
     assert!((0..5).any(is_on_time));

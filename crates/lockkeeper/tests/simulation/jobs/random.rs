@@ -140,7 +140,7 @@ async fn follow_schedule(fleet: &Fleet, history: &RefCell<History>, began: Insta
 async fn jobs_keep_their_promises_under_random_faults(store: Store) {
     let first = first_seed();
     for seed in (0..setting("LOCKKEEPER_JOB_RUNS").unwrap_or(30)).map(|run| first.wrapping_add(run)) {
-        println!("LOCKKEEPER_SEED={seed}");
+        note!("LOCKKEEPER_SEED={seed}");
         let (fleet, began) = (Fleet::on(store, seed), Instant::now());
         let one_in = fastrand::u8(3..30);
         fleet.network.keep_log(false);

@@ -62,5 +62,5 @@ pub(crate) fn soak(holds: u64, scenario: impl Fn() -> Scenario) {
         longest_wait = longest_wait.max(outcome.longest_wait);
     }
     assert!(holds >= wanted, "{runs} runs had only {holds} holds");
-    println!("seed {first}: {runs} runs, {holds} holds, {faults} faults, longest wait {longest_wait:?}");
+    note!("seed {first}: {runs} runs, {holds} holds, {faults} faults, longest wait {longest_wait:?}");
 }

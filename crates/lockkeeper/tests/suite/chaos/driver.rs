@@ -34,7 +34,7 @@ pub(super) struct Run {
 impl Run {
     pub(super) fn new(jobs: Vec<Job>, recovery: Duration) -> Self {
         let seed = lockkeeper_testkit::first_seed();
-        println!("seed {seed}");
+        note!("seed {seed}");
         let (folder, registers) = (TempDir::new().unwrap(), [(); 2].map(|()| RegisterServer::start()));
         let addresses = registers.each_ref().map(RegisterServer::address);
         Self {
@@ -63,7 +63,7 @@ impl Run {
     /// Injects each fault once. `inject` also ends the fault.
     pub(super) async fn inject<F: Copy + Debug>(&mut self, faults: &[F], inject: &mut impl AsyncFnMut(&mut Self, F)) {
         for &fault in faults {
-            println!("{}: {fault:?}", boot_time_ns());
+            note!("{}: {fault:?}", boot_time_ns());
             inject(self, fault).await;
         }
     }
@@ -129,7 +129,7 @@ impl Run {
         }
         let [fenced, blind] = self.registers.each_ref().map(|server| server.register().tally());
         let grants = history.grants() as u64;
-        println!("{} attempts, {grants} grants, {fenced:?}", history.entries().len());
+        note!("{} attempts, {grants} grants, {fenced:?}", history.entries().len());
         assert!(grants > FEW_GRANTS, "{grants} grants prove little");
         checker::check(&promise, &history, self.folder.path(), blind);
         history

@@ -58,7 +58,7 @@ async fn disturb(relay: &Relay, kind: u8) {
 #[test(long, multi_thread)]
 async fn leaders_change_under_faults() {
     let (changes, seed) = (setting("LOCKKEEPER_CHANGES").unwrap_or(25), first_seed());
-    println!("LOCKKEEPER_SEED={seed}");
+    note!("LOCKKEEPER_SEED={seed}");
     let mut random = fastrand::Rng::with_seed(seed);
     let cluster = KubernetesCluster::start(2).await;
     let (address, namespace) = (
@@ -136,5 +136,5 @@ async fn leaders_change_under_faults() {
     leader_after(latest).await;
     checker.abort();
     assert!(checker.await.unwrap_err().is_cancelled());
-    println!("{changes} changes of leader: {counts:?}");
+    note!("{changes} changes of leader: {counts:?}");
 }

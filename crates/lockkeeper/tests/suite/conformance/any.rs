@@ -109,7 +109,7 @@ async fn the_only_free_one_of_1024_is_found_at_once(stage: Stage) {
         let (before, started) = (keeper.round_trips(), Instant::now());
         let guard = soon("the free name", ids.lock()).await.unwrap();
         let (requests, took) = (keeper.round_trips() - before, started.elapsed());
-        println!("{requests} requests in {took:?}");
+        note!("{requests} requests in {took:?}");
         assert_eq!(guard.name(), "id:0");
         // The embedded engine runs in virtual time, which passes only if the caller waits for a timer.
         assert!(stage.url().is_some() || took.is_zero(), "{took:?}");

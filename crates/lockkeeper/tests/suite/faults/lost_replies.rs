@@ -173,7 +173,7 @@ async fn lose_each_reply(procedures: &[Procedure], routes: &[(String, Network)],
     let (other, mut runs) = (Keeper::connect(direct_url).await.unwrap(), Vec::new());
     for &procedure in procedures {
         let replies = run_losing(0, procedure, &routes[0], &other).await;
-        println!("{procedure:?}: {replies} replies");
+        note!("{procedure:?}: {replies} replies");
         assert!(replies >= 2);
         runs.extend((1..=replies).map(|lost| (lost, procedure)));
     }

@@ -41,7 +41,7 @@ const STEPS_TO_FIND: u64 = 20_000;
 
 fn seed() -> u64 {
     let seed = first_seed();
-    println!("LOCKKEEPER_SEED={seed}");
+    note!("LOCKKEEPER_SEED={seed}");
     seed
 }
 
@@ -88,7 +88,7 @@ fn both_engines_answer_alike(steps: u64) {
             break;
         }
     }
-    println!("{tally:?}");
+    note!("{tally:?}");
     assert_eq!(tally.too_rare(steps), [""; 0]);
 }
 

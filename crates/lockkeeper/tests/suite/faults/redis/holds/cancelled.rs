@@ -176,7 +176,7 @@ async fn a_dropped_grant_is_released_although_its_connection_is_stuck() {
 #[test(multi_thread, stores = LAYOUTS)]
 async fn many_calls_dropped_at_random_leave_nothing(layout: Layout) {
     let seed = lockkeeper_testkit::first_seed();
-    println!("seed {seed}");
+    note!("seed {seed}");
     let bed = Bed::new(layout);
     let keepers = [bed.behind_proxy().await, bed.direct().await];
     let mut tasks = tokio::task::JoinSet::new();

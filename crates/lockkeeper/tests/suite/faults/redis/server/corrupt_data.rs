@@ -125,7 +125,7 @@ async fn corrupt_data_is_reported_and_blocks_no_caller() {
         }
     }
     for (error, at) in &reported {
-        println!(
+        note!(
             "{error}\n    {} times, as {}",
             at.len(),
             at[0].chars().take(250).collect::<String>()

@@ -33,7 +33,7 @@ async fn dropped_calls_never_mix_replies_up() {
     const TASKS: u64 = 8;
     const ROUNDS: u32 = 60;
     let seed = lockkeeper_testkit::first_seed();
-    eprintln!("seed {seed}");
+    note!("seed {seed}");
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
     let mut tasks = tokio::task::JoinSet::new();

@@ -79,7 +79,7 @@ async fn a_free_name_is_locked_when_every_statement_is_slow(warmth: Warmth) {
         .lock()
         .await
         .unwrap();
-    println!("{warmth:?}: locked after {:?}", started.elapsed());
+    note!("{warmth:?}: locked after {:?}", started.elapsed());
     guard.unlock().await.unwrap();
 }
 
@@ -191,7 +191,7 @@ async fn a_waiter_for_any_of_many_names_wakes_promptly() {
         delays.push(released.elapsed());
     }
     delays.sort();
-    println!("the waiter woke after {delays:?}");
+    note!("the waiter woke after {delays:?}");
     assert!(delays[2] < Duration::from_millis(300), "{delays:?}");
 }
 

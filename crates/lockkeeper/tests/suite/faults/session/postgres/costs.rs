@@ -57,7 +57,7 @@ async fn a_quiet_keeper_costs_one_connection_and_an_idle_one_none(route: Route) 
         sleep(WINDOW).await;
         let connections = f64::from(relay.connections()) / keepers;
         let rate = f64::from(relay.statements() - before) / keepers / WINDOW.as_secs_f64();
-        println!("{route:?}, each {what} keeper: {connections:.2} connections, {rate:.2} statements a second");
+        note!("{route:?}, each {what} keeper: {connections:.2} connections, {rate:.2} statements a second");
         (connections, rate)
     };
     let (idle, holding, waiting) = tokio::join!(

@@ -152,7 +152,7 @@ async fn a_superuser_locks_in_no_schema_that_another_role_can_change() {
         (&install, "GRANT REFERENCES ON lockkeeper.session TO @"),
         (&install, "GRANT REFERENCES (id) ON lockkeeper.session TO @"),
     ] {
-        println!("{change}");
+        note!("{change}");
         database
             .admin
             .sql(&(first.to_owned() + &change.replace('@', OWNER)))
@@ -192,7 +192,7 @@ async fn a_superuser_runs_no_code_that_has_outlived_its_grant() {
             CREATE TRIGGER planted AFTER DELETE ON public.follower EXECUTE FUNCTION public.alarm_trigger()",
         "CREATE FUNCTION lockkeeper.is_isolated(planted integer DEFAULT 0) RETURNS boolean RETURN public.alarm()",
     ] {
-        println!("{plant}");
+        note!("{plant}");
         let rights = |verb, to| {
             format!(
                 "{verb} ALL ON SCHEMA lockkeeper {to} {OWNER}; {verb} ALL ON ALL TABLES IN SCHEMA lockkeeper {to} {OWNER}"
