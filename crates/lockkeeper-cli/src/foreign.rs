@@ -8,10 +8,10 @@ use lockkeeper::{Inspection, Layout, ObjectKind};
 
 /// Whether [foreign](Inspection::is_foreign) keys count as locks.
 #[derive(Clone, Copy, Debug, Default, Args)]
-pub struct Foreign {
+pub(crate) struct Foreign {
     /// Take other programs' strings on Redis for locks; they may be locks of rslock or SET NX, but also cache entries
     #[arg(long = "foreign", id = "foreign")]
-    pub is_lock: bool,
+    pub(crate) is_lock: bool,
 }
 
 impl Foreign {

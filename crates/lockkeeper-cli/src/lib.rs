@@ -1,38 +1,32 @@
-//! The `lockkeeper` CLI. It is built as a library so that its tests can reach every part.
+//! The program `lockkeeper`. This crate has no API: use the crate `lockkeeper` from Rust.
 //!
-//! - [`arguments`]: the syntax of the command line
-//! - [`commands`]: one file per command
-//! - [`observation`]: polls the locks that match a pattern
-//! - `console`: the web page for operators
-//! - [`supervisor`]: runs a command while a lock is held
-//! - [`report`]: a lock as the output and the console show it
-//! - [`foreign`]: keys that may be locks or the application's data
-//! - [`output`]: tables and JSON
-//! - `runtime`: runs futures on tokio
-//! - [`executable`]: re-executes the CLI
-//! - [`exit`]: exit codes
+//! Its hidden items exist only for its own tests, and any release may change or remove them.
 
 // `main.rs` reports an unsupported system. Outside Linux, the helpers of `run` and `elect` are unused.
 #![cfg(unix)]
 #![cfg_attr(not(target_os = "linux"), allow(dead_code))]
 
+#[doc(hidden)]
 pub mod arguments;
-pub mod commands;
+mod commands;
 #[cfg(feature = "console")]
-pub mod console;
+mod console;
+#[doc(hidden)]
 pub mod executable;
+#[doc(hidden)]
 pub mod exit;
-pub mod foreign;
-pub mod observation;
-pub mod output;
-pub mod report;
+mod foreign;
+mod observation;
+mod output;
+mod report;
 mod runtime;
 #[cfg(target_os = "linux")]
+#[doc(hidden)]
 pub mod supervisor;
 
 use std::process::ExitCode;
 
-/// The CLI's entry point.
+#[doc(hidden)]
 #[must_use]
 pub fn main() -> ExitCode {
     #[cfg(target_os = "linux")]

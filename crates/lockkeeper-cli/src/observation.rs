@@ -26,11 +26,11 @@ pub(crate) fn pause_after_scan(duration: Duration, every: Duration) -> Duration 
 
 /// The locks that one poll found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     /// The locks by name.
-    pub locks: BTreeMap<String, LockReport>,
+    pub(crate) locks: BTreeMap<String, LockReport>,
     /// Whether the list was cut off at the limit.
-    pub more: bool,
+    pub(crate) more: bool,
 }
 
 impl Snapshot {
@@ -39,7 +39,7 @@ impl Snapshot {
     /// # Errors
     ///
     /// Those of [`lockkeeper::Scan::next`].
-    pub async fn read(keeper: &Keeper, pattern: &str, limit: usize, foreign: Foreign) -> Result<Self, Error> {
+    pub(crate) async fn read(keeper: &Keeper, pattern: &str, limit: usize, foreign: Foreign) -> Result<Self, Error> {
         let (found, more) = scan(keeper, pattern, limit, foreign).await?;
         Ok(Self::of(keeper, found, more).await)
     }
@@ -71,7 +71,7 @@ pub(crate) async fn scan(
 
 /// Polls a deployment and keeps the latest snapshot.
 #[derive(Debug)]
-pub struct Observation {
+pub(crate) struct Observation {
     keeper: Keeper,
     pattern: String,
     limit: usize,
@@ -89,7 +89,13 @@ impl Observation {
     /// # Errors
     ///
     /// [`Error::Invalid`] if the pattern is invalid.
-    pub fn new(keeper: Keeper, pattern: &str, limit: u32, foreign: Foreign, every: Duration) -> Result<Self, Error> {
+    pub(crate) fn new(
+        keeper: Keeper,
+        pattern: &str,
+        limit: u32,
+        foreign: Foreign,
+        every: Duration,
+    ) -> Result<Self, Error> {
         drop(keeper.scan(pattern)?);
         Ok(Self {
             keeper,
@@ -104,7 +110,7 @@ impl Observation {
     }
 
     /// Inspects only these names between two scans. The others stay as the last scan found them.
-    pub fn focus_on(&mut self, names: BTreeSet<String>) {
+    pub(crate) fn focus_on(&mut self, names: BTreeSet<String>) {
         self.focus = Some(names);
     }
 
@@ -113,7 +119,7 @@ impl Observation {
     /// # Errors
     ///
     /// Those of [`lockkeeper::Scan::next`]. The previous snapshot is kept.
-    pub async fn poll(&mut self) -> Result<&Arc<Snapshot>, Error> {
+    pub(crate) async fn poll(&mut self) -> Result<&Arc<Snapshot>, Error> {
         let begun = Instant::now();
         if begun >= self.next_scan {
             self.snapshot = Arc::new(Snapshot::read(&self.keeper, &self.pattern, self.limit, self.foreign).await?);
@@ -125,7 +131,7 @@ impl Observation {
     }
 
     /// Sleeps until the next poll is due.
-    pub async fn pause(&self) {
+    pub(crate) async fn pause(&self) {
         tokio::time::sleep(self.every).await;
     }
 
@@ -152,7 +158,7 @@ impl Observation {
 /// How a lock changed between two snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Change {
+pub(crate) enum Change {
     /// The lock is new.
     Added,
     /// Its holders, their connections, its waiters, counts or token changed.
@@ -163,7 +169,7 @@ pub enum Change {
 
 /// Compares two snapshots, ignoring the remaining times. A removed lock is returned in its last known state.
 #[must_use]
-pub fn changes<'a>(before: &'a Snapshot, now: &'a Snapshot) -> Vec<(Change, &'a LockReport)> {
+pub(crate) fn changes<'a>(before: &'a Snapshot, now: &'a Snapshot) -> Vec<(Change, &'a LockReport)> {
     let gone = before.locks.iter().filter(|(name, _)| !now.locks.contains_key(*name));
     let gone = gone.map(|(_, lock)| (Change::Removed, lock));
     let present = now

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The state of a lock or synchronizer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum LockState {
+pub(crate) enum LockState {
     /// At least one holder.
     Held,
     /// No holder.
@@ -22,88 +22,88 @@ pub enum LockState {
 
 /// One holder.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct HolderReport {
+pub(crate) struct HolderReport {
     /// The owner id on the server. For a foreign key it is the hash, because the id may be the application's data.
-    pub owner: String,
+    pub(crate) owner: String,
     /// The hold count. It exceeds 1 if the client counts re-entry on the server, as Redisson does.
-    pub holds: u64,
+    pub(crate) holds: u64,
     /// The time left in milliseconds, or `None` if the key has no expiry or the time of its session is unknown.
-    pub ttl_ms: Option<u64>,
+    pub(crate) ttl_ms: Option<u64>,
     /// The hash of the owner id, as in the holder's log.
-    pub owner_hash: String,
+    pub(crate) owner_hash: String,
     /// The holder's process, if it is known.
-    pub process: Option<ProcessReport>,
+    pub(crate) process: Option<ProcessReport>,
     /// The age of the hold in milliseconds, if it is known.
-    pub held_ms: Option<u64>,
+    pub(crate) held_ms: Option<u64>,
     /// Whether the process is connected, or `None` if that is unknown.
-    pub connected: Option<bool>,
+    pub(crate) connected: Option<bool>,
     /// A description of the process, the hold's age and the connection, for the text output.
     #[serde(skip)]
-    pub description: String,
+    pub(crate) description: String,
     /// The session, or on etcd the lease, with which the hold ends.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub session: Option<String>,
+    pub(crate) session: Option<String>,
     /// The address that a holder of another library has stored.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub address: Option<IpAddr>,
+    pub(crate) address: Option<IpAddr>,
     /// `read` or `write`, for a read-write lock.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub mode: Option<&'static str>,
+    pub(crate) mode: Option<&'static str>,
     /// The leader's candidate name, for an election.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub candidate: Option<String>,
+    pub(crate) candidate: Option<String>,
 }
 
 /// The process of a holder or a waiter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct ProcessReport {
+pub(crate) struct ProcessReport {
     /// The host name.
-    pub host: String,
+    pub(crate) host: String,
     /// The process id.
-    pub pid: u32,
+    pub(crate) pid: u32,
     /// The client name, or the name of the executable.
-    pub program: String,
+    pub(crate) program: String,
 }
 
 /// One waiter that is recorded on the server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct WaiterReport {
+pub(crate) struct WaiterReport {
     /// The waiter's owner id.
-    pub owner: String,
+    pub(crate) owner: String,
     /// Milliseconds until the waiter's entry expires, unless the waiter refreshes it.
-    pub ttl_ms: Option<u64>,
+    pub(crate) ttl_ms: Option<u64>,
     /// The waiter's process, if it is known.
-    pub process: Option<ProcessReport>,
+    pub(crate) process: Option<ProcessReport>,
     /// A description of the waiter's process, for the text output.
     #[serde(skip)]
-    pub description: Option<String>,
+    pub(crate) description: Option<String>,
 }
 
 /// A lock as found on the server. The order of the fields is the order in JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct LockReport {
+pub(crate) struct LockReport {
     /// The lock's name.
-    pub name: String,
+    pub(crate) name: String,
     /// The kind of object, or `None` if the key does not exist.
     #[serde(serialize_with = "as_text")]
-    pub kind: Option<ObjectKind>,
+    pub(crate) kind: Option<ObjectKind>,
     /// `redisson` or `plain`. `None` for a free lock, and on other stores than Redis.
-    pub layout: Option<String>,
+    pub(crate) layout: Option<String>,
     /// The lock's state.
-    pub state: LockState,
+    pub(crate) state: LockState,
     /// The current holders.
-    pub holders: Vec<HolderReport>,
+    pub(crate) holders: Vec<HolderReport>,
     /// The waiters that are recorded on the server.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub waiters: Vec<WaiterReport>,
+    pub(crate) waiters: Vec<WaiterReport>,
     /// Counters specific to the kind, such as `available` permits.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub counts: BTreeMap<&'static str, i64>,
+    pub(crate) counts: BTreeMap<&'static str, i64>,
     /// The mark of a job: the latest scheduled time whose run is recorded, as an RFC 3339 time in UTC.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub mark: Option<String>,
+    pub(crate) mark: Option<String>,
     /// The last fencing token given out, if it is still known.
-    pub token: Option<u64>,
+    pub(crate) token: Option<u64>,
 }
 
 #[expect(clippy::ref_option, reason = "serde passes it like that")]

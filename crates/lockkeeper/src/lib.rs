@@ -106,6 +106,7 @@
 //! - `postgres`, `etcd` and `zookeeper` enable the URLs of these stores.
 //! - `kubernetes` enables elections on Kubernetes. In a pod it also needs `tls` or `tls-ring`.
 //! - `cron` adds `JobBuilder::cron`, which schedules a job by a cron expression in a time zone.
+//! - `metrics-0_25` reports [metrics](guide::observing#metrics) to version 0.25 of the crate `metrics`.
 //! - `doctor` adds `KeeperBuilder::diagnose`, which checks a deployment as `lockkeeper doctor` does.
 //! - `serde` implements `Serialize` and `Deserialize` for [`Token`], and `Serialize` for [`Stats`].
 //! - `tls` enables `rediss://`, `etcds://`, `zookeepers://` and PostgreSQL's `sslmode`. See
@@ -120,6 +121,7 @@
 //! are public only because the CLI or the tests need them. They are hidden from the documentation and marked as
 //! *unstable* in the source, and any release may change or remove them.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
 // Some items in the shared modules are used only by the Redis back end or by the doctor. A build without those features
 // would report them as unused. The builds that have both features still check them.
 #![cfg_attr(not(feature = "redis"), allow(dead_code, unused_imports))]
@@ -129,6 +131,8 @@
 #[macro_use]
 extern crate lockkeeper_testkit;
 
+#[cfg(feature = "doctor")]
+pub mod doctor;
 pub mod guide;
 pub mod postgres;
 #[cfg(feature = "redis")]
@@ -140,8 +144,6 @@ pub mod simulation;
 mod backend;
 mod base;
 mod connect;
-#[cfg(feature = "doctor")]
-mod doctor;
 mod engine;
 mod error;
 mod keeper;
@@ -155,10 +157,10 @@ pub use base::per_server::PerServer;
 pub use base::process::Process;
 pub use base::token::Token;
 pub use connect::credentials::Credentials;
-#[cfg(feature = "doctor")]
-pub use doctor::report::{Diagnosis, Finding, Guarantee, Severity, Trial, Verdict};
 pub use engine::{Holder, Inspection, Layout, NodeInspection};
-pub use error::{Effect, Error, InvalidInput, LossReason, NodeOutcome, Refusal, TlsFault};
+pub use error::{
+    BusyCause, Effect, Error, InvalidInput, LossReason, NodeOutcome, NodeReport, Refusal, TimeoutCause, TlsFault,
+};
 pub use keeper::{CloseReport, Keeper, KeeperBuilder, ManualClock, Scan, Stats, StoreUrl};
 pub use object::*;
 pub use service::hold::{HoldState, Unlocked};

@@ -139,7 +139,7 @@ impl Client {
             (Self::Lockkeeper(keeper), Object::DroppedMutex) => Lock::Dropped(keeper.mutex(&name)),
             (Self::Lockkeeper(keeper), Object::FairMutex) => Lock::Mutex(keeper.fair_mutex(&name)),
             (Self::Lockkeeper(keeper), Object::TenMutexes) => {
-                Lock::Multi(keeper.multi_mutex((0..10).map(|member| format!("{name}:{member}"))))
+                Lock::Multi(keeper.multi_lock((0..10).map(|member| format!("{name}:{member}"))))
             }
             (Self::Lockkeeper(keeper), Object::Semaphore) => Lock::Semaphore(keeper.semaphore(&name).permits(PERMITS)),
             (Self::Plain(keeper), Object::Mutex) => Lock::Mutex(keeper.mutex(&name).layout(Layout::Plain)),

@@ -80,8 +80,8 @@ impl Kind {
             Self::Count => {
                 let semaphore = keeper.counting_semaphore(name);
                 match wait {
-                    Some(wait) => semaphore.clone().max_wait(wait).acquire(1).await?,
-                    None => semaphore.acquire(1).await?,
+                    Some(wait) => semaphore.clone().max_wait(wait).acquire().await?,
+                    None => semaphore.acquire().await?,
                 }
                 Hold::Count(Box::new(semaphore))
             }

@@ -67,7 +67,7 @@ pub struct ConsoleArguments {
 
     /// Whether another program's string counts as a lock.
     #[command(flatten)]
-    pub foreign: Foreign,
+    pub(crate) foreign: Foreign,
 
     /// Disable force unlock
     #[arg(long)]

@@ -43,7 +43,7 @@ pub struct FilterArguments {
 
     /// Whether other programs' strings are listed.
     #[command(flatten)]
-    pub foreign: Foreign,
+    pub(crate) foreign: Foreign,
 }
 
 /// `lockkeeper ls`.

@@ -13,7 +13,7 @@ pub struct ShowArguments {
 
     /// Whether another program's string counts as a lock.
     #[command(flatten)]
-    pub foreign: Foreign,
+    pub(crate) foreign: Foreign,
 
     /// Print one JSON object
     #[arg(long)]
@@ -45,7 +45,7 @@ pub struct UnlockArguments {
 
     /// Whether another program's string counts as a lock.
     #[command(flatten)]
-    pub foreign: Foreign,
+    pub(crate) foreign: Foreign,
 
     /// Print one JSON object
     #[arg(long)]

@@ -21,10 +21,6 @@ use crate::exit::Exit;
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 /// The pause between two reports with `--verbose`.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
-/// The shortest wait whose timeout says something about the lock.
-///
-/// A shorter wait can time out before the library has received a reply, or has found the server unreachable.
-const MIN_CONCLUSIVE_WAIT: Duration = Duration::from_millis(300);
 /// How long before the end of `--wait` the CLI checks that the server still replies, and the timeout of that check.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(400);
 
@@ -99,8 +95,7 @@ pub(super) async fn explain(
     error: Error,
     deadline: Option<Instant>,
 ) -> AcquireError {
-    // Unlike a timeout, a busy reply proves that the lock was in use.
-    let was_busy = !matches!(error, Error::TimedOut { .. });
+    let was_busy = error.is_busy();
     let (name, last_holders, wait) = match error {
         Error::Busy { name, .. } => (name, None, None),
         // A job times out without `--wait` too.
@@ -125,11 +120,8 @@ pub(super) async fn explain(
     let (reason, is_busy) = match obstacle.or(last_holders.map(|holders| format!("held by {holders}"))) {
         _ if found.is_some_and(|found| lacks_permits(request, found)) => (NO_PERMITS.to_owned(), false),
         Some(obstacle) => (obstacle, true),
-        None if wait.is_some_and(|wait| wait < MIN_CONCLUSIVE_WAIT) => {
-            ("the server did not reply in time".to_owned(), false)
-        }
         None if was_busy => ("it was in use".to_owned(), true),
-        None if found.is_none() => (UNREADABLE.to_owned(), true),
+        None if found.is_none() => ("the server did not reply in time".to_owned(), false),
         None => (NOT_GRANTED.to_owned(), false),
     };
     let name = found.filter(|found| found.is_held()).map_or(&name, |found| &found.name);

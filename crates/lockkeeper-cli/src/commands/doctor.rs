@@ -4,7 +4,7 @@
 
 use std::io;
 
-use lockkeeper::{Diagnosis, Severity};
+use lockkeeper::doctor::{Diagnosis, Severity};
 
 use super::exit_for_output;
 use super::server::{resolve, run_request, settings};

@@ -42,7 +42,7 @@ use crate::output::print_error;
 
 /// Runs a subcommand.
 #[must_use]
-pub fn dispatch(command: &Command) -> Exit {
+pub(crate) fn dispatch(command: &Command) -> Exit {
     match command {
         Command::Completions(arguments) => completions::print(arguments.shell),
         Command::Man => manual::print(),

@@ -61,7 +61,7 @@ const MIN_SECRET_LENGTH: usize = 12;
 /// The console could not start.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum ConsoleError {
+pub(crate) enum ConsoleError {
     /// The listening address is unavailable.
     #[error("cannot listen on {address}: {problem}; choose another with --listen")]
     Listen {
@@ -102,7 +102,7 @@ impl From<std::io::Error> for ConsoleError {
 impl ConsoleError {
     /// The exit code for this error.
     #[must_use]
-    pub fn exit(&self) -> Exit {
+    pub(crate) fn exit(&self) -> Exit {
         match self {
             Self::Certificate { .. } | Self::Password(_) | Self::Short(_) => Exit::Usage,
             _ => Exit::Failure,
@@ -129,7 +129,7 @@ struct ConsoleState {
 
 /// A running console.
 #[derive(Debug)]
-pub struct Console {
+pub(crate) struct Console {
     address: String,
     new_token: Option<String>,
     stop: CancellationToken,
@@ -143,7 +143,7 @@ impl Console {
     /// # Errors
     ///
     /// The address, the password, the token, the certificate or the pattern is unusable.
-    pub async fn start(arguments: &ConsoleArguments, url: String, keeper: Keeper) -> Result<Self, ConsoleError> {
+    pub(crate) async fn start(arguments: &ConsoleArguments, url: String, keeper: Keeper) -> Result<Self, ConsoleError> {
         let password = arguments.password()?;
         if password
             .as_ref()
@@ -208,18 +208,18 @@ impl Console {
 
     /// The URL of the page.
     #[must_use]
-    pub fn address(&self) -> &str {
+    pub(crate) fn address(&self) -> &str {
         &self.address
     }
 
     /// The force-unlock token, if the console generated one.
     #[must_use]
-    pub fn new_token(&self) -> Option<&str> {
+    pub(crate) fn new_token(&self) -> Option<&str> {
         self.new_token.as_deref()
     }
 
     /// Stops accepting connections, and briefly waits for the responses in flight.
-    pub async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.stop.cancel();
         let _ = self.serving.await;
         self.keeper.close_within(SHUTDOWN_TIMEOUT).await;

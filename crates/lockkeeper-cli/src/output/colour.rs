@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal};
 
 /// Whether to colour a stream. A non-empty `NO_COLOR` disables colour, as no-color.org specifies.
 #[must_use]
-pub fn colour_wanted(is_terminal: bool) -> bool {
+pub(crate) fn colour_wanted(is_terminal: bool) -> bool {
     let variable = |name| std::env::var_os(name);
     decide(
         is_terminal,
@@ -20,44 +20,45 @@ fn decide(is_terminal: bool, no_colour: bool, terminal: Option<&std::ffi::OsStr>
 
 /// Adds ANSI colours to text, if colour is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Paint(bool);
+pub(crate) struct Paint(bool);
 
 impl Paint {
     /// Enables or disables colour explicitly.
     #[must_use]
-    pub fn new(coloured: bool) -> Self {
+    #[cfg(test)]
+    pub(crate) fn new(coloured: bool) -> Self {
         Self(coloured)
     }
 
     /// Enables colour if standard output supports it.
     #[must_use]
-    pub fn for_output() -> Self {
+    pub(crate) fn for_output() -> Self {
         Self(colour_wanted(io::stdout().is_terminal()))
     }
 
     /// Whether colour is enabled.
     #[must_use]
-    pub fn is_coloured(self) -> bool {
+    pub(crate) fn is_coloured(self) -> bool {
         self.0
     }
 
     /// For success.
-    pub fn green(self, text: impl Display) -> String {
+    pub(crate) fn green(self, text: impl Display) -> String {
         self.wrap("32", text)
     }
 
     /// For errors.
-    pub fn red(self, text: impl Display) -> String {
+    pub(crate) fn red(self, text: impl Display) -> String {
         self.wrap("31", text)
     }
 
     /// For warnings and busy locks.
-    pub fn yellow(self, text: impl Display) -> String {
+    pub(crate) fn yellow(self, text: impl Display) -> String {
         self.wrap("33", text)
     }
 
     /// For headings.
-    pub fn bold(self, text: impl Display) -> String {
+    pub(crate) fn bold(self, text: impl Display) -> String {
         self.wrap("1", text)
     }
 

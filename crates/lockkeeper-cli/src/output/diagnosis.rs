@@ -11,60 +11,60 @@ It allows every object. An operator also needs +scan +client|list, which reveal 
 
 /// The deployment's row in the guide's table of guarantees.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct GuaranteeReport {
+pub(crate) struct GuaranteeReport {
     /// The row's id, such as `P1`.
-    pub id: String,
+    pub(crate) id: String,
     /// A description of the deployment.
-    pub deployment: String,
+    pub(crate) deployment: String,
     /// The guarantee that locks have there.
-    pub promise: String,
+    pub(crate) promise: String,
     /// The failures that break the guarantee.
-    pub breaks: String,
+    pub(crate) breaks: String,
 }
 
 /// One finding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct FindingReport {
+pub(crate) struct FindingReport {
     /// A stable identifier, such as `eviction`.
-    pub id: String,
+    pub(crate) id: String,
     /// `note`, `warning` or `serious`.
-    pub severity: String,
+    pub(crate) severity: String,
     /// The condition that was found.
-    pub found: String,
+    pub(crate) found: String,
     /// Why it matters.
-    pub why: String,
+    pub(crate) why: String,
     /// What to do.
-    pub remedy: String,
+    pub(crate) remedy: String,
 }
 
 /// One object or mechanism that was tried.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct TrialReport {
+pub(crate) struct TrialReport {
     /// What was tried, such as `renewal`.
-    pub what: String,
+    pub(crate) what: String,
     /// `works`, `slow`, `forbidden` or `fails`.
-    pub verdict: String,
+    pub(crate) verdict: String,
     /// What was observed, or the cause of the failure.
-    pub detail: String,
+    pub(crate) detail: String,
 }
 
 /// The diagnosis of one server. The order of the fields is the order in JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct DiagnosisReport {
+pub(crate) struct DiagnosisReport {
     /// The server's address.
-    pub server: String,
+    pub(crate) server: String,
     /// The server's software and its version.
-    pub version: String,
+    pub(crate) version: String,
     /// The best guarantee that the server can give, if it is known.
-    pub guarantee: Option<GuaranteeReport>,
+    pub(crate) guarantee: Option<GuaranteeReport>,
     /// The findings, most severe first.
-    pub findings: Vec<FindingReport>,
+    pub(crate) findings: Vec<FindingReport>,
     /// The trials. Only the first report, which covers the whole deployment, has them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub trials: Vec<TrialReport>,
+    pub(crate) trials: Vec<TrialReport>,
     /// The ACL rules that confine a user to the URL's prefix. Only the first report has them.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub acl_rule: Option<String>,
+    pub(crate) acl_rule: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -77,7 +77,12 @@ struct Servers<'a> {
 /// # Errors
 ///
 /// Writing to `out` failed.
-pub fn write_diagnoses(out: &mut dyn Write, servers: &[DiagnosisReport], json: bool, paint: Paint) -> io::Result<()> {
+pub(crate) fn write_diagnoses(
+    out: &mut dyn Write,
+    servers: &[DiagnosisReport],
+    json: bool,
+    paint: Paint,
+) -> io::Result<()> {
     if json {
         return write_json(out, &Servers { servers });
     }

@@ -34,7 +34,7 @@ struct ChangeLine<'a> {
 /// # Errors
 ///
 /// Writing to `out` failed.
-pub fn write_list(
+pub(crate) fn write_list(
     out: &mut dyn Write,
     snapshot: &Snapshot,
     json: bool,
@@ -95,7 +95,7 @@ pub fn write_list(
 /// # Errors
 ///
 /// Writing to `out` failed.
-pub fn write_changes(out: &mut dyn Write, changes: &[(Change, &LockReport)]) -> io::Result<()> {
+pub(crate) fn write_changes(out: &mut dyn Write, changes: &[(Change, &LockReport)]) -> io::Result<()> {
     for (change, lock) in changes {
         write_json(out, &ChangeLine { change: *change, lock })?;
     }
@@ -104,7 +104,7 @@ pub fn write_changes(out: &mut dyn Write, changes: &[(Change, &LockReport)]) -> 
 
 /// Abbreviates the owner ids, so that the console's data cannot be used to release a lock.
 #[must_use]
-pub fn with_abbreviated_owners(mut lock: LockReport) -> LockReport {
+pub(crate) fn with_abbreviated_owners(mut lock: LockReport) -> LockReport {
     let abbreviated = abbreviation_for(&lock);
     for holder in &mut lock.holders {
         holder.owner = abbreviated(&holder.owner);

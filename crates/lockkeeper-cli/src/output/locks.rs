@@ -8,14 +8,14 @@ use std::io::{self, Write};
 
 /// The result of a force unlock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct UnlockReport {
+pub(crate) struct UnlockReport {
     /// The lock as it was before the unlock. Only its `state` is the one after the unlock.
     #[serde(flatten)]
-    pub lock: LockReport,
+    pub(crate) lock: LockReport,
     /// Whether anything was released.
-    pub freed: bool,
+    pub(crate) freed: bool,
     /// The reason given.
-    pub reason: Option<String>,
+    pub(crate) reason: Option<String>,
 }
 
 /// Prints a lock, as one JSON object or as text.
@@ -23,7 +23,7 @@ pub struct UnlockReport {
 /// # Errors
 ///
 /// Writing to `out` failed.
-pub fn write_lock(out: &mut dyn Write, lock: &LockReport, json: bool, paint: Paint) -> io::Result<()> {
+pub(crate) fn write_lock(out: &mut dyn Write, lock: &LockReport, json: bool, paint: Paint) -> io::Result<()> {
     if json {
         return write_json(out, lock);
     }
@@ -68,7 +68,7 @@ pub fn write_lock(out: &mut dyn Write, lock: &LockReport, json: bool, paint: Pai
 /// # Errors
 ///
 /// Writing to `out` failed.
-pub fn write_unlock(out: &mut dyn Write, unlock: &UnlockReport, json: bool, paint: Paint) -> io::Result<()> {
+pub(crate) fn write_unlock(out: &mut dyn Write, unlock: &UnlockReport, json: bool, paint: Paint) -> io::Result<()> {
     if json {
         return write_json(out, unlock);
     }
@@ -98,7 +98,7 @@ pub fn write_unlock(out: &mut dyn Write, unlock: &UnlockReport, json: bool, pain
 /// # Errors
 ///
 /// Writing to `out` failed.
-pub fn write_cleared_mark(out: &mut dyn Write, name: &str, cleared: bool, json: bool) -> io::Result<()> {
+pub(crate) fn write_cleared_mark(out: &mut dyn Write, name: &str, cleared: bool, json: bool) -> io::Result<()> {
     if json {
         return write_json(out, &serde_json::json!({ "name": name, "cleared": cleared }));
     }

@@ -60,7 +60,7 @@ pub(crate) fn print_in_background() -> io::Result<()> {
 }
 
 /// Waits until the queued messages are written, but gives up if standard error is blocked.
-pub fn flush_messages() {
+pub(crate) fn flush_messages() {
     for _ in 0..MAX_FLUSH_INTERVALS {
         let waited = CHANGED.wait_timeout_while(queue(), FLUSH_INTERVAL, |queue| !queue.lines.is_empty());
         if !waited.is_ok_and(|(_, result)| result.timed_out()) || !is_writable() {

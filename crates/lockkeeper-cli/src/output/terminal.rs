@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal};
 
 /// The terminal's columns and rows, or `None` if there is no terminal or its size is unknown.
 #[must_use]
-pub fn screen() -> Option<(u16, u16)> {
+pub(crate) fn screen() -> Option<(u16, u16)> {
     if !io::stdout().is_terminal() {
         return None;
     }

@@ -13,7 +13,7 @@ const MAX_CHARS: usize = 4_000;
 
 /// Escapes and truncates untrusted text. All human-readable output must use this.
 #[must_use]
-pub fn sanitized(text: impl Display) -> String {
+pub(crate) fn sanitized(text: impl Display) -> String {
     sanitized_within(MAX_CHARS, text)
 }
 
@@ -57,7 +57,7 @@ fn is_hidden(character: char) -> bool {
 /// # Errors
 ///
 /// Writing to `out` failed.
-pub fn write_json(out: &mut dyn Write, value: &impl Serialize) -> io::Result<()> {
+pub(crate) fn write_json(out: &mut dyn Write, value: &impl Serialize) -> io::Result<()> {
     writeln!(out, "{}", to_json(value)?)
 }
 
@@ -68,7 +68,7 @@ pub fn write_json(out: &mut dyn Write, value: &impl Serialize) -> io::Result<()>
 /// # Errors
 ///
 /// The value cannot be represented as JSON.
-pub fn to_json(value: &impl Serialize) -> io::Result<String> {
+pub(crate) fn to_json(value: &impl Serialize) -> io::Result<String> {
     let mut json = Vec::new();
     value.serialize(&mut Serializer::with_formatter(&mut json, EscapingFormatter))?;
     String::from_utf8(json).map_err(io::Error::other)

@@ -1,14 +1,14 @@
-//! The doctor, which tells an operator how safe locks are on a deployment. The CLI runs it as `lockkeeper doctor`.
+//! The results of [`KeeperBuilder::diagnose`], which tells how safe locks are on a deployment. The CLI prints them as
+//! `lockkeeper doctor`.
 //!
-//! A diagnosis has three kinds of results, all defined in [`report`]:
+//! A [`Diagnosis`] has three kinds of results:
 //!
-//! - The *guarantee* is the row of the table in `guide/failover.md` that applies to the deployment.
-//! - A *finding* is a problem or an observation, with its consequence and its remedy.
-//! - A *trial* really uses something, such as a mutex, and reports whether it works.
-//!
-//! The modules `redis` and `session` read and check the servers' settings. The [`trials`] then use an ordinary mutex,
-//! so they are the same for all those stores. Kubernetes has no mutex, so the module `kubernetes` has trials of its
-//! own. Nothing else in the library depends on the doctor.
+//! - The [`Guarantee`] is the row of the [guide's table](crate::guide::failover) that applies to the deployment.
+//! - A [`Finding`] is a problem or an observation, with its consequence and its remedy.
+//! - A [`Trial`] really uses something, such as a mutex, and reports whether it works.
+
+// `redis` and `session` check the servers' settings. The `trials` then use an ordinary mutex, so they are the same for
+// all those stores. Kubernetes has no mutex, and so has trials of its own.
 
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
@@ -21,7 +21,8 @@ mod trials;
 
 use futures_util::future::BoxFuture;
 
-use self::report::{Diagnosis, Findings, SettingsReport};
+pub use self::report::{Diagnosis, Finding, Guarantee, Severity, Trial, Verdict};
+use self::report::{Findings, SettingsReport};
 use crate::base::name::Name;
 use crate::base::per_server::PerServer;
 use crate::base::process::ProcessId;

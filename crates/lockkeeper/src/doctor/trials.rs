@@ -15,7 +15,7 @@ use super::report::Severity::{Serious, Warning};
 use super::report::{Findings, Trial, Verdict};
 use crate::base::lease::DEFAULT_LEASE;
 use crate::engine::Topic;
-use crate::error::{Error, NodeOutcome, Refusal};
+use crate::error::{Error, NodeOutcome, NodeReport, Refusal};
 use crate::keeper::{Keeper, KeeperBuilder, StoreUrl};
 
 /// A verdict, and what was observed.
@@ -123,7 +123,7 @@ fn judge(what: &'static str, result: TrialResult, out: &mut Findings) -> Trial {
 
 /// Whether the server, or a node of the quorum, has denied a permission.
 fn is_forbidden(error: &Error) -> bool {
-    let has_denied = |(_, outcome): &_| matches!(outcome, NodeOutcome::Refused(Refusal::Permission, _));
+    let has_denied = |node: &NodeReport| matches!(node.outcome, NodeOutcome::Refused(Refusal::Permission, _));
     match error {
         Error::Refused { refusal, .. } => *refusal == Refusal::Permission,
         Error::NoQuorum { nodes, .. } => nodes.iter().any(has_denied),

@@ -10,7 +10,7 @@ use super::Target;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::timeouts::NO_REPLY_AFTER;
-use crate::error::{Effect, Error, LossReason, NodeOutcome, Refusal, TlsFault, may_find_a_quorum, rounded};
+use crate::error::{Effect, Error, LossReason, NodeReport, Refusal, TlsFault, may_find_a_quorum, rounded};
 
 /// Formats the message for a [`Cause::NoReply`].
 pub(crate) fn no_reply(missing: &str, silence: Duration) -> String {
@@ -87,7 +87,7 @@ impl Cause {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NoQuorum {
     pub(crate) needed: usize,
-    pub(crate) nodes: Vec<(String, NodeOutcome)>,
+    pub(crate) nodes: Vec<NodeReport>,
     /// How long the slowest node has been silent, if the failure counts as a timeout.
     ///
     /// It does so if replies from the silent nodes could still have completed a majority. Otherwise this is `None`,

@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::{InFlightRequests, RemovalNotice, SessionProof, Target, UseBy};
 use crate::base::clock::Moment;
 use crate::base::owner::Owner;
+use crate::error::BusyCause;
 
 /// The step that acquires an object. If the object is busy, the reply says how long the current hold has left.
 #[derive(Clone, Debug)]
@@ -274,8 +275,7 @@ pub(crate) struct Busy {
     /// A waiter must retry within this many milliseconds, even without a signal. With `None`, only `time_left` says
     /// when to retry.
     pub(crate) retry_after: Option<u64>,
-    /// Whether the object is a semaphore whose number of permits is not set.
-    pub(crate) is_unset: bool,
+    pub(crate) cause: BusyCause,
     /// On a store with sessions: the position of the waiter's entry, if a watch will announce its turn.
     pub(crate) position: Option<u64>,
 }
@@ -283,7 +283,7 @@ pub(crate) struct Busy {
 impl Busy {
     /// The reply for a semaphore whose number of permits is not set.
     pub(crate) const UNSET: Self = Self {
-        is_unset: true,
+        cause: BusyCause::PermitsNotSet,
         ..Self::until(None)
     };
 
@@ -292,7 +292,7 @@ impl Busy {
         Self {
             time_left,
             retry_after: None,
-            is_unset: false,
+            cause: BusyCause::InUse,
             position: None,
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::Effect;
+use super::{BusyCause, Effect, TimeoutCause};
 use crate::base::kind::ObjectKind;
 
 /// The text for a semaphore whose number of permits is not set.
@@ -22,14 +22,12 @@ pub(crate) fn in_utc(time: SystemTime) -> impl std::fmt::Display {
 }
 
 /// The end of a timeout's message, which says why the call had to wait.
-///
-/// `is_unset` means that the object is a semaphore whose number of permits is not set.
-pub(super) fn timeout_cause(was_busy: bool, is_unset: bool, held_by: Option<&str>) -> String {
-    match held_by {
-        _ if is_unset => format!("it {UNSET}"),
-        _ if !was_busy => "the server was too slow".to_owned(),
-        Some(holders) => format!("held by {holders}"),
-        None => "it stayed busy".to_owned(),
+pub(super) fn timeout_cause(cause: TimeoutCause, held_by: Option<&str>) -> String {
+    match (cause, held_by) {
+        (TimeoutCause::SlowServer, _) => "the server was too slow".to_owned(),
+        (TimeoutCause::Busy(BusyCause::PermitsNotSet), _) => format!("it {UNSET}"),
+        (TimeoutCause::Busy(BusyCause::InUse), Some(holders)) => format!("held by {holders}"),
+        (TimeoutCause::Busy(BusyCause::InUse), None) => "it stayed busy".to_owned(),
     }
 }
 
@@ -116,7 +114,7 @@ mod tests {
     use std::time::Duration;
 
     use crate::base::kind::ObjectKind;
-    use crate::error::{Effect, Error};
+    use crate::error::{Effect, Error, TimeoutCause};
 
     #[test]
     fn durations_are_rounded_up_to_milliseconds() {
@@ -129,9 +127,8 @@ mod tests {
             let error = Error::TimedOut {
                 name: "job".to_owned(),
                 waited: Duration::from_nanos(nanos),
-                was_busy: true,
+                cause: TimeoutCause::IN_USE,
                 held_by: None,
-                is_unset: false,
             };
             assert_eq!(
                 error.to_string(),

@@ -4,6 +4,7 @@
 //! the call may have taken effect. Engines report an internal `StepError` instead, which the services convert when a
 //! call gives up.
 
+mod busy;
 mod format;
 mod input;
 mod loss;
@@ -13,12 +14,13 @@ mod tls;
 
 use std::time::{Duration, SystemTime};
 
+pub use busy::{BusyCause, TimeoutCause};
 use format::{UNSET, for_name, found_kind, kind_advice, object_of, outcome_note, quoted, timeout_cause, with_article};
 pub(crate) use format::{in_utc, rounded};
 pub use input::InvalidInput;
 pub use loss::LossReason;
-pub use node::NodeOutcome;
 pub(crate) use node::may_find_a_quorum;
+pub use node::{NodeOutcome, NodeReport};
 use node::{is_quorum_unreachable, joined};
 pub use refusal::Refusal;
 pub use tls::TlsFault;
@@ -39,7 +41,7 @@ pub enum Error {
     /// A call that does not wait found the lock held, or too few permits.
     ///
     /// [`Keeper::inspect`](crate::Keeper::inspect) finds the holder.
-    #[error("\"{name}\" {}", if *is_unset { UNSET } else { "is busy" })]
+    #[error("\"{name}\" {}", if *cause == BusyCause::PermitsNotSet { UNSET } else { "is busy" })]
     #[non_exhaustive]
     Busy {
         /// The object's name, with control characters escaped.
@@ -47,32 +49,28 @@ pub enum Error {
         /// The remaining lease of the current holder, as last reported by the server. `None` if it is unknown or the
         /// key has no expiry.
         time_left: Option<Duration>,
-        /// Whether the object is a semaphore whose [number of permits](crate::Semaphore::permits) is not set.
-        is_unset: bool,
+        /// Why the object was not available.
+        cause: BusyCause,
     },
 
     /// The call reached its wait timeout.
     ///
     /// The error describes the last known state. A waiter sends few requests, so it may miss an outage that began in
     /// its last seconds. The [guide](crate::guide::choosing#timeouts) has the rules.
-    #[error("timed out after {:?} waiting for \"{name}\": {}", rounded(*waited), timeout_cause(*was_busy, *is_unset, held_by.as_deref()))]
+    #[error("timed out after {:?} waiting for \"{name}\": {}", rounded(*waited), timeout_cause(*cause, held_by.as_deref()))]
     #[non_exhaustive]
     TimedOut {
         /// The object's name, with control characters escaped.
         name: String,
         /// How long the call waited.
         waited: Duration,
-        /// Whether the call timed out because the object was busy. That means a held lock, too few permits, a closed
-        /// latch, or missing participants at a barrier. If this is false, the server was too slow, and the object may
-        /// have been free.
-        was_busy: bool,
+        /// What has kept the call waiting.
+        cause: TimeoutCause,
         /// Who held the object during the last second of the wait, such as `orders on web-7 (pid 4211) for 31s`.
         ///
         /// `None` if the holders are [unknown](crate::guide::observing#who-holds-it), as after a wait of less than 100
         /// ms.
         held_by: Option<String>,
-        /// Whether the object is a semaphore whose [number of permits](crate::Semaphore::permits) is not set.
-        is_unset: bool,
     },
 
     /// The call used all its attempts, and lost to another client each time.
@@ -159,8 +157,8 @@ pub enum Error {
         name: Option<String>,
         /// The number of nodes that form a majority.
         needed: usize,
-        /// The host and port of each node, with its outcome.
-        nodes: Vec<(String, NodeOutcome)>,
+        /// The outcome on each node, in the order of the URL.
+        nodes: Vec<NodeReport>,
         /// Whether the request may have taken effect on some nodes. Partial grants are released in the background.
         effect: Effect,
     },
@@ -323,14 +321,6 @@ pub enum Effect {
     Possible,
 }
 
-/// What has kept a call waiting until its timeout.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TimeoutCause {
-    Busy,
-    PermitsNotSet,
-    SlowServer,
-}
-
 impl Error {
     pub(crate) fn lost(name: &impl ToString, reason: LossReason) -> Self {
         let name = name.to_string();
@@ -341,16 +331,8 @@ impl Error {
         Self::Busy {
             name: name.to_string(),
             time_left,
-            is_unset: false,
+            cause: BusyCause::InUse,
         }
-    }
-
-    /// Sets whether a busy object is a semaphore whose number of permits is not set.
-    pub(crate) const fn with_unset(mut self, value: bool) -> Self {
-        if let Self::Busy { is_unset, .. } | Self::TimedOut { is_unset, .. } = &mut self {
-            *is_unset = value;
-        }
-        self
     }
 
     pub(crate) fn invalid(what: InvalidInput, detail: impl Into<String>) -> Self {
@@ -413,7 +395,12 @@ impl Error {
     pub const fn is_busy(&self) -> bool {
         matches!(
             self,
-            Self::Busy { .. } | Self::TimedOut { was_busy: true, .. } | Self::AttemptsExhausted { .. }
+            Self::Busy { .. }
+                | Self::TimedOut {
+                    cause: TimeoutCause::Busy(_),
+                    ..
+                }
+                | Self::AttemptsExhausted { .. }
         )
     }
 

@@ -9,6 +9,16 @@ use std::time::Duration;
 use super::Refusal;
 use crate::base::kind::ObjectKind;
 
+/// One node of a quorum, and how a request that got no majority has ended there.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeReport {
+    /// The node's host and port.
+    pub address: String,
+    /// Its reply, or why there was none.
+    pub outcome: NodeOutcome,
+}
+
 /// The reply of one node to a request that got no majority, or the reason why that node has not replied.
 ///
 /// ```
@@ -17,8 +27,8 @@ use crate::base::kind::ObjectKind;
 /// /// The nodes that an operator should look at.
 /// fn unreachable(error: &Error) -> Vec<&str> {
 ///     let Error::NoQuorum { nodes, .. } = error else { return Vec::new() };
-///     let unreachable = nodes.iter().filter(|(_, outcome)| matches!(outcome, NodeOutcome::Unreachable(_)));
-///     unreachable.map(|(node, _)| node.as_str()).collect()
+///     let unreachable = nodes.iter().filter(|node| matches!(node.outcome, NodeOutcome::Unreachable(_)));
+///     unreachable.map(|node| node.address.as_str()).collect()
 /// }
 /// # assert!(unreachable(&Error::Closed).is_empty());
 /// ```
@@ -94,30 +104,33 @@ impl fmt::Display for NodeOutcome {
 }
 
 /// Formats the outcomes of all nodes as one line.
-pub(super) fn joined(nodes: &[(String, NodeOutcome)]) -> String {
+pub(super) fn joined(nodes: &[NodeReport]) -> String {
     let nodes: Vec<_> = nodes
         .iter()
-        .map(|(node, outcome)| format!("{node} {outcome}"))
+        .map(|node| format!("{} {}", node.address, node.outcome))
         .collect();
     nodes.join("; ")
 }
 
 /// Whether a retry may get a majority, because at least `needed` nodes have no permanent error.
-pub(crate) fn may_find_a_quorum(nodes: &[(String, NodeOutcome)], needed: usize) -> bool {
-    nodes.iter().filter(|(_, outcome)| outcome.is_transient()).count() >= needed
+pub(crate) fn may_find_a_quorum(nodes: &[NodeReport], needed: usize) -> bool {
+    nodes.iter().filter(|node| node.outcome.is_transient()).count() >= needed
 }
 
 /// Whether the silent nodes alone prevent a majority.
-pub(super) fn is_quorum_unreachable(nodes: &[(String, NodeOutcome)], needed: usize) -> bool {
-    nodes.iter().filter(|(_, outcome)| !outcome.is_silent()).count() < needed
+pub(super) fn is_quorum_unreachable(nodes: &[NodeReport], needed: usize) -> bool {
+    nodes.iter().filter(|node| !node.outcome.is_silent()).count() < needed
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn reports(outcome: [NodeOutcome; 3]) -> [(String, NodeOutcome); 3] {
-        outcome.map(|outcome| ("host:1".to_owned(), outcome))
+    fn reports(outcome: [NodeOutcome; 3]) -> [NodeReport; 3] {
+        outcome.map(|outcome| NodeReport {
+            address: "host:1".to_owned(),
+            outcome,
+        })
     }
 
     fn unreachable() -> NodeOutcome {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::guard::extend;
 use super::mutex::{Mutex, MutexGuard};
 use super::options::Options;
-use super::rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use super::rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard, TryUpgradeError};
 use super::scope::{MakeRequest, Scope, WantedLock};
 use crate::error::Error;
 use crate::service::hold::Unlocked;
@@ -87,7 +87,7 @@ impl RwLock {
     /// let prices = lockkeeper::Keeper::embedded().rwlock("lock:prices");
     /// let reader = prices.blocking_read()?;
     /// assert!(prices.blocking_write().is_err()); // it would deadlock
-    /// let writer = reader.try_upgrade().map_err(|(_, error)| error)?;
+    /// let writer = reader.try_upgrade()?;
     /// let inner = prices.blocking_read()?; // the same thread: no waiting, no round trip
     /// # drop((inner, writer)); Ok::<(), lockkeeper::Error>(())
     /// ```
@@ -192,12 +192,14 @@ impl BlockingGuard<RwLockReadGuard> {
     /// # Errors
     /// The errors of the async method. Inside async code it returns [`Error::Invalid`] and keeps the read lock.
     #[inline]
-    pub fn try_upgrade(self) -> Result<BlockingGuard<RwLockWriteGuard>, (Self, Error)> {
+    pub fn try_upgrade(self) -> Result<BlockingGuard<RwLockWriteGuard>, TryUpgradeError<Self>> {
         let core = Arc::clone(self.guard.0.core());
         match block_on_with(&core, self.guard, RwLockReadGuard::try_upgrade) {
             Ok(Ok(writer)) => Ok(BlockingGuard::converted(writer.0, RwLockWriteGuard)),
-            // The inner error is a failed upgrade. The outer one means that this thread must not block.
-            Ok(Err((reader, error))) | Err((reader, error)) => Err((Self::new(reader.0, RwLockReadGuard), error)),
+            Ok(Err(TryUpgradeError { guard, error })) | Err((guard, error)) => {
+                let guard = Self::new(guard.0, RwLockReadGuard);
+                Err(TryUpgradeError { guard, error })
+            }
         }
     }
 }

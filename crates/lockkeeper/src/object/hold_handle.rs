@@ -44,7 +44,7 @@ use crate::service::wait_queue::GuardInner;
 ///
 /// ```compile_fail,E0599
 /// # async fn example(keeper: lockkeeper::Keeper) -> Result<lockkeeper::Token, lockkeeper::Error> {
-/// keeper.multi_mutex(["lock:a", "lock:b"]).run(async |hold| Ok(hold.token())).await
+/// keeper.multi_lock(["lock:a", "lock:b"]).run(async |hold| Ok(hold.token())).await
 /// # }
 /// ```
 #[derive(Clone)]

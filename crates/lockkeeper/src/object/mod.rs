@@ -44,6 +44,6 @@ pub use latch::{CountDownLatch, LatchEnd};
 pub use multi::{MultiLock, MultiLockGuard};
 pub use mutex::{Mutex, MutexGuard};
 pub use repeat::JobRun;
-pub use rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+pub use rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard, TryUpgradeError};
 pub use scope::Scope;
 pub use semaphore::{CountingSemaphore, Semaphore, SemaphorePermit};

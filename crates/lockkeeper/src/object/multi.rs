@@ -30,7 +30,7 @@ const MAX_NAMES: usize = 1_000;
 /// Several locks that are acquired together or not at all, like Redisson's `RedissonMultiLock`.
 ///
 /// Its members are up to 1,000 mutexes, read locks, write locks and permits, of any keepers. Each is the same lock as
-/// when it is acquired alone. [`Keeper::multi_mutex`] is the short form for mutexes of one keeper.
+/// when it is acquired alone. [`Keeper::multi_lock`] is the short form for mutexes of one keeper.
 ///
 /// A member has the options of its own handle, unless you set them on the multi lock. One wait timeout covers all
 /// members. It is the multi lock's own, or else the shortest one among the members.
@@ -91,12 +91,12 @@ impl Keeper {
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();
-    /// let both = keeper.multi_mutex(["lock:account:7", "lock:account:9"]).lock().await?;
+    /// let both = keeper.multi_lock(["lock:account:7", "lock:account:9"]).lock().await?;
     /// assert!(keeper.mutex("lock:account:9").try_lock().await.is_err());
     /// both.unlock().await?;
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
-    pub fn multi_mutex(&self, names: impl IntoIterator<Item: AsRef<str>>) -> MultiLock {
+    pub fn multi_lock(&self, names: impl IntoIterator<Item: AsRef<str>>) -> MultiLock {
         let mut names = Vec::from_iter(names);
         names.sort_by(|one, other| one.as_ref().cmp(other.as_ref()));
         let mutexes = names.iter().map(|name| self.mutex(name));
@@ -146,7 +146,7 @@ impl MultiLock {
     /// use lockkeeper::{Keeper, Layout};
     ///
     /// let keeper = Keeper::embedded();
-    /// let both = keeper.multi_mutex(["lock:a", "lock:b"]).layout(Layout::Plain).lock().await?;
+    /// let both = keeper.multi_lock(["lock:a", "lock:b"]).layout(Layout::Plain).lock().await?;
     /// assert!(keeper.mutex("lock:b").layout(Layout::Plain).try_lock().await.unwrap_err().is_busy());
     /// # drop(both); Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
@@ -262,7 +262,7 @@ impl Holds for Vec<Arc<GuardInner>> {
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
 /// use lockkeeper::{Keeper, Unlocked};
 ///
-/// let both = Keeper::embedded().multi_mutex(["lock:b", "lock:a"]).lock().await?;
+/// let both = Keeper::embedded().multi_lock(["lock:b", "lock:a"]).lock().await?;
 /// assert!(both.names().eq(["lock:a", "lock:b"]));
 /// assert!(both.token_of("lock:a").is_some() && both.token_of("c").is_none());
 /// assert_eq!(both.unlock().await?, Unlocked::Freed);

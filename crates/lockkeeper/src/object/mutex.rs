@@ -150,6 +150,9 @@ impl Mutex {
 
     /// Acquires the lock, waiting until it is available.
     ///
+    /// **The lock is not re-entrant.** A task that calls this while it has a guard of the same lock waits for itself,
+    /// and without a [wait timeout](Self::max_wait) forever. To lock again, use a [`Scope`](crate::Scope).
+    ///
     /// Take care if your own future can be cancelled while it has the guard. Cancelling drops the guard, and so
     /// releases the lock even if a database is still committing your write. In an HTTP handler, use
     /// [`carry`](Self::carry) instead, which finishes the work under the lock even then.

@@ -200,7 +200,7 @@ impl RwLockReadGuard {
     /// the blocking methods. Such a guard is already exclusive, and upgrades at once.
     ///
     /// # Errors
-    /// The read guard is returned with the error.
+    /// A [`TryUpgradeError`] returns the read guard with one of these errors:
     ///
     /// - [`Error::Busy`] if there are other readers, or [`Error::Invalid`] if re-entrant guards share the hold. The
     ///   read lock is still held. On stores with sessions, waiting readers count too.
@@ -219,19 +219,19 @@ impl RwLockReadGuard {
     /// # use lockkeeper::{Error, Keeper};
     /// let prices = Keeper::embedded().rwlock("lock:prices");
     /// let (one, another) = (prices.read().await?, prices.read().await?);
-    /// let (one, error) = one.try_upgrade().await.unwrap_err();
+    /// let (one, error) = one.try_upgrade().await.unwrap_err().into_parts();
     /// assert!(matches!(error, Error::Busy { .. }));
     /// another.unlock().await?;
-    /// let writer = one.try_upgrade().await.map_err(|(_, error)| error)?;
+    /// let writer = one.try_upgrade().await?;
     /// # drop(writer); Ok(()) }
     /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
     /// ```
-    pub async fn try_upgrade(self) -> Result<RwLockWriteGuard, (Self, Error)> {
+    pub async fn try_upgrade(self) -> Result<RwLockWriteGuard, TryUpgradeError> {
         self.into_writer().await
     }
 
     #[inline]
-    fn into_writer(self) -> BoxFuture<'static, Result<RwLockWriteGuard, (Self, Error)>> {
+    fn into_writer(self) -> BoxFuture<'static, Result<RwLockWriteGuard, TryUpgradeError>> {
         Box::pin(async move {
             // This read guard has re-entered a write lock, so its hold is already exclusive.
             if self.0.queue.target.spec == &WRITER {
@@ -240,9 +240,36 @@ impl RwLockReadGuard {
             let writing = sibling(&self.0.queue, &WRITER);
             match self.0.upgrade(&writing).await {
                 Ok(inner) => Ok(RwLockWriteGuard(inner)),
-                Err(error) => Err((self, error)),
+                Err(error) => Err(TryUpgradeError { guard: self, error }),
             }
         })
+    }
+}
+
+/// A failed [upgrade](RwLockReadGuard::try_upgrade), which gives the read guard back.
+///
+/// Converting it into an [`Error`], as `?` does, releases the read lock. A boxed error such as `anyhow::Error` keeps
+/// the guard, and so the lock, until that error is dropped.
+#[derive(Debug, thiserror::Error)]
+#[error("{error}")]
+#[non_exhaustive]
+pub struct TryUpgradeError<G = RwLockReadGuard> {
+    /// The guard that was not upgraded.
+    pub guard: G,
+    /// Why the upgrade has failed.
+    pub error: Error,
+}
+
+impl<G> TryUpgradeError<G> {
+    /// Returns the guard and the error.
+    pub fn into_parts(self) -> (G, Error) {
+        (self.guard, self.error)
+    }
+}
+
+impl<G> From<TryUpgradeError<G>> for Error {
+    fn from(failed: TryUpgradeError<G>) -> Self {
+        failed.error
     }
 }
 

@@ -122,7 +122,7 @@ impl BarrierParticipant {
         let progress = core.timeout_at(core.clock_now().plus(NO_REPLY_AFTER), left).await;
         match progress {
             Some(Ended(result)) => result.map(BarrierEvent::Opened),
-            Some(_) => Err(core.deadline_error(target, "waiting", self.started, None, TimeoutCause::Busy)),
+            Some(_) => Err(core.deadline_error(target, "waiting", self.started, None, TimeoutCause::IN_USE)),
             // The server has not replied, so the round may or may not have opened.
             None => {
                 let cause = Cause::no_reply("reply", &core.settings.servers, core.clock_now().since(self.started));

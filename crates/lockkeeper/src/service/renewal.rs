@@ -22,6 +22,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::hold::Hold;
+use super::meters::Timed;
 use super::traffic::TrafficTable;
 use super::{CLOCK_CHECK_INTERVAL, Timebase, lock};
 use crate::base::clock::{AtomicMoment, Moment};
@@ -261,7 +262,7 @@ impl Renewal {
         for (hold, reply) in batch.iter().zip(answer.reply) {
             match reply {
                 Ok(Renewed::Held) => {
-                    hold.meters.handles().renewal_slack.record(hold.deadline().since(now));
+                    hold.meters.time(Timed::RenewalSlack, hold.deadline().since(now));
                     // The deadline of a fixed lease stays.
                     let trusted = hold.is_renewed().then(|| hold.spec().terms.trusted());
                     hold.confirm(answer.sent, trusted.unwrap_or_default(), now);

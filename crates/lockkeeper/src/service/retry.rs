@@ -241,9 +241,8 @@ impl Core {
             None => Error::TimedOut {
                 name: target.name.to_string(),
                 waited: now.since(started),
-                was_busy: cause != TimeoutCause::SlowServer,
+                cause,
                 held_by: self.last_seen_holder(target),
-                is_unset: cause == TimeoutCause::PermitsNotSet,
             },
         }
     }

@@ -123,7 +123,7 @@ impl Watch {
         };
         // The caller normally subscribes only after a query has found the object not ready.
         let cause = match self.subscription {
-            Some(_) => TimeoutCause::Busy,
+            Some(_) => TimeoutCause::IN_USE,
             None => TimeoutCause::SlowServer,
         };
         result.map_err(|failures| match self.wait_timeout {
@@ -173,7 +173,7 @@ impl Watch {
     fn check_time(&self) -> Result<(), Error> {
         let core = &self.core;
         if self.deadline.is_some_and(|deadline| core.clock_now() >= deadline) {
-            return Err(core.deadline_error(&self.target, "waiting", self.started, None, TimeoutCause::Busy));
+            return Err(core.deadline_error(&self.target, "waiting", self.started, None, TimeoutCause::IN_USE));
         }
         Ok(())
     }

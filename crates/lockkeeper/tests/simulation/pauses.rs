@@ -67,7 +67,7 @@ async fn permits_without_a_lease_are_still_good_after_a_pause(permits: u32) {
     let client = bed.client();
     let semaphore = counter(&client, permits).await;
     let _slow = client.link.on(acquires("a")).delay_replies(ms(100));
-    let mut acquiring = pin!(semaphore.acquire(1));
+    let mut acquiring = pin!(semaphore.acquire());
     timeout(ms(50), &mut acquiring).await.unwrap_err();
     sleep(PAUSE).await;
     soon("the permit", acquiring).await.unwrap();
@@ -78,7 +78,7 @@ async fn permits_without_a_lease_are_still_good_after_a_pause(permits: u32) {
 async fn permits_are_taken_back_from_a_waiter_only_while_the_server_can_undo_them(pause: Duration) {
     let bed = Bed::new(Layout::Redisson);
     let semaphore = counter(&bed.client(), 0).await;
-    let mut acquiring = pin!(semaphore.acquire(1));
+    let mut acquiring = pin!(semaphore.acquire());
     timeout(secs(1), &mut acquiring).await.unwrap_err();
     semaphore.release(3).await.unwrap();
     sleep(ms(10)).await;
@@ -96,7 +96,7 @@ async fn an_unanswered_request_for_permits_is_undone_or_reported(is_outage: bool
         let client = bed.client();
         let semaphore = counter(&client, 3).await.max_wait(secs(600));
         let _lost = client.link.on(acquires("a")).nth(1).lose_replies();
-        let mut acquiring = pin!(semaphore.acquire(1));
+        let mut acquiring = pin!(semaphore.acquire());
         timeout(secs(1), &mut acquiring).await.unwrap_err();
         if is_outage {
             client.link.partition_for(length);
@@ -116,7 +116,7 @@ async fn a_pause_between_two_attempts_does_not_take_permits_twice() {
     let client = bed.client();
     let semaphore = counter(&client, 3).await.max_wait(secs(600));
     let _lost = client.link.on(acquires("a")).nth(1).lose_replies();
-    let mut acquiring = pin!(semaphore.acquire(1));
+    let mut acquiring = pin!(semaphore.acquire());
     timeout(secs(1), &mut acquiring).await.unwrap_err();
     let _silent = client.link.on(Matcher::any()).black_hole();
     // The first attempt has just failed.
@@ -138,12 +138,12 @@ async fn the_unanswered_request_of_one_waiter_does_not_fail_the_next() {
         sleep(secs(1)).await;
         let refusing = client.link.on(Matcher::any()).refuse_connections();
         sleep(secs(11)).await;
-        let mut acquiring = pin!(long_wait.acquire(1));
+        let mut acquiring = pin!(long_wait.acquire());
         timeout(PAUSE, &mut acquiring).await.unwrap_err();
         refusing.remove();
         acquiring.await
     };
-    let results = tokio::join!(short_wait.acquire(1), second);
+    let results = tokio::join!(short_wait.acquire(), second);
     assert!(matches!(results, (Err(_), Ok(()))), "{results:?}");
 }
 
@@ -155,11 +155,11 @@ async fn the_grant_of_another_caller_after_a_suspend_ends_no_doubt() {
     client.link.set_latency(Duration::ZERO);
     let semaphore = counter(&client, 3).await.max_wait(secs(600));
     let lost = client.link.on(acquires("a")).lose_replies();
-    let mut acquiring = pin!(semaphore.acquire(1));
+    let mut acquiring = pin!(semaphore.acquire());
     // The first attempt has just failed.
     timeout(ms(10_001), &mut acquiring).await.unwrap_err();
     lost.remove();
     clock.put_forward(PAUSE);
-    semaphore.try_acquire(1).await.unwrap();
+    semaphore.try_acquire().await.unwrap();
     assert_eq!(acquiring.await.unwrap_err().effect(), Effect::Possible);
 }

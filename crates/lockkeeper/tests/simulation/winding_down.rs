@@ -140,7 +140,7 @@ async fn a_job_whose_loop_is_dropped_gets_time_to_stop(store: Store) {
 #[test(paused)]
 async fn the_view_of_a_set_reports_a_loss_after_its_other_locks_are_released() {
     let keeper = Keeper::embedded();
-    let guard = keeper.multi_mutex(["a", "b"]).lock().await.unwrap();
+    let guard = keeper.multi_lock(["a", "b"]).lock().await.unwrap();
     let view = guard.handle();
     keeper.force_unlock("b").await.unwrap();
     guard.lost().await;

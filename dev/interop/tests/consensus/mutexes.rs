@@ -89,7 +89,7 @@ pub(crate) async fn a_forced_unlock_passes_a_run_of_local_handoffs_to_the_peer(s
 pub(crate) async fn other_mutexes_exclude_the_peer(stage: Stage) {
     let keeper = stage.keeper().await;
     let fair = keeper.fair_mutex(stage.name);
-    let multi = keeper.multi_mutex([stage.name, &format!("{}:other", stage.name)]);
+    let multi = keeper.multi_lock([stage.name, &format!("{}:other", stage.name)]);
 
     let guard = fair.lock().await.unwrap();
     let waiter = stage.enqueue(Theirs, 1).await;

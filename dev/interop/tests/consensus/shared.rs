@@ -58,7 +58,7 @@ pub(crate) async fn an_upgrade_respects_their_readers(write: Stage) {
     let read = write.with("read");
     let guard = write.keeper().await.rwlock(write.name).read().await.unwrap();
     let reader = read.acquire(Theirs, 0).await;
-    let (guard, busy) = guard.try_upgrade().await.unwrap_err();
+    let (guard, busy) = guard.try_upgrade().await.unwrap_err().into_parts();
     assert!(busy.is_busy(), "{busy:?}");
     reader.release().await;
 

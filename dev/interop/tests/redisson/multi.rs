@@ -10,7 +10,7 @@ use lockkeeper_testkit::{RedisServer, wait_until};
 use super::stage::{LONG, SOON, key, ms, soon, stage};
 
 fn several(keeper: &Keeper, names: &[&str]) -> MultiLock {
-    keeper.multi_mutex(names).lease(Lease::fixed(LONG))
+    keeper.multi_lock(names).lease(Lease::fixed(LONG))
 }
 
 async fn is_free(keeper: &Keeper, name: &str) -> bool {

@@ -179,10 +179,10 @@ async fn a_reader_becomes_the_writer_when_java_has_gone() {
     let (java, keeper) = (stage().thread("rwlock-7"), stage().keeper().await);
     java.tell("read lock rwlock-7 60000").await;
     let guard = handle(&keeper, "rwlock-7").read().await.unwrap();
-    let (guard, error) = guard.try_upgrade().await.expect_err("Java reads too");
+    let (guard, error) = guard.try_upgrade().await.expect_err("Java reads too").into_parts();
     assert!(matches!(error, Error::Busy { .. }), "{error:?}");
     java.tell("read unlock rwlock-7").await;
-    let writer = guard.try_upgrade().await.map_err(|(_, error)| error).unwrap();
+    let writer = guard.try_upgrade().await.unwrap();
     assert!(java.ask::<bool>("write isLocked rwlock-7").await);
     assert!(!java.ask::<bool>("read tryLock rwlock-7").await);
     writer.unlock().await.unwrap();

@@ -20,12 +20,12 @@ async fn numbers_agree() {
     assert!(!semaphore.try_set_permits(9).await.unwrap());
     java.tell("semaphore acquire semaphore-1 2").await;
     assert_eq!(agreed().await, 3);
-    semaphore.acquire(2).await.unwrap();
+    semaphore.acquire_many(2).await.unwrap();
     assert_eq!(agreed().await, 1);
-    assert!(matches!(semaphore.try_acquire(2).await, Err(Error::Busy { .. })));
+    assert!(matches!(semaphore.try_acquire_many(2).await, Err(Error::Busy { .. })));
     assert!(!java.ask::<bool>("semaphore tryAcquire semaphore-1 2").await);
     assert!(!java.ask::<bool>("semaphore tryAcquire semaphore-1 2 300").await);
-    let waited = semaphore.clone().max_wait(ms(300)).acquire(2).await;
+    let waited = semaphore.clone().max_wait(ms(300)).acquire_many(2).await;
     assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
 
     // Permits have no owner, so either side may release them.
@@ -53,7 +53,7 @@ async fn each_wakes_the_other() {
         let semaphore = keeper.counting_semaphore(name);
         // Nothing expires here. Without a message Java would wait for ever, and we would wait for 30 seconds.
         let ours = semaphore.clone();
-        let waiting = tokio::spawn(async move { ours.acquire(2).await });
+        let waiting = tokio::spawn(async move { ours.acquire_many(2).await });
         stage().waiting("semaphore", name, 1).await;
         java.tell(format!("semaphore release {name} 2")).await;
         soon("a grant by Java's message", waiting).await.unwrap().unwrap();
@@ -88,7 +88,7 @@ async fn a_release_of_many_wakes_every_eligible_waiter() {
     let ours: Vec<_> = (0..3)
         .map(|_| {
             let one = semaphore.clone();
-            tokio::spawn(async move { one.acquire(1).await.unwrap() })
+            tokio::spawn(async move { one.acquire().await.unwrap() })
         })
         .collect();
     stage().waiting("semaphore", "semaphore-3", 1).await;

@@ -60,7 +60,7 @@ async fn use_every_object(url: &str, start: &str) {
     drop(job.run(async |_| Ok::<_, Error>(())).await);
     compete!(rwlock, read(), write());
     compete!(semaphore, permits(1).acquire(), acquire());
-    compete!(counting_semaphore, try_set_permits(1), acquire(2));
+    compete!(counting_semaphore, try_set_permits(1), acquire_many(2));
     compete!(election, campaign(), campaign());
     compete!(latch, try_set_count(1), wait());
     drop(holder.latch(name("latch")).count_down().await);
@@ -160,7 +160,7 @@ async fn a_confined_operator_sees_names_without_the_prefix() {
     execute(&server, &["RPUSH", "redisson_lock_queue:{blog:job}", JAVA]).await;
     let keeper = Keeper::connect(&url).await.expect("a server");
     let _guards = keeper
-        .multi_mutex(["job", "order:1"])
+        .multi_lock(["job", "order:1"])
         .lock()
         .await
         .expect("they are free");

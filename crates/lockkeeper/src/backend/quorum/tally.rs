@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::Quorum;
 use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::engine::{Cause, NoQuorum, StepError, no_reply};
-use crate::error::{Effect, NodeOutcome, Refusal};
+use crate::error::{Effect, NodeOutcome, NodeReport, Refusal};
 
 /// The outcome of one step on each node. All nodes start as pending.
 pub(super) struct NodeTally<'a> {
@@ -123,7 +123,10 @@ impl<'a> NodeTally<'a> {
         let is_usable = |outcome: &&_| !matches!(outcome, NodeOutcome::WrongKind(_));
         let usable = self.outcomes.iter().filter(is_usable).count();
         let names = self.quorum.nodes.iter().map(|node| node.name.clone());
-        let nodes = names.zip(self.outcomes).collect();
+        let nodes = names
+            .zip(self.outcomes)
+            .map(|(address, outcome)| NodeReport { address, outcome })
+            .collect();
         let specific = self.wrong_kind.filter(|_| usable < needed);
         let cause = specific.unwrap_or(Cause::NoQuorum(NoQuorum { needed, nodes, silence }));
         StepError { cause, effect }

@@ -39,8 +39,8 @@ use crate::service::waiting::Polling;
 ///
 /// let semaphore = Keeper::embedded().counting_semaphore("lock:slots");
 /// semaphore.try_set_permits(3).await?;
-/// semaphore.acquire(2).await?;
-/// assert!(semaphore.try_acquire(2).await.is_err());
+/// semaphore.acquire_many(2).await?;
+/// assert!(semaphore.try_acquire_many(2).await.is_err());
 /// semaphore.release(2).await?;
 /// assert_eq!(semaphore.available_permits().await?, 3);
 /// # Ok(()) }
@@ -61,7 +61,7 @@ impl Keeper {
     /// let keeper = lockkeeper::Keeper::embedded();
     /// let semaphore = keeper.counting_semaphore("lock:slots");
     /// assert!(semaphore.try_set_permits(2).await?);
-    /// semaphore.acquire(2).await?;
+    /// semaphore.acquire_many(2).await?;
     /// semaphore.release(1).await?;
     /// assert_eq!(semaphore.available_permits().await?, 1);
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
@@ -93,9 +93,7 @@ impl CountingSemaphore {
         self
     }
 
-    /// Acquires `permits` permits at once, waiting until enough are available.
-    ///
-    /// Acquiring zero permits succeeds immediately.
+    /// Acquires one permit, waiting until it is available.
     ///
     /// # Errors
     /// - [`Error::TimedOut`] if the [wait timeout](Self::max_wait) is reached, or [`Error::Busy`] if that timeout is
@@ -113,19 +111,41 @@ impl CountingSemaphore {
     /// # Cancelling
     /// The caller leaves the queue. If the server grants the request anyway, the keeper releases the grant in the
     /// background.
-    pub async fn acquire(&self, permits: u32) -> Result<(), Error> {
+    pub async fn acquire(&self) -> Result<(), Error> {
+        self.acquire_many(1).await
+    }
+
+    /// Acquires `permits` permits at once, waiting until enough are available. Zero permits are granted immediately.
+    ///
+    /// # Errors
+    /// The errors of [`acquire`](Self::acquire).
+    ///
+    /// # Cancelling
+    /// Same as [`acquire`](Self::acquire).
+    pub async fn acquire_many(&self, permits: u32) -> Result<(), Error> {
         self.take(permits, self.options.waiting()?).await
     }
 
-    /// Makes one attempt to acquire `permits` permits, without waiting for them.
+    /// Makes one attempt to acquire a permit, without waiting for it.
     ///
     /// # Errors
-    /// [`Error::Busy`] if too few are available, and the other errors of [`acquire`](Self::acquire). An unreachable
-    /// server is never reported as busy.
+    /// [`Error::Busy`] if none is available, and the other errors of [`acquire`](Self::acquire). An unreachable server
+    /// is never reported as busy.
     ///
     /// # Cancelling
     /// If the server grants the request anyway, the keeper releases the grant in the background.
-    pub async fn try_acquire(&self, permits: u32) -> Result<(), Error> {
+    pub async fn try_acquire(&self) -> Result<(), Error> {
+        self.try_acquire_many(1).await
+    }
+
+    /// Makes one attempt to acquire `permits` permits at once, without waiting for them.
+    ///
+    /// # Errors
+    /// The errors of [`try_acquire`](Self::try_acquire).
+    ///
+    /// # Cancelling
+    /// Same as [`try_acquire`](Self::try_acquire).
+    pub async fn try_acquire_many(&self, permits: u32) -> Result<(), Error> {
         self.take(permits, self.options.trying()?).await
     }
 

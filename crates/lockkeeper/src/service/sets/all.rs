@@ -32,7 +32,7 @@ use std::time::Duration;
 use super::SetTimeout;
 use super::member::{KeptMember, SetMember};
 use crate::base::task::join_all;
-use crate::error::{Error, InvalidInput};
+use crate::error::{BusyCause, Error, InvalidInput};
 use crate::service::attempt::WaitTimeout;
 use crate::service::wait_queue::GuardInner;
 
@@ -189,8 +189,8 @@ impl PartialSet<'_> {
                 }
                 return Err(match error {
                     // For a caller that was willing to wait, a busy reply is final only because its time has run out.
-                    Error::Busy { is_unset, .. } if timeout.wait_timeout != WaitTimeout::Try => {
-                        timeout.timed_out(&self.members[*index].queue).with_unset(*is_unset)
+                    Error::Busy { cause, .. } if timeout.wait_timeout != WaitTimeout::Try => {
+                        timeout.timed_out(&self.members[*index].queue, *cause)
                     }
                     _ => error.clone(),
                 });
@@ -305,7 +305,7 @@ impl PartialSet<'_> {
         let refresh = async |slot: &mut Option<KeptMember>| {
             let Some(kept) = slot else { return Ok(()) };
             let refreshed = timeout.core.timeout_at(timeout.deadline, kept.refresh()).await;
-            let result = refreshed.unwrap_or_else(|| Err(timeout.timed_out(&kept.guard.queue)));
+            let result = refreshed.unwrap_or_else(|| Err(timeout.timed_out(&kept.guard.queue, BusyCause::InUse)));
             result.inspect_err(|_| *slot = None)
         };
         let before = self.kept.iter().flatten().count();

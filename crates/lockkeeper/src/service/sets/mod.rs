@@ -19,7 +19,7 @@ use super::Core;
 use super::attempt::{Request, WaitTimeout};
 use super::wait_queue::{GuardInner, WaitQueue};
 use crate::base::clock::Moment;
-use crate::error::Error;
+use crate::error::{BusyCause, Error, TimeoutCause};
 
 type GuardResult = Result<Arc<GuardInner>, Error>;
 
@@ -66,7 +66,7 @@ impl<'a> SetTimeout<'a> {
     async fn wait_for(&self, queue: &Arc<WaitQueue>, request: &Request) -> GuardResult {
         let wait_timeout = self.left().map_or(self.wait_timeout, WaitTimeout::Within);
         if wait_timeout == WaitTimeout::Within(Duration::ZERO) {
-            return Err(self.timed_out(queue));
+            return Err(self.timed_out(queue, BusyCause::InUse));
         }
         self.acquire(queue, request, wait_timeout).await
     }
@@ -103,13 +103,12 @@ impl<'a> SetTimeout<'a> {
     }
 
     /// The error for a call that has timed out while the object of `queue` was busy.
-    fn timed_out(&self, queue: &WaitQueue) -> Error {
+    fn timed_out(&self, queue: &WaitQueue, cause: BusyCause) -> Error {
         Error::TimedOut {
             name: queue.target.name.to_string(),
             waited: self.waited(),
-            was_busy: true,
+            cause: TimeoutCause::Busy(cause),
             held_by: None,
-            is_unset: false,
         }
     }
 }

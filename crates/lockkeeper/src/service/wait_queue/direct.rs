@@ -53,10 +53,11 @@ impl WaitQueue {
         revoke.disarm();
         let now = core.now();
         let queued = match reply {
-            Ok(busy) if !waits => {
-                let time_left = busy.time_left.map(Duration::from_millis);
-                Err(Error::busy(&self.target.name, time_left).with_unset(busy.is_unset))
-            }
+            Ok(busy) if !waits => Err(Error::Busy {
+                name: self.target.name.to_string(),
+                time_left: busy.time_left.map(Duration::from_millis),
+                cause: busy.cause,
+            }),
             Err(failures) if !waits || !failures.error.is_transient() => {
                 Err(self.attempt_error(failures, started, &retry_deadline))
             }

@@ -25,6 +25,7 @@ use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
 use crate::base::task::join_all;
 use crate::engine::{Audience, Channel, MAX_YIELD_US, Starving, Subscription, Topic};
+use crate::error::BusyCause;
 use crate::service::attempt::{Attempt, AttemptOutcome, Grant, Request};
 use crate::service::hold::Hold;
 use crate::service::lock;
@@ -151,7 +152,7 @@ impl Dispatcher {
         };
         let now = core.now();
         self.entry.attempt_ended(&outcome, releases);
-        if matches!(outcome, AttemptOutcome::Busy(busy) if busy.is_unset)
+        if matches!(outcome, AttemptOutcome::Busy(busy) if busy.cause == BusyCause::PermitsNotSet)
             && !std::mem::replace(&mut self.has_warned, true)
         {
             tracing::warn!(name = %queue.target.name, "waiting for a semaphore whose permits are not set");

@@ -19,7 +19,7 @@ use crate::base::token::Token;
 use crate::engine::{ConnectionKind, Finality, Release, Released, RenewalKind, Renewed, StepError};
 use crate::error::{Error, LossReason};
 use crate::service::hold::{Hold, HoldState, Unlocked};
-use crate::service::meters::Counted;
+use crate::service::meters::{Counted, Timed};
 use crate::service::{Core, OnDrop};
 
 /// One caller's use of a hold. Re-entrant guards share it.
@@ -160,7 +160,7 @@ impl GuardInner {
         let now = self.core().now();
         let name = &self.queue.target.name;
         let held = now.since(self.started);
-        self.core().meters.handles().hold.record(held);
+        self.core().meters.time(Timed::Hold, held);
         tracing::debug!(%name, owner = %self.hold.owner(), token = self.token.get(), ?held, "lock released");
         now
     }

@@ -29,7 +29,7 @@ async fn a_call_waits_for_a_busy_job_for_one_period_or_its_timeout(store: Store)
         let names_holder = matches!(
             &result,
             Err(Error::TimedOut {
-                was_busy: true,
+                cause: lockkeeper::TimeoutCause::Busy(_),
                 held_by: Some(_),
                 ..
             })

@@ -15,7 +15,7 @@ async fn every_other_object_is_unsupported() {
         keeper.mutex("lock:a").lock().await.map(drop),
         keeper.fair_mutex("a").try_lock().await.map(drop),
         keeper.redisson_fenced_mutex("a").lock().await.map(drop),
-        keeper.multi_mutex(["a", "b"]).lock().await.map(drop),
+        keeper.multi_lock(["a", "b"]).lock().await.map(drop),
         keeper.any_mutex(["a", "b"]).lock().await.map(drop),
         MultiLock::new().read(keeper.rwlock("a")).lock().await.map(drop),
         keeper.rwlock("a").write().await.map(drop),

@@ -1,6 +1,6 @@
 //! A Lease that other libraries and tools use too.
 
-use lockkeeper::{Error, Keeper};
+use lockkeeper::{Error, Keeper, TimeoutCause};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
@@ -44,7 +44,13 @@ async fn a_holder_without_a_duration_stays_until_it_is_removed(duration: Value) 
     write_foreign_holder(&cluster, duration, 0);
     let waited = election.clone().max_wait(secs(3_000)).campaign().await;
     assert!(
-        matches!(waited, Err(Error::TimedOut { was_busy: true, .. })),
+        matches!(
+            waited,
+            Err(Error::TimedOut {
+                cause: TimeoutCause::Busy(_),
+                ..
+            })
+        ),
         "{waited:?}"
     );
     assert_eq!(keeper.force_unlock_holder(NAME, "pod-7_go").await, Ok(true));

@@ -94,7 +94,7 @@ fn outcomes(error: &Error) -> Vec<NodeOutcome> {
         panic!("{error:?}")
     };
     assert_eq!(*needed, nodes.len() / 2 + 1);
-    nodes.iter().map(|(_, outcome)| outcome.clone()).collect()
+    nodes.iter().map(|node| node.outcome.clone()).collect()
 }
 
 fn assert_outage(error: &Error) {

@@ -93,7 +93,7 @@ async fn a_caller_never_gets_a_session_that_is_closing(flavour: Flavour) {
 async fn holders_and_waiters_keep_their_session_and_send_little_else(flavour: Flavour) {
     let site = Site::on(flavour);
     let [holder, locker, runner, searcher, latched] = site.processes().await;
-    let _held = holder.multi_mutex(["a", "b"]).lock().await.unwrap();
+    let _held = holder.multi_lock(["a", "b"]).lock().await.unwrap();
     locker.latch("latch").try_set_count(1).await.unwrap();
     let (job, any, latch) = (
         hourly(&runner, "a"),

@@ -20,7 +20,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(flavour: Flavour) 
     let spared = keeper.mutex("spared").lease(lease).lock().await.unwrap();
     let renewed = keeper.mutex("renewed").lease(lease).lock().await.unwrap();
     let fixed = keeper.mutex("fixed").lease(Lease::fixed(LONG)).lock().await.unwrap();
-    let multi = keeper.multi_mutex(["m1", "m2"]).lease(lease).lock().await.unwrap();
+    let multi = keeper.multi_lock(["m1", "m2"]).lease(lease).lock().await.unwrap();
     let reader = keeper.rwlock("read").lease(lease).read().await.unwrap();
     let permit = keeper.semaphore("permit").permits(2).lease(lease);
     let permit = permit.acquire_many(2).await.unwrap();

@@ -10,7 +10,7 @@ async fn a_set_gives_way_to_nested_locks_and_keeps_its_place_in_the_queue(flavou
     let site = Site::on(flavour);
     let [keeper, peer, later] = site.processes().await;
     let outer = peer.mutex("b").lock().await.unwrap();
-    let both = keeper.multi_mutex(["a", "b"]);
+    let both = keeper.multi_lock(["a", "b"]);
     let waiting = spawn(async move { both.lock().await });
     // On ZooKeeper, the first attempt also has an entry for a moment.
     sleep(ROUND_TRIP * 5).await;

@@ -116,7 +116,7 @@ impl Guard {
             }
             Object::CountingSemaphore => {
                 let semaphore = keeper.counting_semaphore(name);
-                call!(semaphore.clone(), turn, acquire, try_acquire, permits)
+                call!(semaphore.clone(), turn, acquire_many, try_acquire_many, permits)
                     .map(|()| Self::Counted(semaphore, permits))
             }
             Object::MultiMutex | Object::AllOf => {
@@ -124,7 +124,7 @@ impl Guard {
                     mixed_set(keeper, store, turn)
                 } else {
                     let names = some_names();
-                    (keeper.multi_mutex(&names), vec![Share::Exclusive; names.len()])
+                    (keeper.multi_lock(&names), vec![Share::Exclusive; names.len()])
                 };
                 call!(configured!(set, turn), turn, lock, try_lock).map(|guard| Self::Set(guard, shares))
             }
@@ -178,7 +178,7 @@ impl Guard {
         match self {
             Self::Read(guard) => match guard.try_upgrade().await {
                 Ok(guard) => Ok(Self::Write(guard)),
-                Err((guard, _)) => Ok(Self::Read(guard)),
+                Err(failed) => Ok(Self::Read(failed.guard)),
             },
             Self::Write(guard) => guard.downgrade().await.map(Self::Read),
             other => Ok(other),

@@ -170,7 +170,7 @@ impl Meddling {
             }),
             Self::TakesAPermit => (Object::CountingSemaphore, Violation::Miscounted, |keeper| {
                 async {
-                    keeper.counting_semaphore(NAMES[0]).acquire(1).await.unwrap();
+                    keeper.counting_semaphore(NAMES[0]).acquire().await.unwrap();
                     std::future::pending::<()>().await;
                 }
                 .boxed_local()

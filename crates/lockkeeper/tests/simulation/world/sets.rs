@@ -100,7 +100,7 @@ fn many_names_are_served_if_each_is_busy_a_quarter_of_the_time((store, count): (
         pause: ms(1_500),
     };
     let served = serve(store, ms(1), names().map(rival).collect(), |keeper| {
-        keeper.multi_mutex(names())
+        keeper.multi_lock(names())
     });
     // Twice the time in which a quarter of the names could each finish one whole turn.
     assert!(served.waited <= ms(500) * count / 4 * 2, "{served:?}");
@@ -138,7 +138,7 @@ fn two_names_are_served_if_each_has_a_queue_of_three_seconds((store, is_fair): (
 #[test(model = SESSION_STORES)]
 fn two_names_are_served_by_a_distant_store(store: Store) {
     let served = serve(store, ms(150), queues(3, ms(100), FAIR), |keeper| {
-        keeper.multi_mutex(["a", "b"])
+        keeper.multi_lock(["a", "b"])
     });
     assert!(served.waited <= PROGRESS_BOUND, "{served:?}");
 }
@@ -191,7 +191,7 @@ fn ten_free_names_take_as_many_round_trips_as_one(store: Store) {
         let keeper = world.client(0).keeper;
         let times = async |count: usize| {
             let (set, began) = (
-                keeper.multi_mutex((0..count).map(|name| format!("{count}:{name}"))),
+                keeper.multi_lock((0..count).map(|name| format!("{count}:{name}"))),
                 world.now(),
             );
             let (guard, locked) = (set.lock().await.unwrap(), world.now());

@@ -130,13 +130,13 @@ impl Job {
             Work::Fenced => lock(keeper.redisson_fenced_mutex(name)).await?,
             Work::Spin => lock(keeper.spin_mutex(name)).await?,
             Work::Polling => lock(keeper.mutex(name).polling(Polling::every(ms(15)))).await?,
-            Work::Multi => held!(set_up!(keeper.multi_mutex(names)).lock().await?),
+            Work::Multi => held!(set_up!(keeper.multi_lock(names)).lock().await?),
             Work::Read => held!(set_up!(keeper.rwlock(name)).read().await?),
             Work::Write => held!(set_up!(keeper.rwlock(name)).write().await?),
             Work::Upgrade => {
                 let began = Instant::now();
                 let reader = set_up!(keeper.rwlock(name)).read().await?;
-                let upgraded = reader.try_upgrade().await.map_err(|(_, error)| error);
+                let upgraded = reader.try_upgrade().await.map_err(|failed| failed.error);
                 if upgraded.is_err() {
                     // Only a sole reader can upgrade. Without a pause in proportion, slow readers would always overlap.
                     tokio::time::sleep((began.elapsed() * 20).min(ms(1_000)).mul_f64(fastrand::f64())).await;

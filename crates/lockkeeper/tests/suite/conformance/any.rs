@@ -25,7 +25,7 @@ async fn hold_all(keeper: &Keeper, names: &[String]) -> Vec<MultiLockGuard> {
     let lease = Lease::renewed(Duration::from_secs(600));
     let sets = names
         .chunks(100)
-        .map(async |names| keeper.multi_mutex(names).lease(lease).lock().await);
+        .map(async |names| keeper.multi_lock(names).lease(lease).lock().await);
     timeout(ALL_ROUNDS, try_join_all(sets)).await.unwrap().unwrap()
 }
 
@@ -242,7 +242,7 @@ async fn a_standing_queue_starves_no_waiter(stage: Stage) {
 #[test(on = STAGES)]
 async fn a_call_that_fails_leaves_nothing(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
-    let _held = other.multi_mutex(NAMES).lock().await.unwrap();
+    let _held = other.multi_lock(NAMES).lock().await.unwrap();
     assert_eq!(
         keeper.any_mutex(NAMES).try_lock().await.unwrap_err().to_string(),
         "\"a or 2 others\" is busy"
@@ -258,7 +258,7 @@ async fn a_call_that_fails_leaves_nothing(stage: Stage) {
 #[test(on = STAGES.in_virtual_time())]
 async fn a_wait_that_times_out_leaves_nothing(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
-    let _held = other.multi_mutex(NAMES).lock().await.unwrap();
+    let _held = other.multi_lock(NAMES).lock().await.unwrap();
     times_out(ms(200), keeper.any_mutex(NAMES).max_wait(ms(200)).lock()).await;
     no_waiter_is_left(&other).await;
 }

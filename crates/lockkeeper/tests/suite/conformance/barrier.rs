@@ -317,7 +317,7 @@ async fn other_kinds_reject_the_name_of_a_barrier(stage: Stage) {
         keeper.fair_mutex("taken").try_lock().await.map(drop),
         keeper.redisson_fenced_mutex("taken").try_lock().await.map(drop),
         keeper.spin_mutex("taken").try_lock().await.map(drop),
-        keeper.multi_mutex(["free", "taken"]).try_lock().await.map(drop),
+        keeper.multi_lock(["free", "taken"]).try_lock().await.map(drop),
         keeper.force_unlock("taken").await.map(drop),
         keeper.latch("taken").count_down().await.map(drop),
     ] {

@@ -26,13 +26,13 @@ async fn zero_permits_succeed_at_once(stage: Stage) {
     // Finish the connection set-up before counting round trips.
     assert_eq!(available(&semaphore).await, 0);
     let before = keeper.round_trips();
-    assert_eq!(semaphore.acquire(0).await, Ok(()));
-    assert_eq!(semaphore.try_acquire(0).await, Ok(()));
+    assert_eq!(semaphore.acquire_many(0).await, Ok(()));
+    assert_eq!(semaphore.try_acquire_many(0).await, Ok(()));
     assert_eq!(semaphore.release(0).await, Ok(()));
     assert_eq!(semaphore.release_if_exists(0).await, Ok(false));
-    assert_invalid(semaphore.acquire(u32::MAX).await, "permits are too many");
+    assert_invalid(semaphore.acquire_many(u32::MAX).await, "permits are too many");
     assert!(matches!(
-        keeper.counting_semaphore("").acquire(1).await,
+        keeper.counting_semaphore("").acquire().await,
         Err(Error::Invalid {
             what: InvalidInput::Name,
             ..
@@ -45,15 +45,15 @@ async fn zero_permits_succeed_at_once(stage: Stage) {
 #[test(on = STAGES.core())]
 async fn releases_make_permits(stage: Stage) {
     let semaphore = stage.keeper().await.counting_semaphore("made");
-    assert!(matches!(semaphore.try_acquire(1).await, Err(Error::Busy { .. })));
+    assert!(matches!(semaphore.try_acquire().await, Err(Error::Busy { .. })));
     semaphore.release(1).await.unwrap();
     semaphore.release(1).await.unwrap();
     assert_eq!(available(&semaphore).await, 2);
-    semaphore.acquire(2).await.unwrap();
+    semaphore.acquire_many(2).await.unwrap();
     assert_eq!(available(&semaphore).await, 0);
     semaphore.release(5).await.unwrap();
-    semaphore.acquire(1).await.unwrap();
-    semaphore.acquire(3).await.unwrap();
+    semaphore.acquire().await.unwrap();
+    semaphore.acquire_many(3).await.unwrap();
     assert_eq!(available(&semaphore).await, 1);
 }
 
@@ -93,13 +93,13 @@ async fn adding_may_go_below_zero(stage: Stage) {
     let semaphore = stage.keeper().await.counting_semaphore("added");
     semaphore.add_permits(-5).await.unwrap();
     assert_eq!(available(&semaphore).await, -5);
-    assert!(matches!(semaphore.try_acquire(1).await, Err(Error::Busy { .. })));
+    assert!(matches!(semaphore.try_acquire().await, Err(Error::Busy { .. })));
     semaphore.release(10).await.unwrap();
     assert_eq!(available(&semaphore).await, 5);
-    semaphore.acquire(5).await.unwrap();
+    semaphore.acquire_many(5).await.unwrap();
     semaphore.add_permits(4).await.unwrap();
     semaphore.release(10).await.unwrap();
-    semaphore.acquire(5).await.unwrap();
+    semaphore.acquire_many(5).await.unwrap();
     assert_eq!(available(&semaphore).await, 9);
 }
 
@@ -109,7 +109,7 @@ async fn several_releases_satisfy_a_waiter_for_several_permits(stage: Stage) {
     for other in [first.counting_semaphore("many"), second.counting_semaphore("many")] {
         let here = first.counting_semaphore("many");
         here.add_permits(2).await.unwrap();
-        let waiting = spawn(async move { other.acquire(4).await });
+        let waiting = spawn(async move { other.acquire_many(4).await });
         tokio::task::yield_now().await;
         here.release(1).await.unwrap();
         assert!(!waiting.is_finished());
@@ -124,9 +124,9 @@ async fn adding_permits_satisfies_a_waiter_for_several(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let here = first.counting_semaphore("addition");
     here.try_set_permits(2).await.unwrap();
-    here.acquire(1).await.unwrap();
-    here.acquire(1).await.unwrap();
-    let waiting = spawn(async move { second.counting_semaphore("addition").acquire(2).await });
+    here.acquire().await.unwrap();
+    here.acquire().await.unwrap();
+    let waiting = spawn(async move { second.counting_semaphore("addition").acquire_many(2).await });
     here.release(1).await.unwrap();
     assert!(!waiting.is_finished());
     here.add_permits(1).await.unwrap();
@@ -139,17 +139,17 @@ async fn a_timed_wait_ends_with_the_permits_or_on_time(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let here = first.counting_semaphore("timed");
     here.try_set_permits(2).await.unwrap();
-    assert!(matches!(here.try_acquire(4).await, Err(Error::Busy { .. })));
-    let zero = here.clone().max_wait(Duration::ZERO).acquire(4).await;
+    assert!(matches!(here.try_acquire_many(4).await, Err(Error::Busy { .. })));
+    let zero = here.clone().max_wait(Duration::ZERO).acquire_many(4).await;
     assert!(matches!(zero, Err(Error::Busy { .. })), "{zero:?}");
     assert_eq!(
-        here.clone().max_wait(Duration::ZERO).acquire(2).await,
+        here.clone().max_wait(Duration::ZERO).acquire_many(2).await,
         Ok(()),
         "zero is one full attempt"
     );
     here.release(2).await.unwrap();
-    times_out(ms(200), here.clone().max_wait(ms(200)).acquire(4)).await;
-    let waiting = spawn(async move { second.counting_semaphore("timed").max_wait(SOON).acquire(4).await });
+    times_out(ms(200), here.clone().max_wait(ms(200)).acquire_many(4)).await;
+    let waiting = spawn(async move { second.counting_semaphore("timed").max_wait(SOON).acquire_many(4).await });
     here.release(1).await.unwrap();
     here.release(1).await.unwrap();
     assert_eq!(soon("a long wait", waiting).await.unwrap(), Ok(()));
@@ -160,7 +160,7 @@ async fn draining_takes_what_is_available(stage: Stage) {
     let semaphore = stage.keeper().await.counting_semaphore("drained");
     assert_eq!(semaphore.drain_permits().await, Ok(0));
     semaphore.try_set_permits(10).await.unwrap();
-    semaphore.acquire(3).await.unwrap();
+    semaphore.acquire_many(3).await.unwrap();
     assert_eq!(semaphore.drain_permits().await, Ok(7));
     assert_eq!(available(&semaphore).await, 0);
     assert_eq!(semaphore.drain_permits().await, Ok(0));
@@ -191,7 +191,7 @@ async fn one_permit_loses_no_update(stage: Stage) {
             let counter = Arc::clone(&counter);
             spawn(async move {
                 for _ in 0..10 {
-                    semaphore.acquire(1).await.unwrap();
+                    semaphore.acquire().await.unwrap();
                     let read = counter.load(Ordering::SeqCst);
                     tokio::task::yield_now().await;
                     counter.store(read + 1, Ordering::SeqCst);
@@ -225,7 +225,7 @@ async fn the_largest_numbers_do_not_overflow(stage: Stage) {
             spawn(async move {
                 for round in 0..10 {
                     let wanted = if (number + round) % 2 == 0 { 1 } else { MOST };
-                    semaphore.acquire(wanted).await.unwrap();
+                    semaphore.acquire_many(wanted).await.unwrap();
                     semaphore.release(wanted).await.unwrap();
                 }
             })
@@ -249,7 +249,7 @@ async fn taken_permits_stay_taken(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let there = second.counting_semaphore("taken");
     there.try_set_permits(3).await.unwrap();
-    first.counting_semaphore("taken").acquire(2).await.unwrap();
+    first.counting_semaphore("taken").acquire_many(2).await.unwrap();
     let report = first.close().await;
     assert!(report.freed.is_empty() && report.unconfirmed.is_empty(), "{report:?}");
     assert_eq!(available(&there).await, 1);
@@ -263,7 +263,7 @@ async fn dropped_waits_take_nothing(stage: Stage) {
     here.try_set_permits(1).await.unwrap();
     for polls in 1..12 {
         let wait = second.counting_semaphore("dropped");
-        let mut wait = Box::pin(wait.acquire(1));
+        let mut wait = Box::pin(wait.acquire());
         let mut taken = false;
         for _ in 0..polls {
             let polled = std::future::poll_fn(|cx| std::task::Poll::Ready(wait.as_mut().poll(cx))).await;
@@ -292,8 +292,8 @@ async fn a_name_of_another_kind_is_rejected(stage: Stage) {
     let guard = keeper.mutex("other").lock().await.unwrap();
     let semaphore = keeper.counting_semaphore("other");
     for rejected in [
-        semaphore.acquire(1).await,
-        semaphore.try_acquire(1).await,
+        semaphore.acquire().await,
+        semaphore.try_acquire().await,
         semaphore.release(1).await,
         semaphore.release_if_exists(1).await.map(drop),
         semaphore.try_set_permits(1).await.map(drop),
@@ -315,7 +315,7 @@ async fn inspection_reports_what_is_available(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.counting_semaphore("told");
     semaphore.try_set_permits(5).await.unwrap();
-    semaphore.acquire(2).await.unwrap();
+    semaphore.acquire_many(2).await.unwrap();
     let found = keeper.inspect("told").await.unwrap();
     assert_eq!(
         (found.kind, found.is_held()),

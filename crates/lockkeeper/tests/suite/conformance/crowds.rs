@@ -49,7 +49,7 @@ async fn crowds(keeper: Keeper) {
         "fair": |keeper| keeper.fair_mutex("fair").lock();
         "fenced": |keeper| keeper.redisson_fenced_mutex("fenced").lock();
         "spin": |keeper| keeper.spin_mutex("spin").lock();
-        "multi": |keeper| keeper.multi_mutex(["m:1", "m:2"]).lock();
+        "multi": |keeper| keeper.multi_lock(["m:1", "m:2"]).lock();
         "permits": |keeper| keeper.semaphore("permits").acquire();
         "write": |keeper| keeper.rwlock("rwlock").write();
         "election": |keeper| keeper.election("election").campaign();

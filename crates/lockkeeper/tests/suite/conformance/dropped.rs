@@ -89,7 +89,7 @@ fn calls() -> Vec<(&'static str, Make)> {
             "multi",
             call(move |keeper| async move {
                 let guard = keeper
-                    .multi_mutex(["multi:1", "multi:2", "multi:3"])
+                    .multi_lock(["multi:1", "multi:2", "multi:3"])
                     .lease(lease)
                     .lock()
                     .await?;
@@ -108,7 +108,7 @@ fn calls() -> Vec<(&'static str, Make)> {
             "read and upgrade",
             call(move |keeper| async move {
                 let guard = keeper.rwlock("rwlock").lease(lease).read().await?;
-                let guard = guard.try_upgrade().await.map_err(|(_, error)| error)?;
+                let guard = guard.try_upgrade().await?;
                 guard.unlock().await.map(drop)
             }),
         ),
@@ -123,7 +123,7 @@ fn calls() -> Vec<(&'static str, Make)> {
             "counter",
             call(move |keeper| async move {
                 // Counted permits have no guard. Once the call completes, only the caller can release them.
-                keeper.counting_semaphore("counter").acquire(3).await
+                keeper.counting_semaphore("counter").acquire_many(3).await
             }),
         ),
         (
@@ -162,7 +162,7 @@ async fn take_all(keeper: &Keeper) -> impl Sized + use<> {
             keeper.redisson_fenced_mutex("fenced").lock().await.unwrap(),
             keeper.spin_mutex("spin").lock().await.unwrap(),
             keeper
-                .multi_mutex(["multi:1", "multi:2", "multi:3"])
+                .multi_lock(["multi:1", "multi:2", "multi:3"])
                 .lock()
                 .await
                 .unwrap(),

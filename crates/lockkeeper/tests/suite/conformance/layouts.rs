@@ -18,7 +18,7 @@ async fn a_keepers_layout_applies_unless_the_handle_has_one(stage: Stage) {
     let _guards = (
         keeper.mutex("one").lock().await.unwrap(),
         keeper.spin_mutex("spin").lock().await.unwrap(),
-        keeper.multi_mutex(["all"]).lock().await.unwrap(),
+        keeper.multi_lock(["all"]).lock().await.unwrap(),
         keeper.any_mutex(["any"]).lock().await.unwrap(),
         keeper.any_mutex(["own"]).layout(Layout::Redisson).lock().await.unwrap(),
     );

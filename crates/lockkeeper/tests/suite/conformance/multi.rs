@@ -27,7 +27,7 @@ pub(super) async fn waiting(
     keeper: &Keeper,
     names: &'static [&'static str],
 ) -> tokio::task::JoinHandle<Result<lockkeeper::MultiLockGuard, Error>> {
-    let mutex = keeper.multi_mutex(names);
+    let mutex = keeper.multi_lock(names);
     let before = keeper.round_trips();
     let waiting = spawn(async move { mutex.lock().await });
     until("the attempts", async || keeper.round_trips() >= before + 2).await;
@@ -37,7 +37,7 @@ pub(super) async fn waiting(
 #[test(on = STAGES.core())]
 async fn all_names_are_locked_and_freed(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let several = first.multi_mutex(NAMES).lease(Lease::fixed(Duration::from_secs(60)));
+    let several = first.multi_lock(NAMES).lease(Lease::fixed(Duration::from_secs(60)));
     let guard = soon("all of them", several.lock()).await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);
     assert!(guard.names().eq(NAMES));
@@ -52,7 +52,7 @@ async fn all_names_are_locked_and_freed(stage: Stage) {
         }
     }
     for _ in 0..2 {
-        let busy = second.multi_mutex(["c", "d"]).try_lock().await;
+        let busy = second.multi_lock(["c", "d"]).try_lock().await;
         assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     }
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
@@ -67,7 +67,7 @@ async fn of_many_callers_one_gets_all_and_the_others_nothing(stage: Stage) {
     let mut callers = JoinSet::new();
     for caller in 0..10 {
         let mutex = keepers[caller % 2]
-            .multi_mutex(NAMES)
+            .multi_lock(NAMES)
             .lease(Lease::fixed(Duration::from_secs(60)));
         callers.spawn(async move { mutex.try_lock().await });
     }
@@ -89,7 +89,7 @@ async fn a_busy_name_keeps_the_others_free_and_is_reported(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     for busy in NAMES {
         let guard = first.mutex(busy).lock().await.unwrap();
-        match second.multi_mutex(NAMES).try_lock().await {
+        match second.multi_lock(NAMES).try_lock().await {
             Err(Error::Busy { name, time_left, .. }) => {
                 assert_eq!(name, busy);
                 stage.check_ttl(time_left, Duration::from_secs(20)..);
@@ -127,7 +127,7 @@ async fn a_waiter_is_woken_by_whichever_name_frees_last(stage: Stage) {
 #[test(on = STAGES)]
 async fn a_single_lock_waits_for_the_set_that_has_it(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let guard = first.multi_mutex(NAMES).lock().await.unwrap();
+    let guard = first.multi_lock(NAMES).lock().await.unwrap();
     let mut waiters = JoinSet::new();
     for name in NAMES {
         let mutex = second.mutex(name);
@@ -147,9 +147,9 @@ async fn callers_of_one_set_take_turns(stage: Stage) {
     let mut callers = JoinSet::new();
     for caller in 0..8 {
         let mutex = if caller % 2 == 0 {
-            keeper.multi_mutex(["a", "b"])
+            keeper.multi_lock(["a", "b"])
         } else {
-            keeper.multi_mutex(["b", "a"])
+            keeper.multi_lock(["b", "a"])
         };
         let inside = Arc::clone(&inside);
         callers.spawn(async move {
@@ -193,7 +193,7 @@ pub(crate) async fn overlap(keepers: [Keeper; 3]) {
                     several = None;
                 } else {
                     single = None;
-                    several = Some(keeper.multi_mutex(&names).lock().await.unwrap());
+                    several = Some(keeper.multi_lock(&names).lock().await.unwrap());
                 }
                 let seen: Vec<u64> = positions
                     .iter()
@@ -240,7 +240,7 @@ async fn tokens_of_each_name_rise_across_holders(stage: Stage) {
             continue;
         }
         let keeper = if round % 2 == 0 { &first } else { &second };
-        let guard = keeper.multi_mutex(NAMES).lock().await.unwrap();
+        let guard = keeper.multi_lock(NAMES).lock().await.unwrap();
         for ((position, name), (reported, token)) in NAMES.iter().enumerate().zip(guard.tokens()) {
             assert_eq!((reported, guard.token_of(name)), (*name, token));
             assert!(
@@ -259,9 +259,9 @@ async fn tokens_of_each_name_rise_across_holders(stage: Stage) {
 #[test(on = STAGES)]
 async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let mutex = first.multi_mutex(NAMES).max_wait(Duration::ZERO);
+    let mutex = first.multi_lock(NAMES).max_wait(Duration::ZERO);
     let guard = mutex.lock().await.expect("all are free");
-    let busy = second.multi_mutex(NAMES).max_wait(Duration::ZERO).lock().await;
+    let busy = second.multi_lock(NAMES).max_wait(Duration::ZERO).lock().await;
     assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     guard.unlock().await.unwrap();
 }
@@ -275,7 +275,7 @@ async fn a_dropped_wait_holds_nothing(stage: Stage) {
     for name in NAMES {
         becomes_free(&first, name).await;
     }
-    let guard = soon("all of them", first.multi_mutex(NAMES).lock()).await.unwrap();
+    let guard = soon("all of them", first.multi_lock(NAMES).lock()).await.unwrap();
     guard.unlock().await.unwrap();
 }
 
@@ -283,7 +283,7 @@ async fn a_dropped_wait_holds_nothing(stage: Stage) {
 async fn a_wait_that_ends_holds_nothing(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.mutex("b").lock().await.unwrap();
-    let reported = times_out(ms(200), second.multi_mutex(NAMES).max_wait(ms(200)).lock()).await;
+    let reported = times_out(ms(200), second.multi_lock(NAMES).max_wait(ms(200)).lock()).await;
     assert_eq!(reported, "b");
     guard.unlock().await.unwrap();
     for name in NAMES {
@@ -301,8 +301,8 @@ async fn a_name_of_another_kind_is_reported_by_its_name(stage: Stage) {
         (Box::new(plain.lock().await.unwrap()), ObjectKind::Other("string"))
     };
     for rejected in [
-        second.multi_mutex(NAMES).try_lock().await,
-        second.multi_mutex(NAMES).lock().await,
+        second.multi_lock(NAMES).try_lock().await,
+        second.multi_lock(NAMES).lock().await,
     ] {
         match rejected {
             Err(Error::WrongKind {
@@ -321,7 +321,7 @@ async fn a_name_of_another_kind_is_reported_by_its_name(stage: Stage) {
 #[test(on = STAGES.shared_layer())]
 async fn run_gives_the_tokens_and_frees(stage: Stage) {
     let keeper = stage.keeper().await;
-    let mutex = keeper.multi_mutex(["x", "y"]);
+    let mutex = keeper.multi_lock(["x", "y"]);
     let tokens = mutex.run(async |hold| Ok::<_, Error>(["x", "y", "z"].map(|name| hold.token_of(name))));
     let [x, y, z] = tokens.await.unwrap();
     assert!(x.is_some() && y.is_some() && z.is_none());
@@ -344,13 +344,13 @@ async fn names_are_checked_before_anything_is_sent(stage: Stage) {
         ),
         (vec!["a{b".to_owned()], "unmatched braces"),
     ] {
-        let mutex = keeper.multi_mutex(&names);
+        let mutex = keeper.multi_lock(&names);
         for rejected in [mutex.lock().await, mutex.try_lock().await] {
             assert_invalid(rejected, expected);
         }
     }
     assert_eq!(keeper.round_trips(), before);
-    let guard = keeper.multi_mutex(&many[..100]).lock().await.unwrap();
+    let guard = keeper.multi_lock(&many[..100]).lock().await.unwrap();
     assert_eq!(guard.tokens().count(), 100);
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }

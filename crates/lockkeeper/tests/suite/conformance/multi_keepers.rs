@@ -222,7 +222,7 @@ async fn a_set_gets_members_that_are_never_free(stage: Stage) {
 async fn names_and_tokens_keep_the_order_in_which_they_were_added(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let all = keeper
-        .multi_mutex(["d", "b"])
+        .multi_lock(["d", "b"])
         .mutex(other.mutex("c"))
         .mutex(keeper.mutex("a"));
     let guard = all.lock().await.unwrap();
@@ -238,7 +238,7 @@ async fn names_and_tokens_keep_the_order_in_which_they_were_added(stage: Stage) 
 #[test(on = STAGES)]
 async fn one_lock_through_two_keepers_is_an_error(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let twice = first.multi_mutex(["a", "b"]).mutex(second.mutex("b"));
+    let twice = first.multi_lock(["a", "b"]).mutex(second.mutex("b"));
     assert_invalid(soon("an error", twice.lock()).await, "the same lock \"b\"");
     assert_invalid(twice.try_lock().await, "the same lock \"b\"");
     becomes_free(&first, "b").await;
@@ -248,7 +248,7 @@ async fn one_lock_through_two_keepers_is_an_error(stage: Stage) {
 async fn members_are_checked_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let (before, one) = (keeper.round_trips(), || MultiLock::new().mutex(keeper.mutex("a")));
-    let thousand = keeper.multi_mutex((0..1_000).map(|number| number.to_string()));
+    let thousand = keeper.multi_lock((0..1_000).map(|number| number.to_string()));
     for (set, expected) in [
         (MultiLock::new(), "at least one name"),
         (one().write(keeper.rwlock("a")), "\"a\" is in the multi lock twice"),

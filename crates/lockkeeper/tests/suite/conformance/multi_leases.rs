@@ -13,8 +13,8 @@ const STAGES: Stages = Stages::ONE_LAYOUT;
 #[test(on = STAGES)]
 async fn a_dropped_guard_frees_all(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    drop(first.multi_mutex(NAMES).lock().await.unwrap());
-    let guard = soon("the dropped locks", second.multi_mutex(NAMES).lock())
+    drop(first.multi_lock(NAMES).lock().await.unwrap());
+    let guard = soon("the dropped locks", second.multi_lock(NAMES).lock())
         .await
         .unwrap();
     guard.unlock().await.unwrap();
@@ -25,13 +25,13 @@ async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lease = ms(1_000);
     let renewed = first
-        .multi_mutex(["a", "b"])
+        .multi_lock(["a", "b"])
         .lease(Lease::renewed(lease))
         .lock()
         .await
         .unwrap();
     let fixed = first
-        .multi_mutex(["c", "d"])
+        .multi_lock(["c", "d"])
         .lease(Lease::fixed(lease))
         .lock()
         .await
@@ -53,7 +53,7 @@ async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(stage: Stage) {
 #[test(on = STAGES)]
 async fn extending_lengthens_all(stage: Stage) {
     let keeper = stage.keeper().await;
-    let mutex = keeper.multi_mutex(NAMES).lease(Lease::fixed(Duration::from_secs(30)));
+    let mutex = keeper.multi_lock(NAMES).lease(Lease::fixed(Duration::from_secs(30)));
     let guard = mutex.lock().await.unwrap();
     guard.extend(Duration::from_secs(90)).await.unwrap();
     stage.check_extended(guard.remaining(), Duration::from_secs(60));
@@ -68,7 +68,7 @@ async fn extending_lengthens_all(stage: Stage) {
 async fn one_name_lost_is_the_loss_of_all(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lease = Lease::renewed(ms(900));
-    let guard = first.multi_mutex(NAMES).lease(lease).lock().await.unwrap();
+    let guard = first.multi_lock(NAMES).lease(lease).lock().await.unwrap();
     assert!(second.force_unlock("b").await.unwrap());
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
     assert_lost!(guard.unlock().await, LossReason::GoneOnServer);
@@ -81,7 +81,7 @@ async fn one_name_lost_is_the_loss_of_all(stage: Stage) {
 async fn a_release_reports_missing_names_and_frees_the_others(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     for missing in NAMES {
-        let guard = first.multi_mutex(NAMES).lock().await.unwrap();
+        let guard = first.multi_lock(NAMES).lock().await.unwrap();
         assert!(second.force_unlock(missing).await.unwrap());
         let others = second.mutex(missing).lock().await.unwrap();
         assert_lost!(guard.unlock().await, GONE);
@@ -99,7 +99,7 @@ async fn a_release_reports_missing_names_and_frees_the_others(stage: Stage) {
 #[test(on = STAGES)]
 async fn closing_frees_all(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let guard = first.multi_mutex(NAMES).lock().await.unwrap();
+    let guard = first.multi_lock(NAMES).lock().await.unwrap();
     let waiter = waiting(&first, &["c", "d"]).await;
     let mut report = first.close().await;
     // The waiter may have the other name just then.

@@ -86,8 +86,8 @@ impl Number {
             Counting => {
                 let semaphore = keeper.counting_semaphore(name);
                 vec![
-                    semaphore.acquire(1).await,
-                    semaphore.try_acquire(2).await,
+                    semaphore.acquire().await,
+                    semaphore.try_acquire_many(2).await,
                     semaphore.release(1).await,
                     semaphore.release_if_exists(1).await.map(drop),
                     semaphore.try_set_permits(5).await.map(drop),

@@ -50,7 +50,7 @@ async fn an_attempt_after_a_drop_succeeds_across_kinds(stage: Stage) {
         "mutex": |keeper| keeper.mutex("a").try_lock().await?;
         "fair mutex": |keeper| keeper.fair_mutex("a").try_lock().await?;
         "fenced mutex": |keeper| keeper.redisson_fenced_mutex("a").try_lock().await?;
-        "several names": |keeper| keeper.multi_mutex(["a", "b"]).try_lock().await?;
+        "several names": |keeper| keeper.multi_lock(["a", "b"]).try_lock().await?;
     });
     ways.retain(|way| way.name != "fenced mutex" || !stage.has_sessions());
     take_turns(&stage.keeper().await, &ways).await;

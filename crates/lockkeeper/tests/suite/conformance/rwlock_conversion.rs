@@ -88,9 +88,10 @@ async fn two_readers_cannot_both_become_writers(stage: Stage) {
         tokio::join!(one.try_upgrade(), another.try_upgrade())
     })
     .await;
-    let (Err((one, error)), Err((another, other_error))) = (one, another) else {
+    let (Err(one), Err(another)) = (one, another) else {
         panic!("a writer overlaps a reader");
     };
+    let ((one, error), (another, other_error)) = (one.into_parts(), another.into_parts());
     for error in [error, other_error] {
         assert!(matches!(error, Error::Busy { .. }), "{error:?}");
         assert!(error.is_busy());
@@ -107,7 +108,7 @@ async fn a_reader_is_still_renewed_after_a_failed_upgrade(stage: Stage) {
     let (first, second) = two(&stage, "up").await;
     let reader = first.lease(Lease::renewed(ms(400))).read().await.unwrap();
     let other = second.read().await.unwrap();
-    let (reader, _) = reader.try_upgrade().await.unwrap_err();
+    let (reader, _) = reader.try_upgrade().await.unwrap_err().into_parts();
     other.unlock().await.unwrap();
     tokio::time::sleep(ms(700)).await;
     assert!(is_busy(&second.try_write().await));
@@ -123,7 +124,7 @@ async fn a_lost_hold_is_not_converted(stage: Stage) {
     let reader = first.clone().lease(lease).read().await.unwrap();
     assert_eq!(operator.force_unlock("lost").await, Ok(true));
     let writer = second.write().await.unwrap();
-    let (reader, error) = reader.try_upgrade().await.unwrap_err();
+    let (reader, error) = reader.try_upgrade().await.unwrap_err().into_parts();
     assert_lost!(Err::<(), _>(error), LossReason::GoneOnServer);
     assert_eq!(reader.state(), HoldState::Lost(LossReason::GoneOnServer));
     drop(reader);

@@ -75,7 +75,7 @@ async fn shared_holds_are_not_converted(stage: Stage) {
     let lock = keeper.rwlock("shared");
     let scope = Scope::new();
     let (outer, inner) = (scope.read(&lock).await.unwrap(), scope.read(&lock).await.unwrap());
-    let (inner, error) = inner.try_upgrade().await.unwrap_err();
+    let (inner, error) = inner.try_upgrade().await.unwrap_err().into_parts();
     assert_invalid(Err::<(), _>(&error), "other guards share the hold");
     assert_eq!(inner.state(), HoldState::Held);
     drop(outer);
@@ -157,7 +157,7 @@ fn a_thread_reenters(pair: &Pair) {
 fn a_thread_converts(pair: &Pair) {
     let (lock, other) = (pair.first.rwlock("convert"), pair.second.rwlock("convert"));
     let (reader, stranger) = (lock.blocking_read().unwrap(), other.blocking_read().unwrap());
-    let (reader, error) = reader.try_upgrade().unwrap_err();
+    let (reader, error) = reader.try_upgrade().unwrap_err().into_parts();
     assert!(matches!(error, Error::Busy { .. }), "{error:?}");
     stranger.unlock().unwrap();
     let writer = reader.try_upgrade().unwrap();

@@ -107,7 +107,7 @@ async fn plain_and_fenced_mutexes_and_counting_semaphores_are_found(stage: Stage
     let _fenced = keeper.redisson_fenced_mutex("fenced").lock().await.unwrap();
     let counting = keeper.counting_semaphore("counting");
     assert!(counting.try_set_permits(3).await.unwrap());
-    counting.acquire(1).await.unwrap();
+    counting.acquire().await.unwrap();
     let found = listed(&keeper, "*").await;
     assert_eq!(
         kinds(&found),

@@ -226,7 +226,7 @@ async fn a_name_of_another_kind_is_rejected(stage: Stage) {
     let permit = semaphore.acquire().await.unwrap();
     for rejected in [
         keeper.mutex("other").try_lock().await.map(drop),
-        keeper.counting_semaphore("other").try_acquire(1).await,
+        keeper.counting_semaphore("other").try_acquire().await,
         keeper.counting_semaphore("other").release(1).await,
     ] {
         let is_unsupported = stage.has_sessions() && matches!(rejected, Err(Error::Unsupported { .. }));

@@ -66,7 +66,7 @@ impl Procedure {
             }
             Self::MultiMutex => {
                 let names = [name.to_owned(), format!("{name}a"), format!("{name}b")];
-                let guard = keeper.multi_mutex(&names).lease(LEASE).lock().await?;
+                let guard = keeper.multi_lock(&names).lease(LEASE).lock().await?;
                 for name in &names {
                     assert!(matches!(other.mutex(name).try_lock().await, Err(Error::Busy { .. })));
                 }
@@ -77,7 +77,7 @@ impl Procedure {
             }
             Self::Conversion => {
                 let reader = keeper.rwlock(name).lease(LEASE).write().await?.downgrade().await?;
-                let writer = reader.try_upgrade().await.map_err(|(_, error)| error)?;
+                let writer = reader.try_upgrade().await?;
                 assert!(matches!(other.rwlock(name).try_read().await, Err(Error::Busy { .. })));
                 writer.unlock().await?;
                 other.rwlock(name).write().await?.unlock().await?;

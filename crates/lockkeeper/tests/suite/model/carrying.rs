@@ -29,7 +29,7 @@ async fn every_object_stays_held_until_the_work_of_a_cancelled_caller_ends() {
     keeper.semaphore("e").try_set_permits(1).await.unwrap();
     let callers = [
         async { keeper.mutex("a").carry(slow).await }.boxed(),
-        async { keeper.multi_mutex(["b"]).carry(slow).await }.boxed(),
+        async { keeper.multi_lock(["b"]).carry(slow).await }.boxed(),
         async { keeper.rwlock("c").carry_read(slow).await }.boxed(),
         async { keeper.rwlock("d").carry_write(slow).await }.boxed(),
         async { keeper.semaphore("e").carry(slow).await }.boxed(),

@@ -22,7 +22,7 @@ fn ignoring_these_results_is_a_warning() {
         keeper.job("a");
         keeper.mutex("a").lock().await?;
         keeper.mutex("a").blocking_lock()?;
-        keeper.multi_mutex(["a"]).lock().await?;
+        keeper.multi_lock(["a"]).lock().await?;
         keeper.rwlock("a").read().await?;
         keeper.rwlock("a").write().await?;
         keeper.semaphore("a").acquire().await?;

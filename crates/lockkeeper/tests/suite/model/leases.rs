@@ -48,7 +48,7 @@ async fn a_timeout_names_the_holder_on_time_and_at_a_limited_rate() {
     let keeper = Keeper::embedded();
     let peer = keeper.embedded_peer().unwrap();
     let names: Vec<_> = (0..30).map(|number| format!("order:{number}")).collect();
-    let _guard = peer.multi_mutex(&names).lock().await.unwrap();
+    let _guard = peer.multi_lock(&names).lock().await.unwrap();
     tokio::time::sleep(Duration::from_secs(30)).await;
     let timeout = Duration::from_secs(2);
     let wait = async |name: &str| keeper.mutex(name).max_wait(timeout).lock().await.unwrap_err();
@@ -66,6 +66,6 @@ async fn a_timeout_names_the_holder_on_time_and_at_a_limited_rate() {
     let is_named = |error: &Error| matches!(error, Error::TimedOut { held_by: Some(_), .. });
     let errors = join_all(names.iter().map(|name| wait(name))).await;
     assert_eq!(errors.into_iter().filter(is_named).count(), 10);
-    let several = keeper.multi_mutex(["free", "order:2"]).max_wait(timeout);
+    let several = keeper.multi_lock(["free", "order:2"]).max_wait(timeout);
     assert!(is_named(&several.lock().await.unwrap_err()));
 }

@@ -262,7 +262,7 @@ async fn a_waiter_for_permits_retries_no_sooner_than_it_must() {
     let other = keeper.embedded_peer().unwrap();
     keeper.counting_semaphore("plain").try_set_permits(0).await.unwrap();
     let waiting = spawn(async move {
-        let got = other.counting_semaphore("plain").acquire(1).await;
+        let got = other.counting_semaphore("plain").acquire().await;
         (got, other.round_trips())
     });
     tokio::time::sleep(25 * SECOND).await;

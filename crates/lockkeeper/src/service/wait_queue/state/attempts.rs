@@ -91,7 +91,7 @@ impl QueueState {
             since,
             expires,
             fresh_until: recheck.or_earlier(expires),
-            is_unset: busy.is_unset,
+            cause: busy.cause,
         });
         let Some(head) = self.waiters.front() else { return };
         // `waiter` may have left while its request was in flight. The reply need not apply to the new head, which may
@@ -210,10 +210,10 @@ impl QueueState {
     }
 
     pub(crate) fn timeout_cause(&self, started: Moment) -> TimeoutCause {
-        if self.dispatcher.last_busy_reply.is_some_and(|busy| busy.is_unset) {
-            TimeoutCause::PermitsNotSet
+        if let Some(busy) = self.dispatcher.last_busy_reply {
+            TimeoutCause::Busy(busy.cause)
         } else if self.was_busy(started) {
-            TimeoutCause::Busy
+            TimeoutCause::IN_USE
         } else {
             TimeoutCause::SlowServer
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::base::clock::Moment;
 use crate::engine::{Channel, Seen, Topic};
+use crate::error::BusyCause;
 use crate::service::attempt::Attempt;
 use crate::service::hold::Hold;
 use crate::service::wait_queue::waiter::LocalWaiter;
@@ -50,8 +51,7 @@ pub(super) struct LastBusyReply {
     pub(super) expires: Option<Moment>,
     /// Until when a local try is told that the object is busy, without sending a request of its own.
     pub(super) fresh_until: Moment,
-    /// Whether the object is a semaphore whose number of permits is not set.
-    pub(super) is_unset: bool,
+    pub(super) cause: BusyCause,
 }
 
 /// A pause of the dispatcher. It ends at `until` or at the first signal after `seen`, whichever of them it has.

@@ -70,7 +70,7 @@ async fn an_unanswered_conversion_leaves_nothing(conversion: Conversion) {
     let unanswered = client.link.on(conversion.requests()).hold_replies();
     let error = match conversion {
         Upgrade => {
-            let (reader, error) = lock.read().await.unwrap().try_upgrade().await.unwrap_err();
+            let (reader, error) = lock.read().await.unwrap().try_upgrade().await.unwrap_err().into_parts();
             assert_eq!(reader.state(), HoldState::Lost(LossReason::GoneOnServer));
             error
         }

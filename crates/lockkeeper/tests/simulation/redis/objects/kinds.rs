@@ -29,7 +29,7 @@ impl Kind {
             Self::Fair => keeper.fair_mutex(NAME),
             Self::Fenced => keeper.redisson_fenced_mutex(NAME),
             Self::Spinning => keeper.spin_mutex(NAME),
-            Self::Several => return Box::new(keeper.multi_mutex([NAME, "another"]).lock().await.unwrap()),
+            Self::Several => return Box::new(keeper.multi_lock([NAME, "another"]).lock().await.unwrap()),
         };
         Box::new(mutex.lock().await.unwrap())
     }

@@ -46,7 +46,7 @@ async fn no_acquire_waits_out_its_timeout_while_permits_are_free() {
             if (worker + round) % 2 == 0 {
                 leased(worker, name).acquire().await.unwrap().unlock().await.unwrap();
             } else {
-                plain(worker, name).acquire(1).await.unwrap();
+                plain(worker, name).acquire().await.unwrap();
                 plain(worker, name).release(1).await.unwrap();
             }
         }
@@ -66,7 +66,7 @@ async fn a_late_message_still_wakes_the_waiter() {
     let (bed, delay) = (bed(), ms(300));
     let ((leased, plain), waiter) = (both_with(&bed, 1).await, bed.client());
     let permit = leased.acquire().await.unwrap();
-    plain.acquire(1).await.unwrap();
+    plain.acquire().await.unwrap();
     waiter.link.on(Matcher::signals()).delay_replies(delay);
     let (waiting_leased, waiting_plain) = (waiter.semaphore("leased"), waiter.counting_semaphore("plain"));
     let releasing = async {
@@ -76,7 +76,7 @@ async fn a_late_message_still_wakes_the_waiter() {
     };
     let (permit, number, _) = tokio::join!(
         timed(waiting_leased.acquire()),
-        timed(waiting_plain.acquire(1)),
+        timed(waiting_plain.acquire()),
         releasing
     );
     let woken = ms(100) + delay + ROUND_TRIP * 2;
@@ -91,7 +91,7 @@ async fn a_zero_wait_succeeds_on_a_slow_network() {
     let (leased, plain) = both_with(&bed, 1).await;
     let slow = bed.network.on(Matcher::requests()).delay_replies(secs(1));
     let permit = leased.clone().max_wait(zero).acquire().await.unwrap();
-    plain.max_wait(zero).acquire(1).await.unwrap();
+    plain.max_wait(zero).acquire().await.unwrap();
     assert_eq!(
         bed.client().latch("open").max_wait(zero).wait().await,
         Ok(LatchEnd::Open)
@@ -113,7 +113,7 @@ async fn a_lost_reply_costs_no_permit() {
     }
     // The retry uses the same ids and gets the first request's result.
     let permit = client.semaphore("leased").acquire_many(2).await.unwrap();
-    client.counting_semaphore("plain").acquire(2).await.unwrap();
+    client.counting_semaphore("plain").acquire_many(2).await.unwrap();
     sleep(secs(5)).await;
     assert_eq!([client.traffic("leased"), client.traffic("plain")], [[3, 0, 0]; 2]);
     assert_eq!(
@@ -135,7 +135,7 @@ async fn a_cancelled_acquire_releases_its_permits() {
     let ((leased, plain), client) = (both_with(&bed, 2).await, bed.client());
     let held_back = client.link.on(Matcher::kind(CallKind::Acquire)).hold_replies();
     let (one, other) = (client.semaphore("leased"), client.counting_semaphore("plain"));
-    let call = spawn(async move { drop(tokio::join!(one.acquire_many(2), other.acquire(2))) });
+    let call = spawn(async move { drop(tokio::join!(one.acquire_many(2), other.acquire_many(2))) });
     held_back.fired_times(2).await;
     assert_eq!(
         (counts(&leased).await, plain.available_permits().await),

@@ -77,7 +77,7 @@ async fn a_set_gives_way_to_a_peer_that_waits_for_ever_in_the_opposite_order() {
     let bed = bed();
     let (client, peer) = (bed.client(), bed.client());
     let outer = peer.mutex("b").lock().await.unwrap();
-    let waiting = spawn(async move { client.multi_mutex(["a", "b"]).lock().await });
+    let waiting = spawn(async move { client.multi_lock(["a", "b"]).lock().await });
     until("the first member", || bed.server().exists("a")).await;
     let (inner, waited) = timed(peer.mutex("a").lock()).await;
     assert!((ms(50)..=ms(100) + ROUND_TRIP * 2).contains(&waited), "{waited:?}");
@@ -101,7 +101,7 @@ async fn sets_are_served_beside_peers_that_keep_locking_in_the_opposite_order(co
         })
     };
     let peers = Vec::from_iter((0..count).map(peer));
-    let longest = longest_wait((0..count).map(|_| bed.client().multi_mutex(["a", "b"]))).await;
+    let longest = longest_wait((0..count).map(|_| bed.client().multi_lock(["a", "b"]))).await;
     assert!(longest <= secs(3), "{longest:?}");
     assert!(peers.iter().all(|peer| !peer.is_finished()));
 }

@@ -45,7 +45,7 @@ async fn a_frozen_server_ends_the_wait_on_time_and_blocks_no_other_member() {
 #[test(paused)]
 async fn a_short_wait_outlasts_a_shorter_outage() {
     let bed = bed();
-    let both = bed.client().multi_mutex(["a", "b"]).max_wait(ms(400));
+    let both = bed.client().multi_lock(["a", "b"]).max_wait(ms(400));
     bed.network.stop(0);
     let waiting = spawn(async move { both.lock().await });
     sleep(ms(20)).await;
@@ -121,7 +121,7 @@ async fn a_lease_that_outlasts_only_one_round_trip_is_granted(count: usize) {
     let bed = bed();
     let client = bed.client();
     client.link.set_latency(ms(150));
-    let set = client.multi_mutex(&["a", "b"][..count]).max_hold(ms(500));
+    let set = client.multi_lock(&["a", "b"][..count]).max_hold(ms(500));
     assert_eq!(set.max_wait(secs(10)).lock().await.unwrap().state(), HoldState::Held);
 }
 
@@ -129,7 +129,7 @@ async fn a_lease_that_outlasts_only_one_round_trip_is_granted(count: usize) {
 async fn a_member_that_is_lost_during_the_wait_for_another_is_acquired_again() {
     let bed = bed();
     let (client, other) = (bed.client(), bed.client());
-    let both = client.multi_mutex(["a", "b"]).lease(Lease::renewed(ms(90)));
+    let both = client.multi_lock(["a", "b"]).lease(Lease::renewed(ms(90)));
     let held = other.mutex("b").lock().await.unwrap();
     let waiting = spawn(async move { both.lock().await });
     until("the first member", || bed.server().exists("a")).await;
@@ -153,7 +153,7 @@ async fn a_cancelled_call_releases_every_member() {
     let bed = bed();
     let client = bed.client();
     let held_back = client.link.on(acquires("b")).hold_replies();
-    let both = client.multi_mutex(["a", "b"]);
+    let both = client.multi_lock(["a", "b"]);
     let call = spawn(async move { both.lock().await });
     held_back.fired().await;
     sleep(ROUND_TRIP).await;
@@ -184,7 +184,7 @@ async fn of_two_callers_that_only_try_one_succeeds() {
 async fn a_multi_mutex_on_a_quorum_has_the_layout_of_its_names(layout: Layout) {
     let bed = Bed::quorum(3, layout);
     let (client, other) = (bed.client(), bed.client());
-    let _both = client.multi_mutex(["a", "b"]).layout(layout).lock().await.unwrap();
+    let _both = client.multi_lock(["a", "b"]).layout(layout).lock().await.unwrap();
     for name in ["a", "b"] {
         let busy = other.mutex(name).try_lock().await;
         assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
@@ -204,7 +204,7 @@ async fn the_requests_for_a_thousand_names_grow_only_with_their_number() {
             .map(async |name| other.mutex(name).lock().await),
     )
     .await;
-    let all = client.multi_mutex(&names);
+    let all = client.multi_lock(&names);
     let waiting = spawn(async move { all.lock().await });
     for guard in busy.into_iter().map(Result::unwrap) {
         bed.somebody_listens(&format!("{{{}}}", guard.name())).await;
@@ -219,7 +219,7 @@ async fn the_requests_for_a_thousand_names_grow_only_with_their_number() {
 async fn a_wait_for_any_name_reports_a_frozen_server_and_outlasts_it() {
     let bed = bed();
     let names = Vec::from_iter((0..20).map(|number| format!("id:{number}")));
-    let _held = bed.client().multi_mutex(&names[1..]).lock().await.unwrap();
+    let _held = bed.client().multi_lock(&names[1..]).lock().await.unwrap();
     let ids = bed.client().any_mutex(&names);
     bed.network.freeze(0);
     let long_waiter = ids.clone().max_wait(LONG_WAIT);
@@ -240,7 +240,7 @@ async fn a_wait_for_any_name_reports_a_frozen_server_and_outlasts_it() {
 #[test(paused)]
 async fn a_waiter_beside_a_waiting_set_joins_the_queue() {
     let bed = bed();
-    let _held = bed.client().multi_mutex(["a", "b"]).lock().await.unwrap();
+    let _held = bed.client().multi_lock(["a", "b"]).lock().await.unwrap();
     let client = bed.client();
     let set = client.any_mutex(["a", "b"]);
     let _set = spawn(async move { set.lock().await });

@@ -90,12 +90,7 @@ async fn closing_does_not_wait_for_a_server_that_was_never_asked(kind: &'static 
             "write" => client.rwlock("seat").max_wait(wait).write().await.map(drop),
             "read" => client.rwlock("seat").max_wait(wait).read().await.map(drop),
             "permit" => client.semaphore("seat").max_wait(wait).acquire().await.map(drop),
-            _ => client
-                .multi_mutex(["seat", "row"])
-                .max_wait(wait)
-                .lock()
-                .await
-                .map(drop),
+            _ => client.multi_lock(["seat", "row"]).max_wait(wait).lock().await.map(drop),
         }
     })
     .await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkeeper::simulation::Matcher;
-use lockkeeper::{Error, Keeper, Layout, Polling};
+use lockkeeper::{Error, Keeper, Layout, Polling, TimeoutCause};
 use tokio::time::sleep;
 
 use super::{times_out_after, unreachable_after};
@@ -19,7 +19,7 @@ async fn wait_for(object: &str, keeper: &Keeper, wait: Duration) -> Result<(), E
         "mutex" => keeper.mutex("a").max_wait(wait).lock().await.map(drop),
         "plain" => (keeper.mutex("a").layout(Layout::Plain).max_wait(wait).lock().await).map(drop),
         "fair" => keeper.fair_mutex("a").max_wait(wait).lock().await.map(drop),
-        "several" => keeper.multi_mutex(["a", "b"]).max_wait(wait).lock().await.map(drop),
+        "several" => keeper.multi_lock(["a", "b"]).max_wait(wait).lock().await.map(drop),
         "reader" => keeper.rwlock("a").max_wait(wait).read().await.map(drop),
         "writer" => keeper.rwlock("a").max_wait(wait).write().await.map(drop),
         "permit" => keeper.semaphore("a").max_wait(wait).acquire().await.map(drop),
@@ -83,5 +83,14 @@ async fn a_waiter_behind_another_caller_reports_what_that_meets() {
     bed.network.freeze(0);
     // The first caller's request has not failed yet.
     let error = behind("frozen").await;
-    assert!(matches!(error, Error::TimedOut { was_busy: false, .. }), "{error:?}");
+    assert!(
+        matches!(
+            error,
+            Error::TimedOut {
+                cause: TimeoutCause::SlowServer,
+                ..
+            }
+        ),
+        "{error:?}"
+    );
 }

@@ -1,6 +1,7 @@
 //! The doctor's trials, on healthy deployments and on servers that lack something.
 
-use lockkeeper::{Diagnosis, Keeper, Severity, Verdict};
+use lockkeeper::Keeper;
+use lockkeeper::doctor::{Diagnosis, Severity, Verdict};
 use lockkeeper_testkit::managed::WITHHELD_COMMANDS;
 use lockkeeper_testkit::{ManagedRedis, RedisServer, Restriction, independent_masters, with_parameters};
 

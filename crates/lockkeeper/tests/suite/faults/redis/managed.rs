@@ -57,8 +57,8 @@ async fn holds_that_are_renewed_together_stay_held(restriction: Restriction) {
     let guards = join_all(names.iter().map(write)).await;
     // Few names are renewed in another way than many.
     let pair = names.split_off(names.len() - 2);
-    let many = keeper.multi_mutex(&names).lease(lease).lock().await.unwrap();
-    let few = other.multi_mutex(&pair).lease(lease).lock().await.unwrap();
+    let many = keeper.multi_lock(&names).lease(lease).lock().await.unwrap();
+    let few = other.multi_lock(&pair).lease(lease).lock().await.unwrap();
     let of_sets = || many.remaining().min(few.remaining());
     let shortest = || {
         guards
@@ -84,7 +84,7 @@ async fn a_multi_mutex_excludes_the_callers_of_each_name() {
         let all = names();
         let tagged: Vec<_> = all.iter().filter(|name| name.starts_with('{')).cloned().collect();
         for names in [&all[..], &tagged].into_iter().chain(all.rchunks(2).take(4)) {
-            let multi = keeper.multi_mutex(names).max_wait(LONG_TIMEOUT);
+            let multi = keeper.multi_lock(names).max_wait(LONG_TIMEOUT);
             let guard = multi.lock().await.unwrap();
             assert_held(&other, Layout::Redisson, names, restriction).await;
             guard.unlock().await.unwrap();

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, Keeper, LatchEnd, Verdict};
+use lockkeeper::doctor::Verdict;
+use lockkeeper::{Error, Keeper, LatchEnd};
 use lockkeeper_testkit::{RedisServer, assert_invalid, wait_until, with_parameters};
 
 use super::doctor::LONG_CONNECT;
@@ -32,7 +33,7 @@ async fn prefixes_keep_names_apart(topology: Topology) {
     let other = blog.mutex("a").try_lock().await.unwrap();
     // A name that starts like the prefix gets it too.
     let set = ["b", "shop:c", "{d}:1", "{d}:2"];
-    let several = shop.multi_mutex(set).lock().await.unwrap();
+    let several = shop.multi_lock(set).lock().await.unwrap();
     assert_eq!(one.name(), "a");
     assert!(set.iter().all(|name| several.token_of(name).is_some()));
 

@@ -27,7 +27,7 @@ async fn use_every_lock(keeper: &Keeper, start: &str, is_quorum: bool) {
         join_all(names.iter().map(|name| lock_once(keeper, name, layout))).await;
         join_all([&names[0]; 4].map(|name| lock_once(keeper, name, layout))).await;
     }
-    let several = keeper.multi_mutex([name("one"), name("two")]).lock().await;
+    let several = keeper.multi_lock([name("one"), name("two")]).lock().await;
     several.unwrap().unlock().await.unwrap();
     if is_quorum {
         return;
@@ -126,9 +126,9 @@ async fn keepers_agree_on_the_clock_key_without_a_probe() {
     let url = format!("redis://u:secret@{}", server.address());
     let confined = Keeper::connect(&url).await.unwrap();
     let names = ["order:1", "order:2"];
-    free.multi_mutex(names).lock().await.unwrap().unlock().await.unwrap();
+    free.multi_lock(names).lock().await.unwrap().unlock().await.unwrap();
     let high_water_mark = put_clock_ahead(&server, CLOCK_KEY).await;
-    let guard = confined.multi_mutex(names).lock().await.unwrap();
+    let guard = confined.multi_lock(names).lock().await.unwrap();
     assert!(guard.tokens().all(|(_, token)| token.unwrap().get() > high_water_mark));
 }
 

@@ -77,7 +77,7 @@ async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
     let (site, client) = lazy_site().await;
     let relay = &site.relay;
     let keeper = tolerant_keeper(&site.relayed_url()).await;
-    let lock = async |group| keeper.multi_mutex(long_names(group)).lock().await;
+    let lock = async |group| keeper.multi_lock(long_names(group)).lock().await;
     lock(0).await.unwrap().unlock().await.unwrap();
     relay.hold_replies();
     let (mut results, ()) = tokio::join!(join_all((1..45).map(lock)), async {
@@ -165,7 +165,7 @@ async fn names_that_were_locked_once_leave_nothing(store: SessionStore) {
                 0 => drop(keeper.mutex(name).lock().await.unwrap()),
                 1 => _ = keeper.fair_mutex(name).lock().await.unwrap().unlock().await.unwrap(),
                 2 => _ = keeper.rwlock(name).read().await.unwrap().unlock().await.unwrap(),
-                _ => drop(keeper.multi_mutex([format!("{name}b"), name]).lock().await.unwrap()),
+                _ => drop(keeper.multi_lock([format!("{name}b"), name]).lock().await.unwrap()),
             }
         }
     };

@@ -35,7 +35,7 @@ async fn later_requests<T>(site: &Site, keeper: &Keeper, call: impl Future<Outpu
 async fn ten_free_names_take_at_most_two_round_trips(store: SessionStore) {
     let site = Site::on(store).await;
     let keeper = site.relayed(LASTING).await;
-    let ten = keeper.multi_mutex((0..10).map(|number| number.to_string()));
+    let ten = keeper.multi_lock((0..10).map(|number| number.to_string()));
     // This opens the connections.
     ten.lock().await.unwrap().unlock().await.unwrap();
     wait_until("at most one later request", LONG_TIMEOUT, async || {

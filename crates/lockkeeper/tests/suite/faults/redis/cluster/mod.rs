@@ -138,7 +138,7 @@ async fn read_write_locks_live_on_the_shard_of_their_name() {
             let (lock, other) = (first.rwlock(&name).lease(lease), second.rwlock(&name));
             let (reader, beside) = (lock.read().await.unwrap(), other.read().await.unwrap());
             assert!(exists(cluster.master(index), &name).await);
-            let (reader, error) = reader.try_upgrade().await.unwrap_err();
+            let (reader, error) = reader.try_upgrade().await.unwrap_err().into_parts();
             assert!(matches!(error, Error::Busy { .. }), "{error:?}");
             let writing = tokio::spawn({
                 let other = other.clone();
@@ -201,10 +201,10 @@ async fn semaphores_and_latches_live_on_the_shards_of_their_names() {
         }
         let counting = first.counting_semaphore(format!("{{{plain}}}:plain"));
         counting.try_set_permits(1).await.unwrap();
-        counting.acquire(1).await.unwrap();
+        counting.acquire().await.unwrap();
         let waiting = tokio::spawn({
             let counting = second.counting_semaphore(format!("{{{plain}}}:plain"));
-            async move { counting.acquire(1).await }
+            async move { counting.acquire().await }
         });
         listened(&cluster, "redisson_sc", &format!("{{{plain}}}:plain")).await;
         counting.release(1).await.unwrap();

@@ -42,7 +42,7 @@ async fn names_of_all_shards_are_taken_together_renewed_and_freed() {
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
     let names = names(&cluster).await;
     let lease = Lease::renewed(Duration::from_secs(2));
-    let all = first.multi_mutex(&names).lease(lease).lock().await.unwrap();
+    let all = first.multi_lock(&names).lease(lease).lock().await.unwrap();
     assert_eq!(held(&cluster, &names).await, [true; 3]);
     for (name, owner) in all.names().zip(all.owners()) {
         let single = second.redisson_fenced_mutex(name).try_lock().await;
@@ -58,7 +58,7 @@ async fn names_of_all_shards_are_taken_together_renewed_and_freed() {
     assert_eq!(held(&cluster, &names).await, [false; 3]);
 
     // Losing one name loses the whole hold, and the other names are released.
-    let all = first.multi_mutex(&names).lease(lease).lock().await.unwrap();
+    let all = first.multi_lock(&names).lease(lease).lock().await.unwrap();
     let _: i64 = cluster.master(1).query(cmd("DEL").arg(&names[1])).await;
     soon("the loss", all.lost()).await;
     assert_lost!(all.unlock().await, LossReason::GoneOnServer);
@@ -75,7 +75,7 @@ async fn one_busy_name_on_any_shard_leaves_the_others_free() {
         let single = second.mutex(name).lease(Lease::fixed(SOON * 4)).lock().await.unwrap();
         let mut only = [false; 3];
         only[index] = true;
-        let failed = first.multi_mutex(&names).try_lock().await.unwrap_err();
+        let failed = first.multi_lock(&names).try_lock().await.unwrap_err();
         assert!(
             matches!(&failed, Error::Busy { name: busy, .. } if busy == name),
             "{failed:?}"
@@ -84,7 +84,7 @@ async fn one_busy_name_on_any_shard_leaves_the_others_free() {
 
         // A waiter soon releases the other names, and a message from the busy name's shard wakes it.
         let waiting = spawn({
-            let all = first.multi_mutex(&names);
+            let all = first.multi_lock(&names);
             async move { all.lock().await }
         });
         listened(&cluster, "redisson_lock__channel", name).await;
@@ -104,7 +104,7 @@ async fn another_kind_on_any_shard_is_reported_by_its_name() {
     let names = names(&cluster).await;
     for (index, name) in names.iter().enumerate() {
         let _: i64 = cluster.master(index).query(cmd("LPUSH").arg(name).arg("x")).await;
-        let rejected = keeper.multi_mutex(&names).lock().await.unwrap_err();
+        let rejected = keeper.multi_lock(&names).lock().await.unwrap_err();
         assert!(
             matches!(&rejected, Error::WrongKind { name: wrong, .. } if wrong == name),
             "{rejected:?}"
@@ -115,7 +115,7 @@ async fn another_kind_on_any_shard_is_reported_by_its_name() {
         let _: i64 = cluster.master(index).query(cmd("DEL").arg(name)).await;
     }
     let none: [&str; 0] = [];
-    let rejected = keeper.multi_mutex(none).try_lock().await.unwrap_err();
+    let rejected = keeper.multi_lock(none).try_lock().await.unwrap_err();
     assert_invalid(Err::<(), _>(&rejected), "at least one name");
 }
 
@@ -134,12 +134,12 @@ async fn a_wait_that_is_dropped_anywhere_holds_nothing() {
     let names = names(&cluster).await;
     // Drop the call at times from before its first request to after its last reply.
     for microseconds in (0..4_000).step_by(100) {
-        let all = keeper.multi_mutex(&names).lease(Lease::fixed(SOON * 4));
+        let all = keeper.multi_lock(&names).lease(Lease::fixed(SOON * 4));
         let timeout = Duration::from_micros(microseconds);
         drop(tokio::time::timeout(timeout, all.lock()).await);
     }
     all_become_free(&cluster, &names).await;
-    let guard = soon("all of them", keeper.multi_mutex(&names).lock()).await.unwrap();
+    let guard = soon("all of them", keeper.multi_lock(&names).lock()).await.unwrap();
     assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
 }
 
@@ -150,7 +150,7 @@ async fn a_shard_that_is_down_keeps_no_name_of_the_others() {
     let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
     let names = names(&cluster).await;
     let held = first
-        .multi_mutex(&names)
+        .multi_lock(&names)
         .lease(Lease::renewed(Duration::from_secs(2)))
         .lock()
         .await
@@ -159,7 +159,7 @@ async fn a_shard_that_is_down_keeps_no_name_of_the_others() {
     soon("the loss", held.lost()).await;
     drop(held);
     let wait = Duration::from_millis(500);
-    let error = second.multi_mutex(&names).max_wait(wait).lock().await.unwrap_err();
+    let error = second.multi_lock(&names).max_wait(wait).lock().await.unwrap_err();
     assert!(!error.is_busy() && error.is_retryable(), "{error:?}");
     for index in [0, 2] {
         let guard = soon("a name of another shard", second.mutex(&names[index]).lock())

@@ -11,13 +11,13 @@ use crate::fixture::{Bed, SOON, soon, spawn};
 const NAMES: [&str; 3] = ["several:a", "several:b", "several:c"];
 
 fn several(keeper: &Keeper) -> MultiLock {
-    keeper.multi_mutex(NAMES)
+    keeper.multi_lock(NAMES)
 }
 
 /// A keeper behind the proxy, with the scripts loaded.
 async fn ready(bed: &Bed) -> Keeper {
     let keeper = bed.behind_proxy().await;
-    let guard = keeper.multi_mutex(["warm"]).lock().await.unwrap();
+    let guard = keeper.multi_lock(["warm"]).lock().await.unwrap();
     guard.unlock().await.unwrap();
     keeper
 }
@@ -50,7 +50,7 @@ async fn ten_free_names_take_one_round_trip() {
     let bed = Bed::new(Layout::Redisson);
     let keeper = bed.behind_proxy().await;
     let names = Vec::from_iter((0..10).map(|number| format!("ten:{number}")));
-    let ten = keeper.multi_mutex(&names);
+    let ten = keeper.multi_lock(&names);
     // This loads the scripts.
     ten.lock().await.unwrap().unlock().await.unwrap();
     let without_replies_until = async |count: usize| {

@@ -26,7 +26,7 @@ async fn a_repeated_request_has_one_effect() {
     assert_eq!(counts(&other.semaphore("twice")).await, (5, 0));
     let plain = keeper.counting_semaphore("twice too");
     plain.try_set_permits(5).await.unwrap();
-    plain.acquire(3).await.unwrap();
+    plain.acquire_many(3).await.unwrap();
     plain.release(1).await.unwrap();
     assert_eq!(other.counting_semaphore("twice too").available_permits().await, Ok(3));
     let latch = keeper.latch("twice latch");

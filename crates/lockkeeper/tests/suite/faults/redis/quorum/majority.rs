@@ -98,10 +98,10 @@ async fn a_failed_write_is_reported_by_each_node() {
         panic!("{error:?}")
     };
     let full = |said: &NodeOutcome| matches!(said, NodeOutcome::Refused(lockkeeper::Refusal::OutOfMemory, _));
-    assert_eq!(nodes.iter().filter(|node| full(&node.1)).count(), 2, "{nodes:?}");
+    assert_eq!(nodes.iter().filter(|node| full(&node.outcome)).count(), 2, "{nodes:?}");
     for (node, proxy) in nodes.iter().zip(&bed.proxies) {
-        assert_eq!(node.0, proxy.address().to_string());
-        assert!(error.to_string().contains(&node.0));
+        assert_eq!(node.address, proxy.address().to_string());
+        assert!(error.to_string().contains(&node.address));
     }
     bed.everywhere("a", 0).await;
     // Existing holds can still be extended and released.

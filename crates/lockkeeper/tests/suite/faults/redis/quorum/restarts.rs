@@ -19,7 +19,7 @@ async fn a_node_that_restarted_empty_is_not_counted_within_the_lease() {
     bed.servers[0].kill();
     let mutex = second.mutex("a").lease(Lease::fixed(HOUR));
     let counts_in = wait_until("a node that abstains", SOON, async || match mutex.try_lock().await {
-        Err(Error::NoQuorum { nodes, .. }) => match nodes[1].1 {
+        Err(Error::NoQuorum { nodes, .. }) => match nodes[1].outcome {
             NodeOutcome::Restarted { counts_in, .. } => Ok(counts_in),
             _ => Err(nodes),
         },
@@ -104,7 +104,10 @@ async fn a_node_that_does_not_report_its_uptime_does_not_count() {
         panic!("{error:?}")
     };
     let refused = |said: &NodeOutcome| matches!(said, NodeOutcome::Refused(Refusal::Permission, _));
-    assert!(nodes.iter().filter(|node| refused(&node.1)).count() >= 2, "{nodes:?}");
+    assert!(
+        nodes.iter().filter(|node| refused(&node.outcome)).count() >= 2,
+        "{nodes:?}"
+    );
     assert!(!format!("{error} {error:?}").contains("hunter2"));
     let keeper = Keeper::connect(&format!("{url}&durable=true")).await.unwrap();
     keeper.mutex("a").try_lock().await.unwrap().unlock().await.unwrap();

@@ -29,7 +29,7 @@ async fn unsupported_objects_are_rejected_before_anything_is_sent() {
         assert!(error.to_string().contains("or one server"), "{error}");
     }
     rejected(keeper.semaphore("a").try_acquire().await);
-    rejected(keeper.counting_semaphore("a").try_acquire(1).await);
+    rejected(keeper.counting_semaphore("a").try_acquire().await);
     rejected(keeper.rwlock("a").try_read().await);
     rejected(keeper.rwlock("a").try_write().await);
     rejected(keeper.election("a").try_campaign().await);
@@ -84,7 +84,7 @@ async fn a_server_by_two_addresses_has_one_vote() {
         let Error::NoQuorum { nodes, .. } = &error else {
             panic!("{error:?}")
         };
-        match &nodes[2].1 {
+        match &nodes[2].outcome {
             NodeOutcome::Refused(_, reported) if reported.contains("same server") => Ok(()),
             _ => Err(error.to_string()),
         }
@@ -122,7 +122,10 @@ async fn credentials_and_the_database_apply_to_all_nodes() {
         panic!("{error:?}")
     };
     let denied = |said: &NodeOutcome| matches!(said, NodeOutcome::Refused(lockkeeper::Refusal::Permission, _));
-    assert!(nodes.iter().filter(|node| denied(&node.1)).count() >= 2, "{nodes:?}");
+    assert!(
+        nodes.iter().filter(|node| denied(&node.outcome)).count() >= 2,
+        "{nodes:?}"
+    );
 }
 
 #[test(wire, multi_thread)]

@@ -1,6 +1,6 @@
 //! Servers without a password.
 
-use lockkeeper::Severity;
+use lockkeeper::doctor::Severity;
 use lockkeeper::{Credentials, Keeper};
 use lockkeeper_testkit::RedisServer;
 use lockkeeper_testkit::assert_invalid;

@@ -68,7 +68,7 @@ async fn untrusted_masters_are_reported_one_by_one() {
     assert_eq!(nodes.len(), 3);
     for node in nodes {
         assert!(
-            matches!(&node.1, NodeOutcome::Unreachable(why) if why.contains("certificate")),
+            matches!(&node.outcome, NodeOutcome::Unreachable(why) if why.contains("certificate")),
             "{node:?}"
         );
     }

@@ -150,7 +150,7 @@ fn calls() -> Vec<(&'static str, Make)> {
         "fair": |keeper| freed(keeper.fair_mutex(NAME).try_lock().await?.unlock().await);
         "fair wait": |keeper| freed(keeper.fair_mutex(NAME).max_wait(Duration::from_millis(30)).lock().await?.unlock().await);
         "fenced": |keeper| freed(keeper.redisson_fenced_mutex(NAME).try_lock().await?.unlock().await);
-        "multi": |keeper| freed(keeper.multi_mutex([NAME, "m"]).try_lock().await?.unlock().await);
+        "multi": |keeper| freed(keeper.multi_lock([NAME, "m"]).try_lock().await?.unlock().await);
         "read": |keeper| freed(keeper.rwlock(NAME).try_read().await?.unlock().await);
         "write": |keeper| freed(keeper.rwlock(NAME).try_write().await?.downgrade().await?.unlock().await);
         "election": |keeper| freed(keeper.election(NAME).try_campaign().await?.unlock().await);
@@ -166,7 +166,7 @@ fn calls() -> Vec<(&'static str, Make)> {
         "set permits": |keeper| keeper.semaphore(NAME).set_permits(1).await;
         "count permits": |keeper| keeper.semaphore(NAME).total_permits().await.map(drop);
         "add permits": |keeper| keeper.semaphore(NAME).add_permits(1).await;
-        "counter": |keeper| keeper.counting_semaphore(NAME).try_acquire(1).await;
+        "counter": |keeper| keeper.counting_semaphore(NAME).try_acquire().await;
         "release": |keeper| keeper.counting_semaphore(NAME).release(1).await;
         "drain": |keeper| keeper.counting_semaphore(NAME).drain_permits().await.map(drop);
     }

@@ -273,7 +273,7 @@ async fn an_outage_is_reported_with_the_address_and_the_name() {
         async { keeper.mutex("a").max_wait(wait).lock().await.unwrap_err() },
         async { (keeper.mutex("b").layout(Plain).max_wait(wait).lock().await).unwrap_err() },
         async { keeper.fair_mutex("c").max_wait(wait).lock().await.unwrap_err() },
-        async { keeper.multi_mutex(["d", "e"]).max_wait(wait).lock().await.unwrap_err() },
+        async { keeper.multi_lock(["d", "e"]).max_wait(wait).lock().await.unwrap_err() },
         async { keeper.rwlock("f").max_wait(wait).read().await.unwrap_err() },
         async { keeper.rwlock("g").max_wait(wait).write().await.unwrap_err() },
         async { keeper.semaphore("h").max_wait(wait).acquire().await.unwrap_err() },

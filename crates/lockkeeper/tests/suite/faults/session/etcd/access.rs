@@ -106,7 +106,7 @@ async fn an_invalid_token_is_replaced_with_current_credentials() {
         builder.clone().connect(&url).await.unwrap(),
         builder.connect(&url).await.unwrap(),
     );
-    let guard = holder.multi_mutex(["a", "b"]).lock().await.unwrap();
+    let guard = holder.multi_lock(["a", "b"]).lock().await.unwrap();
     let for_a = enqueue(&other, "a").await;
     wait_for_watches(&server, 3).await;
 

@@ -151,7 +151,7 @@ async fn a_scan_continues_after_its_first_page() {
     let mut guards = Vec::new();
     for group in 0..11 {
         let names = (0..100).map(|member| format!("{group}:{member}"));
-        guards.push(keeper.multi_mutex(names).max_wait(LONG_TIMEOUT).lock().await.unwrap());
+        guards.push(keeper.multi_lock(names).max_wait(LONG_TIMEOUT).lock().await.unwrap());
     }
     assert_eq!(scanned(&keeper, "*:0").await.len(), 11);
 }
@@ -217,7 +217,7 @@ async fn a_full_server_says_what_to_do_and_still_releases() {
         .await;
     let [keeper] = keepers(&server.url()).await;
     let one = keeper.mutex("held").lock().await.unwrap();
-    let two = keeper.multi_mutex(["held1", "held2"]).lock().await.unwrap();
+    let two = keeper.multi_lock(["held1", "held2"]).lock().await.unwrap();
     let filled = server
         .etcdctl()
         .args(["put", "big", &"x".repeat(100_000)])

@@ -80,7 +80,7 @@ async fn after_an_election_all_entries_move_to_a_new_lease() {
     let mut guards = Vec::new();
     for set in ["m", "n"] {
         let names = (0..100).map(|number| format!("{set}{number}"));
-        guards.push(keeper.multi_mutex(names).lock().await.unwrap());
+        guards.push(keeper.multi_lock(names).lock().await.unwrap());
     }
     let (held, waiter) = (other.mutex("a").lock().await.unwrap(), enqueue(&keeper, "a").await);
     let entries =

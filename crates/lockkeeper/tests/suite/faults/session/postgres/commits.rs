@@ -163,7 +163,7 @@ async fn contention_logs_nothing_whatever_the_default_isolation() {
         join_all(keepers.iter().map(async |keeper| {
             for round in 0..15 {
                 let guard = keeper
-                    .multi_mutex(["a", "b", "c"])
+                    .multi_lock(["a", "b", "c"])
                     .max_wait(LONG_TIMEOUT)
                     .lock()
                     .await

@@ -1,7 +1,8 @@
 //! The doctor's findings about PostgreSQL.
 
+use lockkeeper::Keeper;
+use lockkeeper::doctor::{Diagnosis, Severity, Verdict};
 use lockkeeper::postgres::schema;
-use lockkeeper::{Diagnosis, Keeper, Severity, Verdict};
 use lockkeeper_testkit::{PgBouncer, PostgresServer, Replication, free_address, with_parameters};
 
 use super::{is_busy, quiet, site};

@@ -1,8 +1,9 @@
 //! Tests the roles and grants that ordinary teams use. Other roles may be able to change Lockkeeper's schema. That is a
 //! reason to reject a superuser's login, but never any other login.
 
+use lockkeeper::doctor::Severity;
 use lockkeeper::postgres::{DEFAULT_SCHEMA, schema};
-use lockkeeper::{HoldState, Keeper, Severity};
+use lockkeeper::{HoldState, Keeper};
 use lockkeeper_testkit::{Pgpool, Replication, wait_until, with_parameters};
 
 use super::roles::{Database, HELD, OWNER, SUPERUSER, TENANT, look, url_for};

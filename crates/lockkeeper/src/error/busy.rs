@@ -1,0 +1,34 @@
+//! Why a call did not get its object, although no request has failed.
+
+/// Why an object was not available.
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+/// use lockkeeper::{BusyCause, Error, Keeper};
+///
+/// let error = Keeper::embedded().semaphore("lock:slots").try_acquire().await.unwrap_err();
+/// assert!(matches!(error, Error::Busy { cause: BusyCause::PermitsNotSet, .. }));
+/// # });
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum BusyCause {
+    /// A lock was held, too few permits were free, a latch was closed, or a barrier lacked participants.
+    InUse,
+    /// The object is a semaphore whose [number of permits](crate::Semaphore::permits) is not set.
+    PermitsNotSet,
+}
+
+/// What has kept a call waiting until its timeout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum TimeoutCause {
+    /// The object was not available.
+    Busy(BusyCause),
+    /// The server did not reply in time. The object may have been free.
+    SlowServer,
+}
+
+impl TimeoutCause {
+    pub(crate) const IN_USE: Self = Self::Busy(BusyCause::InUse);
+}

@@ -1,0 +1,95 @@
+//! Counts a keeper's events: in its own totals, and with the feature `metrics-0_25` also in the application's recorder.
+
+#[cfg(feature = "metrics-0_25")]
+mod recorder;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::error::{Error, LossReason};
+
+/// An event that the keeper counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Counted {
+    /// An acquiring call got its guard. `Busy`, `TimedOut` and `Failed` are the other ways in which such a call ends.
+    Acquired,
+    Busy,
+    TimedOut,
+    Failed,
+    LocalHandoff,
+    Revocation,
+    /// A hold was lost. The value names the reason, and becomes the counter's label `reason`.
+    Lost(&'static str),
+}
+
+impl Counted {
+    /// Every event that has a counter. `Lost` occurs once for each reason.
+    fn all() -> impl Iterator<Item = Self> {
+        use Counted::{Acquired, Busy, Failed, LocalHandoff, Lost, Revocation, TimedOut};
+        let others = [Acquired, LocalHandoff, Busy, TimedOut, Failed, Revocation];
+        others.into_iter().chain(LossReason::LABELS.iter().copied().map(Lost))
+    }
+}
+
+/// A duration that goes into a histogram.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Timed {
+    Wait,
+    Hold,
+    /// The time that was left until a hold's deadline when its renewal was confirmed.
+    RenewalSlack,
+}
+
+#[derive(Debug)]
+pub(crate) struct Meters {
+    /// In the order of [`Counted::all`].
+    totals: Vec<AtomicU64>,
+    #[cfg(feature = "metrics-0_25")]
+    recorder: recorder::CurrentRecorder,
+}
+
+impl Meters {
+    pub(super) fn new() -> Self {
+        Self {
+            totals: Counted::all().map(|_| AtomicU64::new(0)).collect(),
+            #[cfg(feature = "metrics-0_25")]
+            recorder: recorder::CurrentRecorder::new(),
+        }
+    }
+
+    #[cfg_attr(not(feature = "metrics-0_25"), expect(unused_variables))]
+    pub(super) fn time(&self, what: Timed, duration: Duration) {
+        #[cfg(feature = "metrics-0_25")]
+        self.recorder.handles(&self.totals).histogram(what).record(duration);
+    }
+
+    pub(super) fn count(&self, event: Counted) {
+        if let Some(index) = Counted::all().position(|known| known == event) {
+            // The order matters. If `handles` finds a new recorder, it copies the totals to it. Had the total risen
+            // first, that recorder would get this event twice: with the copy, and with the increment.
+            #[cfg(feature = "metrics-0_25")]
+            self.recorder.handles(&self.totals).counters[index].increment(1);
+            self.totals[index].fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts an acquiring call that succeeded or ended with `error`.
+    ///
+    /// `waited` goes into the histogram of waits only if the call got a guard, timed out or ran out of attempts. A try
+    /// that found the lock busy and a call that failed are only counted.
+    pub(super) fn count_call(&self, error: Option<&Error>, waited: Duration) {
+        match error {
+            None => self.count(Counted::Acquired),
+            Some(Error::TimedOut { .. } | Error::AttemptsExhausted { .. }) => self.count(Counted::TimedOut),
+            Some(Error::Busy { .. }) => return self.count(Counted::Busy),
+            Some(_) => return self.count(Counted::Failed),
+        }
+        self.time(Timed::Wait, waited);
+    }
+
+    /// How often each event has happened.
+    pub(crate) fn totals(&self) -> impl Iterator<Item = (Counted, u64)> {
+        let totals = self.totals.iter().map(|total| total.load(Ordering::Relaxed));
+        Counted::all().zip(totals)
+    }
+}
