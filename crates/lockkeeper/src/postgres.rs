@@ -20,6 +20,7 @@ pub const DEFAULT_SCHEMA: &str = "lockkeeper";
 /// function exists.
 pub(crate) const MIGRATIONS: [&[&str]; 1] = [&[
     include_str!("backend/postgres/sql/v1/tables.sql"),
+    include_str!("backend/postgres/sql/v1/constants.sql"),
     include_str!("backend/postgres/sql/v1/fence.sql"),
     include_str!("backend/postgres/sql/v1/queues.sql"),
     include_str!("backend/postgres/sql/v1/changes.sql"),

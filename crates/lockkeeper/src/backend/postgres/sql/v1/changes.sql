@@ -7,6 +7,9 @@
 -- A notification for the keeper that listens on `channel`.
 CREATE TYPE lockkeeper.message AS (channel integer, payload text);
 
+-- Consecutive numbers from the counter of a slot.
+CREATE TYPE lockkeeper.block AS (first bigint, size bigint);
+
 -- The reply of a step, and what `conclude` must still do after its commit: send messages, read names, and flush.
 CREATE TYPE lockkeeper.outcome AS (reply json, messages lockkeeper.message[], reads jsonb, needs_flush boolean);
 
@@ -30,8 +33,9 @@ RETURN set_config('synchronous_commit', 'on', true) || set_config('client_min_me
 CREATE FUNCTION lockkeeper.expire(ended bigint, is_closing boolean) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM lockkeeper.flush_at_commit();
-    INSERT INTO lockkeeper.session AS s VALUES (ended, '0', 'epoch') ON CONFLICT (id)
-    DO UPDATE SET expires_at = 'epoch' WHERE is_closing OR s.expires_at <= clock_timestamp();
+    INSERT INTO lockkeeper.session AS s (id, timeout, expires_at) VALUES (ended, '0', lockkeeper.expired_mark())
+    ON CONFLICT (id) DO UPDATE SET expires_at = lockkeeper.expired_mark()
+    WHERE is_closing OR s.expires_at <= clock_timestamp();
     RETURN FOUND;
 END $$;
 
@@ -39,7 +43,7 @@ END $$;
 -- So the session is first marked as expired with a flush, which an old primary cannot do.
 CREATE FUNCTION lockkeeper.gone(me bigint) RETURNS json LANGUAGE plpgsql AS $$
 BEGIN
-    PERFORM lockkeeper.expire(me, false);
+    PERFORM lockkeeper.expire(me, is_closing => false);
     RETURN '"gone"';
 END $$;
 
@@ -77,26 +81,25 @@ END $$;
 CREATE FUNCTION lockkeeper.lock_slot(wanted integer) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     -- A conflict locks the row even if it updates nothing.
-    INSERT INTO lockkeeper.counter VALUES (wanted, 0, 0) ON CONFLICT (slot) DO UPDATE SET last = 0 WHERE false;
+    INSERT INTO lockkeeper.counter (slot, first, last) VALUES (wanted, 0, 0)
+    ON CONFLICT (slot) DO UPDATE SET last = 0 WHERE false;
 END $$;
 
 CREATE FUNCTION lockkeeper.now_us() RETURNS bigint LANGUAGE sql RETURN date_part('epoch', clock_timestamp()) * 1000000;
 
--- Locks a slot, and takes its next numbers. Returns the first number and how many were taken. `turns` is how many
--- callers add entries under one name. They share a block of 1,024 numbers as their fencing tokens. With 0 turns, it
--- takes one.
---
--- Under load, large blocks would let the counter run far ahead of the clock. A promoted standby that has missed the
--- last changes continues from its clock, and would then issue lower tokens. So while the counter leads by more than 100
--- ms, each caller gets only 16 numbers.
-CREATE FUNCTION lockkeeper.advance(wanted integer, turns integer) RETURNS bigint[] LANGUAGE plpgsql AS $$
+-- Locks a slot, and takes its next numbers. `turns` is how many callers add entries under one name. They share the
+-- block as their fencing tokens. A change that adds no entry needs only one number, as its revision.
+CREATE FUNCTION lockkeeper.advance(wanted integer, turns integer) RETURNS lockkeeper.block LANGUAGE plpgsql AS $$
 DECLARE
     now_us bigint := lockkeeper.now_us();
-    block bigint[];
+    block lockkeeper.block;
 BEGIN
-    UPDATE lockkeeper.counter SET first = greatest(last + 1, now_us), last = greatest(last, now_us - 1)
-        + CASE WHEN turns = 0 THEN 1 WHEN last - now_us > 100000 THEN 16 * turns ELSE 1024 END
-    WHERE slot = wanted RETURNING ARRAY[first, last - first + 1] INTO block;
+    UPDATE lockkeeper.counter SET first = greatest(last + 1, now_us), last = greatest(last, now_us - 1) + CASE
+        WHEN turns = 0 THEN 1
+        WHEN last - now_us > lockkeeper.max_lead_us() THEN lockkeeper.min_share() * turns
+        ELSE lockkeeper.full_block()
+    END
+    WHERE slot = wanted RETURNING first, last - first + 1 INTO block;
     IF NOT FOUND THEN
         PERFORM lockkeeper.lock_slot(wanted);
         RETURN lockkeeper.advance(wanted, turns);
@@ -114,22 +117,27 @@ RETURNS lockkeeper.message[] LANGUAGE plpgsql AS $$
 DECLARE
     next record;
 BEGIN
-    SELECT session, id, owner, position INTO next FROM lockkeeper.head(changed, false, 1) e
+    SELECT session, id, owner, position INTO next FROM lockkeeper.head(changed, is_shared => false, count => 1) e
     WHERE role IN ('mutex', 'candidate', 'writer')
-        AND coalesce((SELECT s.position > e.position FROM lockkeeper.head(changed, true, 1) s), true);
+        AND coalesce(
+            (SELECT s.position > e.position FROM lockkeeper.head(changed, is_shared => true, count => 1) s), true
+        );
     IF NOT FOUND THEN
-        -- No exclusive entry is at the head. Notify the first 64 waiters of a semaphore, a latch or a barrier, and the
-        -- first 64 readers if a writer has left. The others find out by polling.
+        -- No exclusive entry is at the head. Notify the first waiters of a semaphore, a latch or a barrier, and the
+        -- first readers if a writer has left. The others find out by polling.
         channels := channels || ARRAY(
-            SELECT (session >> 32)::integer FROM (
-                SELECT session FROM lockkeeper.head(changed, false, 64) WHERE role IN ('applicant', 'participant')
-                UNION SELECT session FROM lockkeeper.head(changed, true, 64) WHERE old_role = 'writer'
+            SELECT lockkeeper.channel_of(session) FROM (
+                SELECT session FROM lockkeeper.head(changed, is_shared => false, count => lockkeeper.max_notified())
+                WHERE role IN ('applicant', 'participant')
+                UNION
+                SELECT session FROM lockkeeper.head(changed, is_shared => true, count => lockkeeper.max_notified())
+                WHERE old_role = 'writer'
             ) waiting
         );
     ELSIF next.position > old_position THEN
         UPDATE lockkeeper.entry SET granted_at = clock_timestamp()
         WHERE (session, owner, id) = (next.session, next.owner, next.id);
-        channels := channels || (next.session >> 32)::integer;
+        channels := channels || lockkeeper.channel_of(next.session);
     END IF;
     RETURN ARRAY(
         SELECT (channel, (SELECT last || ' ' || changed FROM lockkeeper.counter WHERE slot = lockkeeper.slot(changed)))
@@ -188,7 +196,8 @@ BEGIN
             SELECT c.call FROM jsonb_to_recordset(batch.conditions)
                 AS c (call integer, name text, if_empty boolean, version bigint, session bigint, owner text, id bigint)
             WHERE (c.if_empty AND (SELECT true FROM lockkeeper.entry WHERE name = c.name LIMIT 1))
-                OR c.version <> coalesce((SELECT version FROM lockkeeper.record WHERE name = c.name), 0)
+                OR c.version
+                    <> coalesce((SELECT version FROM lockkeeper.record WHERE name = c.name), lockkeeper.no_record())
                 OR (c.id IS NOT NULL AND (
                     SELECT true FROM lockkeeper.entry WHERE (session, owner, id) = (c.session, c.owner, c.id)
                 ) IS NULL)
@@ -236,10 +245,11 @@ BEGIN
             WHERE call <> ALL (skipped)
         LOOP
             DELETE FROM lockkeeper.record WHERE name = item.name;
-            INSERT INTO lockkeeper.record
+            INSERT INTO lockkeeper.record (name, version, text, session)
             SELECT item.name, last, item.text, CASE WHEN item.is_ephemeral THEN me END
             FROM lockkeeper.counter WHERE slot = lockkeeper.slot(item.name) AND item.text IS NOT NULL;
-            result.messages := result.messages || lockkeeper.wake(item.name, 0, NULL, NULL);
+            result.messages := result.messages
+                || lockkeeper.wake(item.name, old_position => 0, old_role => NULL, channels => NULL);
         END LOOP;
     END IF;
 

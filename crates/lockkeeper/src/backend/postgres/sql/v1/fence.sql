@@ -20,7 +20,7 @@ RETURN token >= 1500000000000000;
 -- Whether a token is below the highest pruned one. Its name may then have had a row with a higher token.
 CREATE FUNCTION lockkeeper.is_pruned(token bigint) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN lockkeeper.follows_clock($1) AND $1 < ANY (
+    RETURN lockkeeper.follows_clock(is_pruned.token) AND is_pruned.token < ANY (
         SELECT last_value FROM lockkeeper.fence_floor UNION ALL SELECT p.token FROM lockkeeper.fence_pruned p
     );
 END $$;
@@ -47,7 +47,7 @@ BEGIN
     IF idle_timeout = '0' OR idle_timeout > idle_timeout_ms * interval '1 ms' THEN
         PERFORM set_config('idle_in_transaction_session_timeout', idle_timeout_ms::text, true);
     END IF;
-    INSERT INTO lockkeeper.fence AS stored VALUES (name, token)
+    INSERT INTO lockkeeper.fence AS stored (name, token) VALUES (name, token)
     ON CONFLICT ON CONSTRAINT fence_pkey DO UPDATE SET token = excluded.token, used_at = excluded.used_at
     WHERE stored.token <= excluded.token
         AND (lockkeeper.follows_clock(stored.token) OR NOT lockkeeper.is_pruned(token))
@@ -87,6 +87,6 @@ BEGIN
     SELECT count(*), max(token) INTO pruned, highest FROM deleted;
     PERFORM setval('lockkeeper.fence_floor', greatest(last_value, highest)) FROM lockkeeper.fence_floor;
     DELETE FROM lockkeeper.fence_pruned WHERE token <= highest;
-    INSERT INTO lockkeeper.fence_pruned SELECT highest WHERE pruned > 0;
+    INSERT INTO lockkeeper.fence_pruned (token) SELECT highest WHERE pruned > 0;
     RETURN pruned;
 END $$;

@@ -56,7 +56,7 @@ BEGIN
     IF reads IS NULL AND needs_flush IS NOT TRUE THEN
         RETURN;
     END IF;
-    settings := lockkeeper.enter(NULL);
+    settings := lockkeeper.enter(route => NULL);
     IF reads IS NOT NULL THEN
         reply := json_build_object('reply', reply::json, 'snapshots', lockkeeper.snapshots(reads, me));
     END IF;
@@ -72,12 +72,14 @@ BEGIN
     COMMIT;
 END $$;
 
--- The general procedure: runs one case of the function `step`, with a request and a reply in JSON.
+-- The general procedure: runs one step for the session `me`, with a request and a reply in JSON. For the steps `expire`
+-- and `purge`, `me` may be another keeper's session.
 CREATE PROCEDURE lockkeeper.perform_v1(
     route bigint, me bigint, step text, request text, INOUT reply text
 ) LANGUAGE plpgsql AS $$
 DECLARE
     settings pg_catalog.text[];
+    fields pg_catalog.jsonb;
     result lockkeeper.outcome;
 BEGIN
     IF lockkeeper.is_isolated() THEN
@@ -85,7 +87,37 @@ BEGIN
         SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
     END IF;
     settings := lockkeeper.enter(route);
-    result := lockkeeper.step(me, step, request::jsonb);
+    fields := request::jsonb;
+    CASE step
+    WHEN 'transact' THEN
+        result := lockkeeper.transact(jsonb_populate_record(NULL::lockkeeper.batch, fields));
+    WHEN 'poll' THEN
+        result.reply := lockkeeper.poll(
+            fields->'names', fields->'entries', fields->'observed', (fields->>'channel')::integer
+        );
+    WHEN 'missing' THEN
+        result := lockkeeper.confirm_missing(fields->'entries');
+    WHEN 'open' THEN
+        result.reply := lockkeeper.open_session(me, (fields->>'ms')::bigint * interval '1 ms');
+    WHEN 'heartbeat' THEN
+        result.reply := lockkeeper.heartbeat(me, (fields->>'number')::bigint, (fields->>'confirmed')::bigint);
+    WHEN 'settle' THEN
+        result.reply := lockkeeper.settle(me, (fields->>'generation')::bigint);
+    WHEN 'expire' THEN
+        result.reply := to_json(lockkeeper.expire(me, (fields->>'is_closing')::boolean));
+    WHEN 'purge' THEN
+        result := lockkeeper.purge(me);
+    WHEN 'add_mark' THEN
+        result := lockkeeper.add_mark(
+            fields->>'name', (fields->>'start')::bigint, (fields->>'ms')::bigint * interval '1 ms'
+        );
+    WHEN 'entries' THEN
+        result.reply := lockkeeper.list_entries(
+            me, fields->>'owner', (fields->>'id')::bigint, (fields->>'limit')::integer
+        );
+    WHEN 'list' THEN
+        result.reply := lockkeeper.list_names(fields->>'from', fields->>'to', (fields->>'limit')::integer);
+    END CASE;
     reply := result.reply;
     IF result.messages IS NOT NULL OR result.reads IS NOT NULL OR result.needs_flush THEN
         CALL lockkeeper.conclude(route, me, result.messages, result.reads, result.needs_flush, reply);
@@ -97,8 +129,7 @@ END $$;
 -- The fast path for acquiring locks: adds an entry at the end of each name's queue, as `transact` would.
 --
 -- The reply has two numbers for each name. If the name was empty, they are the first token and the number of tokens.
--- Otherwise they are 0, and then 1 or 0 for whether the entry was added. Only the names that were not empty get a
--- snapshot.
+-- Otherwise they are `skipped_reply` or `queued_reply`, and the name gets a snapshot.
 CREATE PROCEDURE lockkeeper.add_v1(
     route bigint, me bigint, generation bigint, names text[], owners text[], ids bigint[], roles text[], texts text[],
     if_empty boolean[], INOUT reply text
@@ -107,7 +138,7 @@ DECLARE
     settings pg_catalog.text[];
     ignored pg_catalog.text;
     n pg_catalog.int4;
-    block pg_catalog.int8[];
+    block lockkeeper.block;
     is_alone pg_catalog.bool;
     has_added pg_catalog.bool;
     numbers pg_catalog.int8[];
@@ -126,22 +157,23 @@ BEGIN
     FOREACH n IN ARRAY CASE cardinality(names) WHEN 1 THEN '{1}' ELSE lockkeeper.in_slot_order(names) END LOOP
         IF if_empty[n] THEN
             IF EXISTS (SELECT FROM lockkeeper.entry WHERE name = names[n]) THEN
-                numbers[2 * n - 1 : 2 * n] := '{0, 0}';
+                numbers[2 * n - 1 : 2 * n] := lockkeeper.skipped_reply();
                 reads[n] := jsonb_build_object('name', names[n], 'owners', owners[n:n]);
                 CONTINUE;
             END IF;
         END IF;
-        block := lockkeeper.advance(lockkeeper.slot(names[n]), 1);
+        block := lockkeeper.advance(lockkeeper.slot(names[n]), turns => 1);
         INSERT INTO lockkeeper.entry (session, id, owner, name, role, is_shared, text, position, token, tokens)
-        VALUES (me, ids[n], owners[n], names[n], roles[n], roles[n] = 'reader', texts[n], block[1],
-            CASE WHEN roles[n] NOT IN ('reader', 'writer') THEN block[1] END, block[2])
+        VALUES (me, ids[n], owners[n], names[n], roles[n], roles[n] = 'reader', texts[n], block.first,
+            CASE WHEN roles[n] NOT IN ('reader', 'writer') THEN block.first END, block.size)
         RETURNING true, NOT EXISTS (SELECT FROM lockkeeper.entry WHERE name = names[n])
             AND NOT EXISTS (SELECT FROM lockkeeper.record WHERE name = names[n]) INTO has_added, is_alone;
-        IF NOT is_alone THEN
-            block := '{0, 1}';
+        IF is_alone THEN
+            numbers[2 * n - 1 : 2 * n] := ARRAY[block.first, block.size];
+        ELSE
+            numbers[2 * n - 1 : 2 * n] := lockkeeper.queued_reply();
             reads[n] := jsonb_build_object('name', names[n], 'owners', owners[n:n]);
         END IF;
-        numbers[2 * n - 1 : 2 * n] := block;
     END LOOP;
     reply := to_json(numbers);
     IF reads IS NULL AND cardinality(names) = 1 THEN
@@ -149,7 +181,10 @@ BEGIN
         ignored := lockkeeper.flush_at_commit();
         COMMIT;
     ELSE
-        CALL lockkeeper.conclude(route, me, NULL, to_jsonb(array_remove(reads, NULL)), has_added, reply);
+        CALL lockkeeper.conclude(
+            route, me, messages => NULL, reads => to_jsonb(array_remove(reads, NULL)), needs_flush => has_added,
+            reply => reply
+        );
     END IF;
 END $$;
 
@@ -173,14 +208,14 @@ BEGIN
         COMMIT;
         SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
     END IF;
-    settings := lockkeeper.enter(NULL);
+    settings := lockkeeper.enter(route => NULL);
     FOREACH n IN ARRAY CASE cardinality(names) WHEN 1 THEN '{1}' ELSE lockkeeper.in_slot_order(names) END LOOP
         IF names[n] IS DISTINCT FROM advanced THEN
             advanced := names[n];
             UPDATE lockkeeper.counter SET last = greatest(last + 1, lockkeeper.now_us())
             WHERE slot = lockkeeper.slot(advanced);
             IF NOT FOUND THEN
-                PERFORM lockkeeper.advance(lockkeeper.slot(advanced), 0);
+                PERFORM lockkeeper.advance(lockkeeper.slot(advanced), turns => 0);
             END IF;
         END IF;
         DELETE FROM lockkeeper.entry e WHERE (session, owner, id) = (me, owners[n], ids[n])
@@ -197,6 +232,6 @@ BEGIN
     IF messages IS NULL THEN
         COMMIT;
     ELSE
-        CALL lockkeeper.conclude(route, me, messages, NULL, false, reply);
+        CALL lockkeeper.conclude(route, me, messages, reads => NULL, needs_flush => false, reply => reply);
     END IF;
 END $$;

@@ -6,19 +6,27 @@
 --   statement, and starting one costs more than running it.
 
 -- The slot of a name, which selects its row in the table `counter`.
-CREATE FUNCTION lockkeeper.slot(name text) RETURNS integer LANGUAGE sql IMMUTABLE RETURN hashtext(name) & 1023;
+CREATE FUNCTION lockkeeper.slot(name text) RETURNS integer LANGUAGE sql IMMUTABLE
+RETURN hashtext(name) & (lockkeeper.slot_count() - 1);
+
+-- The notification channel on which the keeper of a session listens.
+CREATE FUNCTION lockkeeper.channel_of(session bigint) RETURNS integer LANGUAGE sql IMMUTABLE
+RETURN (session >> 32)::integer;
 
 -- The first `count` entries of a name, among either its shared entries (readers and permits) or the others.
 CREATE FUNCTION lockkeeper.head(name text, is_shared boolean, count integer) RETURNS SETOF lockkeeper.entry
 LANGUAGE sql STABLE AS $$
-    SELECT * FROM lockkeeper.entry e WHERE e.name = $1 AND e.is_shared = $2 ORDER BY e.position LIMIT $3
+    SELECT * FROM lockkeeper.entry e WHERE e.name = head.name AND e.is_shared = head.is_shared
+    ORDER BY e.position LIMIT head.count
 $$;
 
 -- The entry that holds a mutex or an election.
-CREATE FUNCTION lockkeeper.exclusive_holder(name text) RETURNS SETOF lockkeeper.entry LANGUAGE sql STABLE AS $$
-    SELECT * FROM lockkeeper.head($1, false, 1) e
+CREATE FUNCTION lockkeeper.exclusive_holder(wanted text) RETURNS SETOF lockkeeper.entry LANGUAGE sql STABLE AS $$
+    SELECT * FROM lockkeeper.head(wanted, is_shared => false, count => 1) e
     WHERE e.role IN ('mutex', 'candidate')
-        AND coalesce((SELECT s.position > e.position FROM lockkeeper.head($1, true, 1) s), true)
+        AND coalesce(
+            (SELECT s.position > e.position FROM lockkeeper.head(wanted, is_shared => true, count => 1) s), true
+        )
 $$;
 
 -- The milliseconds until a moment, rounded up. Zero for a moment in the past, and for NULL.
@@ -45,15 +53,15 @@ $$;
 -- The entries that these owner ids have in a session under a name.
 CREATE FUNCTION lockkeeper.owned(name text, session bigint, owners text[]) RETURNS SETOF lockkeeper.entry
 LANGUAGE sql STABLE AS $$
-    SELECT e.* FROM unnest($3) one_owner,
-        LATERAL (SELECT * FROM lockkeeper.entry e WHERE e.session = $2 AND e.owner = one_owner OFFSET 0) e
-    WHERE e.name = $1
+    SELECT e.* FROM unnest(owned.owners) one_owner,
+        LATERAL (SELECT * FROM lockkeeper.entry e WHERE e.session = owned.session AND e.owner = one_owner OFFSET 0) e
+    WHERE e.name = owned.name
 $$;
 
 -- The part of a long queue that decides whether the `owners` hold the lock, and what they wait for. It has:
 --
 -- - the entries of the owners;
--- - among the shared entries: the first three, and the last one ahead of each entry of the owners;
+-- - among the shared entries: the first few, and the last one ahead of each entry of the owners;
 -- - the same selection among the other entries.
 --
 -- An entry may appear twice.
@@ -67,9 +75,9 @@ DECLARE
     shared boolean;
 BEGIN
     FOREACH shared IN ARRAY '{false, true}'::boolean[] LOOP
-        first := ARRAY(SELECT e FROM lockkeeper.head(wanted, shared, 3) e);
+        first := ARRAY(SELECT e FROM lockkeeper.head(wanted, shared, lockkeeper.excerpt_head()) e);
         entries := entries || first;
-        CONTINUE WHEN cardinality(first) < 3;
+        CONTINUE WHEN cardinality(first) < lockkeeper.excerpt_head();
         FOREACH one IN ARRAY own LOOP
             entries := entries || ARRAY(
                 SELECT e FROM lockkeeper.entry e WHERE name = wanted AND is_shared = shared AND position < one.position
@@ -90,11 +98,12 @@ CREATE FUNCTION lockkeeper.count_permits(
 ) LANGUAGE plpgsql STABLE AS $$
 DECLARE
     first_own bigint := (
-        SELECT coalesce(min(e.position), 9223372036854775807) FROM lockkeeper.owned(wanted, reader, owners) e WHERE is_shared
+        SELECT coalesce(min(e.position), lockkeeper.end_of_queue())
+        FROM lockkeeper.owned(wanted, reader, owners) e WHERE is_shared
     );
 BEGIN
     WITH holder AS MATERIALIZED (
-        SELECT session, places, coalesce(s.expires_at, 'epoch') AS expires_at FROM (
+        SELECT session, places, coalesce(s.expires_at, lockkeeper.expired_mark()) AS expires_at FROM (
             SELECT session, array_agg(ctid) AS places FROM lockkeeper.entry
             WHERE name = wanted AND is_shared AND position < first_own AND role = 'permit' GROUP BY session
         ) e LEFT JOIN LATERAL (SELECT * FROM lockkeeper.session WHERE id = e.session OFFSET 0) s ON true
@@ -110,8 +119,7 @@ BEGIN
 END $$;
 
 -- Reads the names in `reads` at one instant. Each snapshot has the revision, the record, the entries, and the number of
--- permits that were only counted. If a read has `owners`, a queue of more than 16 entries is shortened by `excerpt` or
--- `count_permits`.
+-- permits that were only counted. If a read has `owners`, a long queue is shortened by `excerpt` or `count_permits`.
 CREATE FUNCTION lockkeeper.snapshots(reads jsonb, reader bigint) RETURNS json[] LANGUAGE plpgsql STABLE AS $$
 DECLARE
     queue record;
@@ -123,11 +131,11 @@ BEGIN
         SELECT r.*,
             (SELECT last FROM lockkeeper.counter WHERE slot = lockkeeper.slot(r.name)) AS revision,
             (SELECT json_build_array(version, text) FROM lockkeeper.record WHERE name = r.name) AS stored,
-            ARRAY(SELECT e FROM lockkeeper.entry e WHERE name = r.name LIMIT 17) AS entries,
+            ARRAY(SELECT e FROM lockkeeper.entry e WHERE name = r.name LIMIT lockkeeper.short_queue() + 1) AS entries,
             0::bigint AS older_permits
         FROM jsonb_to_recordset(reads) AS r (name text, owners text[])
     LOOP
-        IF cardinality(queue.entries) = 17 THEN
+        IF cardinality(queue.entries) > lockkeeper.short_queue() THEN
             IF queue.owners IS NULL THEN
                 queue.entries := ARRAY(SELECT e FROM lockkeeper.entry e WHERE name = queue.name);
             ELSIF queue.stored IS NOT NULL OR (queue.entries[1]).role IN ('applicant', 'permit') THEN
