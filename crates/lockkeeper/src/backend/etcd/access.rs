@@ -23,26 +23,22 @@ use super::txn::MAX_OPERATIONS;
 use crate::backend::session::snapshot::{Entry, Snapshot};
 use crate::backend::session::store::{NameAccess, NameChange, SessionFuture, WatchEvent};
 use crate::base::name::Name;
-use crate::engine::{Cause, Cursor, Page, StepError};
+use crate::engine::{Cause, Cursor, Freshness, Page, StepError};
 use crate::error::Refusal;
 
 impl NameAccess for EtcdClient {
     fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
-        let is_inspection = false;
-        self.read_name(name, is_inspection).boxed()
+        self.read_name(name).boxed()
     }
 
     fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
-        let is_inspection = true;
-        self.read_name(name, is_inspection).boxed()
+        self.inspect_name(name).boxed()
     }
 
-    /// Reads several names for a caller that only observes them. With `may_lag`, the result may miss the latest writes
-    /// of other clients.
-    fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>> {
+    fn look<'a>(&'a self, names: &'a [Name], freshness: Freshness) -> SessionFuture<'a, Vec<Snapshot>> {
         Box::pin(async move {
             Ok(self
-                .read_names(&NameChange::reads(names, may_lag), Vec::new())
+                .read_names(&NameChange::reads(names, freshness), Vec::new())
                 .await?
                 .snapshots)
         })

@@ -56,11 +56,7 @@ pub(super) struct EtcdClient {
     /// The keys for new entries, and which of them are in use. The client reuses a few keys under each name, because
     /// deleted keys slow down etcd's reads (`slots.rs`).
     pub(super) slots: SlotTable,
-    /// The shortest and the longest timeout of all sessions so far. Both start at the default lease.
-    ///
-    /// The shortest decides how soon the client looks for another member. The longest bounds how far the timeouts of
-    /// requests and of connecting can grow.
-    timeouts: Mutex<(Duration, Duration)>,
+    timeouts: Mutex<TimeoutRange>,
     /// How long recent requests took. On a slow cluster, the reply timeout grows with this time.
     reply_pace: ReplyPace,
     /// How long the last attempt to connect took. After a slow attempt, the next one gets a longer timeout.
@@ -69,6 +65,21 @@ pub(super) struct EtcdClient {
     current: Mutex<Option<Arc<MemberConnection>>>,
     /// The result of the last search for a member, and when it ended. Locked during a search.
     last_search: tokio::sync::Mutex<Option<(MemberSearch, Instant)>>,
+}
+
+/// The range of the default lease and of the timeouts of all sessions so far.
+#[derive(Clone, Copy, Debug)]
+struct TimeoutRange {
+    /// Decides how soon the client looks for another member.
+    shortest: Duration,
+    /// Bounds how far the timeouts of requests and of connecting can grow.
+    longest: Duration,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RpcKind {
+    Retryable,
+    Write,
 }
 
 /// A write that waits for its [group](super::group).
@@ -94,7 +105,10 @@ impl EtcdClient {
             grouping: Mutex::new(Grouping::new()),
             feeds: Arc::default(),
             slots: SlotTable::default(),
-            timeouts: Mutex::new((DEFAULT_LEASE, DEFAULT_LEASE)),
+            timeouts: Mutex::new(TimeoutRange {
+                shortest: DEFAULT_LEASE,
+                longest: DEFAULT_LEASE,
+            }),
             reply_pace: ReplyPace::new(),
             connect_pace: ReplyPace::new(),
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
@@ -105,7 +119,7 @@ impl EtcdClient {
 
     /// Adapts the client's timeouts to a new session with this session timeout.
     pub(super) fn serve_session(&self, timeout: Duration) {
-        let (shortest, longest) = &mut *lock(&self.timeouts);
+        let TimeoutRange { shortest, longest } = &mut *lock(&self.timeouts);
         (*shortest, *longest) = (timeout.min(*shortest), timeout.max(*longest));
     }
 
@@ -114,7 +128,12 @@ impl EtcdClient {
     /// With a short session timeout, the delay is shorter too. The client must have switched to a working member before
     /// that session expires for lack of heartbeats.
     fn hedge_delay(&self) -> Duration {
-        hedge_delay(self.config.options.response_timeout.min(lock(&self.timeouts).0 / 4))
+        hedge_delay(
+            self.config
+                .options
+                .response_timeout
+                .min(lock(&self.timeouts).shortest / 4),
+        )
     }
 
     /// How long the client waits for a reply before it retires the connection.
@@ -122,20 +141,18 @@ impl EtcdClient {
     /// After slow replies this time grows, but not beyond an eighth of the longest session timeout (see `ReplyPace`).
     pub(super) fn reply_timeout(&self) -> Duration {
         self.reply_pace
-            .silence_timeout(self.config.options.response_timeout, lock(&self.timeouts).1)
+            .silence_timeout(self.config.options.response_timeout, lock(&self.timeouts).longest)
     }
 
     /// Sends a request that changes no key, such as a read or the grant of a lease. It is safe to retry, so its errors
     /// never report a possible effect.
     pub(super) fn send_retryable<R: Rpc>(&self, request: R) -> SessionFuture<'_, R::Response> {
-        let is_write = false;
-        self.call(request, is_write).boxed()
+        self.call(request, RpcKind::Retryable).boxed()
     }
 
     /// Sends a request that must not run twice. It is retried only if it certainly had no effect.
     pub(super) fn write<R: Rpc>(&self, request: R) -> SessionFuture<'_, R::Response> {
-        let is_write = true;
-        self.call(request, is_write).boxed()
+        self.call(request, RpcKind::Write).boxed()
     }
 
     /// Sends a request, and retries it at most once on a new connection.
@@ -145,7 +162,7 @@ impl EtcdClient {
     /// - The error is a fault of the member or its connection, so another member may succeed.
     /// - The request certainly had no effect.
     /// - Less than the response timeout has passed since this call began.
-    async fn call<R: Rpc>(&self, request: R, is_write: bool) -> Result<R::Response, StepError> {
+    async fn call<R: Rpc>(&self, request: R, kind: RpcKind) -> Result<R::Response, StepError> {
         let mut retry_until = Some(Instant::now() + self.config.options.response_timeout);
         loop {
             let connection = self.connection().await?;
@@ -157,12 +174,12 @@ impl EtcdClient {
                     // `reply_pace` stores how long requests take, and the reply timeout grows with that time.
                     // `supervise` only ever raises it, so a quick write lowers it again here. A quick read must not,
                     // because reads can be quick while writes wait for slow disks.
-                    if is_write {
+                    if kind == RpcKind::Write {
                         self.reply_pace.note(sent.elapsed());
                     }
                     return Ok(response);
                 }
-                Err(error) if is_write => error,
+                Err(error) if kind == RpcKind::Write => error,
                 // A read has no effect, even if it has run.
                 Err(error) => StepError::none(error.cause),
             };
@@ -263,7 +280,7 @@ impl EtcdClient {
     /// `old`.
     async fn connect(&self, old: Option<&MemberConnection>, token: AuthToken) -> MemberSearch {
         let started = Instant::now();
-        let (shortest, longest) = *lock(&self.timeouts);
+        let TimeoutRange { shortest, longest } = *lock(&self.timeouts);
         let mut timeout = self
             .connect_pace
             .connect_timeout(self.config.options.connect_timeout, longest);

@@ -82,9 +82,7 @@ impl MemberConnection {
     ///
     /// Returns the Raft term of that leader, or a later term. `lease.rs` compares terms to notice a change of leader.
     pub(super) async fn probe(&self) -> Result<u64, StepError> {
-        // Any key that the user may read will do, even a missing one. `fence(0)` builds such a key:
-        // `lockkeeper_session:0` below the URL's path.
-        let read = RangeRequest::key(&KeyRoot::new(&self.config.root).fence(0));
+        let read = RangeRequest::key(&KeyRoot::new(&self.config.root).probe_key());
         let term = self.call(&read).await?.header.raft_term;
         self.term.fetch_max(term, Ordering::Relaxed);
         Ok(term)
@@ -99,7 +97,7 @@ impl MemberConnection {
     /// proxy ignores it. The watched key does not matter.
     async fn reject_proxy(&self) -> Result<(), StepError> {
         let create = Some(WatchCreateRequest {
-            key: KeyRoot::new(&self.config.root).fence(0).into(),
+            key: KeyRoot::new(&self.config.root).probe_key().into(),
             watch_id: 1,
             ..WatchCreateRequest::default()
         });

@@ -12,10 +12,13 @@
 //!
 //! The key does not exist until the session first needs to write it. This fence has nothing to do with fencing tokens.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use super::client::EtcdClient;
 use super::messages::{Compare, RangeRequest, RequestOp, TxnRequest, TxnResponse};
+use super::txn::{NEVER_WRITTEN, NO_LEASE};
+use crate::base::lock;
 use crate::engine::StepError;
 
 /// The maximum number of times that one transaction is sent.
@@ -31,13 +34,13 @@ pub(super) struct SessionFence {
     /// The id of the etcd lease that stands for the session: etcd deletes the keys that are attached to it when it
     /// expires. The session takes a new lease whenever the cluster has elected a new leader (`lease.rs` says why).
     lease: AtomicI64,
-    /// The revision at which the fence key was last known to be written, or 0 if it never was.
+    /// The revision at which the fence key was last known to be written.
     written: AtomicI64,
-    /// The highest value of `written` with which a transaction went unanswered, or -1 if none did.
+    /// The highest value of `written` with which a transaction went unanswered.
     ///
     /// If the two fields are equal, that transaction's condition may still hold, so it could still take effect. Once
     /// `written` is higher, it cannot.
-    unanswered: AtomicI64,
+    unanswered: Mutex<Option<i64>>,
 }
 
 /// Notes a transaction in `SessionFence::unanswered` when it is dropped, so that a cancelled call is noted too.
@@ -60,7 +63,8 @@ impl FencedRequest<'_> {
 impl Drop for FencedRequest<'_> {
     fn drop(&mut self) {
         if self.is_open {
-            self.fence.unanswered.fetch_max(self.written, Ordering::Relaxed);
+            let mut unanswered = lock(&self.fence.unanswered);
+            *unanswered = unanswered.max(Some(self.written));
         }
     }
 }
@@ -70,8 +74,8 @@ impl SessionFence {
         Self {
             key: client.root.fence(lease),
             lease: AtomicI64::new(lease),
-            written: AtomicI64::new(0),
-            unanswered: AtomicI64::new(-1),
+            written: AtomicI64::new(NEVER_WRITTEN),
+            unanswered: Mutex::default(),
         }
     }
 
@@ -122,7 +126,7 @@ impl SessionFence {
 
     /// Invalidates all transactions that went unanswered. It sends nothing if none of them can still take effect.
     pub(super) async fn settle(&self, client: &EtcdClient) -> Result<(), StepError> {
-        if self.unanswered.load(Ordering::Relaxed) == self.written.load(Ordering::Relaxed) {
+        if *lock(&self.unanswered) == Some(self.written.load(Ordering::Relaxed)) {
             self.invalidate(client).await?;
         }
         Ok(())
@@ -147,9 +151,9 @@ impl SessionFence {
         let conditions = [conditions, &[Compare::not_written_after(&self.key, written)]].concat();
         let mut success = [writes, reads].concat();
         // The session's lease may have been replaced since the caller built these writes, so attach them to the current
-        // one. A write with the lease 0 is for a key that outlives the session, and stays as it is.
+        // one.
         let puts = success.iter_mut().filter_map(|write| write.put.as_mut());
-        puts.filter(|put| put.lease != 0)
+        puts.filter(|put| put.lease != NO_LEASE)
             .for_each(|put| put.lease = self.lease());
         TxnRequest::new(conditions, success, [reads, &[self.read()]].concat())
     }
@@ -162,7 +166,7 @@ impl SessionFence {
     /// last write.
     fn learn(&self, response: &mut TxnResponse) -> i64 {
         let stored = response.responses.pop().and_then(|last| last.range?.kvs.pop());
-        let written = stored.map_or(0, |stored| stored.mod_revision);
+        let written = stored.map_or(NEVER_WRITTEN, |stored| stored.mod_revision);
         self.written.fetch_max(written, Ordering::Relaxed);
         written
     }

@@ -101,16 +101,18 @@ impl EtcdClient {
         let mut grouping = lock(&self.grouping);
         let mut size = write.size;
         // Writes wait only so that their group can grow. If this write cannot join those that are waiting, because of
-        // its size or a shared name, their group can grow no further. So an extra sender starts for them: `usize::MAX`
-        // lifts the limit of `MAX_SENDERS` for this call.
+        // its size or a shared name, their group can grow no further. So an extra sender starts for them.
         let completes_group = grouping.waiting.iter().rev().any(|other| {
             size += other.size;
             size > GROUP_CAPACITY || other.prefixes.iter().any(|prefix| write.prefixes.contains(prefix))
         });
-        if grouping.push(write, if completes_group { usize::MAX } else { MAX_SENDERS }) {
-            let client = self.this.upgrade().expect("the client is in use");
-            task::spawn(&Handle::current(), client.send_groups());
+        if completes_group {
+            grouping.push_with_extra_sender(write);
+        } else if !grouping.push(write, MAX_SENDERS) {
+            return;
         }
+        let client = self.this.upgrade().expect("the client is in use");
+        task::spawn(&Handle::current(), client.send_groups());
     }
 
     /// The task of one sender: sends group after group, for as long as it is needed.

@@ -46,6 +46,7 @@
 //! attaching a key to a new lease counts as a write. The two libraries could thus disagree about the order.
 
 use super::messages::KeyValue;
+use super::txn::NO_LEASE;
 use crate::backend::session::path::{escape, unescape};
 use crate::backend::session::snapshot::{Entry, ObjectRecord, Role, TokenBlock};
 use crate::backend::session::store::NewEntry;
@@ -115,6 +116,11 @@ impl KeyRoot {
     /// The key that a session writes to invalidate its unanswered transactions.
     pub(super) fn fence(&self, lease: i64) -> String {
         format!("{}lockkeeper_session:{lease:x}", self.0)
+    }
+
+    /// A key that never exists, but that every user of the locks may read.
+    pub(super) fn probe_key(&self) -> String {
+        self.fence(NO_LEASE)
     }
 
     /// Splits a key into the prefix of a name and the rest.
@@ -235,7 +241,7 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
             let version = stored.mod_revision.cast_unsigned();
             return ParsedKey::Record(ObjectRecord { text, version });
         }
-        Some(rest) if stored.lease != 0 => rest,
+        Some(rest) if stored.lease != NO_LEASE => rest,
         _ => return ParsedKey::Unrelated,
     };
     let last = without_folder(rest);
@@ -249,11 +255,15 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
     //
     // Both may belong to a keeper whose URL has a longer path. For example, `/locks/order/read/9f3c-0` is also the key
     // of a mutex named `read` under the path `/locks/order`.
-    let has_no_folder = own.is_some_and(|(role, ..)| !matches!(role, Role::Reader | Role::Writer));
+    let has_no_folder = own.is_some_and(|own| !matches!(own.role, Role::Reader | Role::Writer));
     if last.contains('/') || (has_no_folder && last != rest) {
         return ParsedKey::Unrelated;
     }
-    let (role, position, owner) = own.unwrap_or_else(|| (foreign_role(rest, &text), None, last));
+    let EntryDescription { role, position, owner } = own.unwrap_or_else(|| EntryDescription {
+        role: foreign_role(rest, &text),
+        position: None,
+        owner: last,
+    });
     // A job's mark is in no queue, so its `position` is free to carry the mark itself: a scheduled time.
     let position = if role == Role::Mark {
         text.parse().ok()
@@ -285,12 +295,18 @@ fn without_folder(rest: &str) -> &str {
         .unwrap_or(rest)
 }
 
-/// The role, the position and the owner id in a [`description`].
-fn parse_own(description: &str) -> Option<(Role, Option<i64>, &str)> {
+/// A parsed [`description`].
+#[derive(Clone, Copy)]
+struct EntryDescription<'a> {
+    role: Role,
+    position: Option<i64>,
+    owner: &'a str,
+}
+
+fn parse_own(description: &str) -> Option<EntryDescription<'_>> {
     let mut fields = description.splitn(4, '-');
     u64::from_str_radix(fields.next()?, 16).ok()?;
-    // `nth(1)` skips `NUMBER`.
-    let (role, owner) = (fields.nth(1)?, fields.next()?);
+    let (_number, role, owner) = (fields.next()?, fields.next()?, fields.next()?);
     let (role, position) = match role.split_once('@') {
         Some((role, position)) => (role, Some(position.parse().ok()?)),
         None => (role, None),
@@ -299,7 +315,7 @@ fn parse_own(description: &str) -> Option<(Role, Option<i64>, &str)> {
         Some(permits) => Role::Applicant(permits.parse().ok()?),
         None => Role::from_word(role)?,
     };
-    Some((role, position, owner))
+    Some(EntryDescription { role, position, owner })
 }
 
 /// Guesses the role of another library's entry. In Go's client, a mutex has an empty value, and a candidate has a text.

@@ -15,8 +15,8 @@ use crate::engine::StepError;
 
 /// The replies of one member.
 pub(crate) struct MemberReplies {
-    /// The id of the cluster, and how many of its members vote, which excludes learners. `None` if that request failed.
-    pub(crate) cluster: Option<(u64, usize)>,
+    pub(crate) cluster_id: Option<u64>,
+    pub(crate) voters: Option<usize>,
     pub(crate) status: Result<StatusResponse, StepError>,
 }
 
@@ -32,7 +32,8 @@ pub(crate) async fn query(config: &SessionConfig, member: usize) -> Result<Optio
     let list = connection.call(&MemberListRequest {}).await.ok();
     let voters = |list: &MemberListResponse| list.members.iter().filter(|member| !member.is_learner).count();
     Ok(Some(MemberReplies {
-        cluster: list.map(|list| (list.header.cluster_id, voters(&list))),
+        cluster_id: list.as_ref().map(|list| list.header.cluster_id),
+        voters: list.as_ref().map(voters),
         status: connection.call(&StatusRequest {}).await,
     }))
 }

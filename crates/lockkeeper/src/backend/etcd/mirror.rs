@@ -39,11 +39,10 @@ pub(super) struct KeyMirror {
 #[derive(Debug, Default)]
 struct MirroredKeys {
     phase: MirrorPhase,
-    /// The revision up to which `keys` is current, or 0 until they are loaded. After that, only a change of this name
-    /// raises it.
-    revision: i64,
+    /// The revision up to which `keys` is current, once they are loaded. Only a change of this name raises it.
+    revision: Option<i64>,
     /// The revision of this client's last write under the name. A read waits until the mirror includes that write.
-    written: i64,
+    written: Option<i64>,
     /// Each key with its stored value, and the parsed entry if it is one.
     keys: HashMap<Vec<u8>, (KeyValue, Option<Entry>)>,
     /// Wakes the callers that watch a key. The sender is dropped at the next change of that key.
@@ -73,15 +72,14 @@ pub(super) struct KeyCensus {
     pub(super) revision: i64,
     /// How many keys the name had at that revision.
     pub(super) keys: i64,
-    /// A revision at which the name is known to have changed, or 0 if none is known. The mirror must reach at least
-    /// this revision.
+    /// A revision at which the name is known to have changed. The mirror must reach at least this revision.
     ///
     /// The number of keys alone cannot show that a mirror is current. One that has missed an addition and a deletion
     /// has the right number too. So the request normally sets this field to the revision of the name's newest key:
     ///
     /// - A mirror that has reached this revision has every addition, and can lack only deletions.
     /// - Each missed deletion leaves it with a key too many. So if the number is right, it has missed nothing.
-    pub(super) changed: i64,
+    pub(super) changed: Option<i64>,
 }
 
 impl KeyMirror {
@@ -110,7 +108,7 @@ impl KeyMirror {
             let early = take(early);
             // Callers may already be waiting in `watch`. Clearing `wakers` below wakes them, so that they check the
             // loaded keys.
-            (state.phase, state.revision) = (MirrorPhase::Live, revision);
+            (state.phase, state.revision) = (MirrorPhase::Live, Some(revision));
             keys.into_iter().for_each(|stored| state.insert(&self.prefix, stored));
             state.wakers.clear();
             early
@@ -128,8 +126,8 @@ impl KeyMirror {
             return early.extend(events);
         }
         let known = state.revision;
-        for KeyEvent { is_deletion, kv } in events.into_iter().filter(|event| event.kv.mod_revision > known) {
-            state.revision = kv.mod_revision;
+        for KeyEvent { is_deletion, kv } in events.into_iter().filter(|event| Some(event.kv.mod_revision) > known) {
+            state.revision = Some(kv.mod_revision);
             state.wakers.remove(&kv.key);
             if is_deletion {
                 state.keys.remove(&kv.key);
@@ -161,12 +159,12 @@ impl KeyMirror {
     /// Notes that this client has changed the name at `revision`.
     pub(super) fn note_write(&self, revision: i64) {
         let mut state = lock(&self.state);
-        state.written = state.written.max(revision);
+        state.written = state.written.max(Some(revision));
     }
 
     /// Waits until the keys are loaded, and returns their revision.
     pub(super) async fn revision(&self, reply_timeout: Duration) -> Result<i64, StepError> {
-        self.catch_up(reply_timeout, |state| Some(state.revision)).await
+        self.catch_up(reply_timeout, |state| state.revision).await
     }
 
     /// Returns the revision and the keys, once they agree with the census and include this client's own writes.
@@ -181,10 +179,11 @@ impl KeyMirror {
     ) -> Result<(i64, Vec<KeyValue>), StepError> {
         let changed = census.changed.max(lock(&self.state).written);
         let read = |state: &MirroredKeys| {
+            let revision = state.revision?;
             // A mirror at or past the census's revision is current. One with a lower revision may be current too, if
             // only other names have changed since. The number of keys then decides (see `KeyCensus`).
-            let agrees = state.revision >= census.revision || usize::try_from(census.keys) == Ok(state.keys.len());
-            (state.revision >= changed && agrees).then(|| (state.revision, state.copy(excerpt_for)))
+            let agrees = revision >= census.revision || usize::try_from(census.keys) == Ok(state.keys.len());
+            (changed.is_none_or(|changed| revision >= changed) && agrees).then(|| (revision, state.copy(excerpt_for)))
         };
         self.catch_up(reply_timeout, read).await
     }
@@ -203,7 +202,7 @@ impl KeyMirror {
             {
                 let state = lock(&self.state);
                 state.check()?;
-                if let Some(found) = (state.revision > 0).then(|| read(&state)).flatten() {
+                if let Some(found) = read(&state) {
                     return Ok(found);
                 }
             }
@@ -284,9 +283,7 @@ impl MirroredKeys {
     /// A waiter watches the entry ahead of it and then its own, and a holder watches only its own entries. So the last
     /// of `watched` is always the caller's.
     fn event_after(&self, seen: i64, watched: &[Entry]) -> Option<WatchEvent> {
-        if self.revision <= seen {
-            return None;
-        }
+        let revision = self.revision.filter(|revision| *revision > seen)?;
         let Some(own) = watched.last() else {
             return Some(WatchEvent::Changed);
         };
@@ -314,7 +311,7 @@ impl MirroredKeys {
         // read. It is set only for a waiter of a mutex or an election, which watches exactly two entries.
         let is_exclusive = watched.len() == 2 && matches!(own.role, Role::Mutex | Role::Candidate);
         Some(WatchEvent::FirstRemoved {
-            revision: self.revision.cast_unsigned(),
+            revision: Some(revision.cast_unsigned()),
             none_ahead: is_exclusive && self.entries().all(|other| other.position >= own.position),
         })
     }
@@ -360,7 +357,7 @@ mod tests {
         assert!(matches!(
             event,
             Some(WatchEvent::FirstRemoved {
-                revision: 5,
+                revision: Some(5),
                 none_ahead: false
             })
         ));
@@ -368,7 +365,7 @@ mod tests {
         assert!(matches!(
             event,
             Some(WatchEvent::FirstRemoved {
-                revision: 6,
+                revision: Some(6),
                 none_ahead: true
             })
         ));
@@ -382,7 +379,7 @@ mod tests {
         assert!(matches!(
             event,
             Some(WatchEvent::FirstRemoved {
-                revision: 8,
+                revision: Some(8),
                 none_ahead: true
             })
         ));
@@ -390,9 +387,12 @@ mod tests {
 
     #[test]
     async fn a_read_waits_for_the_census_and_for_the_sessions_own_write() {
-        for (keys, changed, written, is_ready) in
-            [(3, 0, 4, true), (2, 0, 4, false), (3, 5, 4, false), (3, 0, 5, false)]
-        {
+        for (keys, changed, written, is_ready) in [
+            (3, None, 4, true),
+            (2, None, 4, false),
+            (3, Some(5), 4, false),
+            (3, None, 5, false),
+        ] {
             let (mirror, revision) = (mirror_after(&[]).0, 9);
             mirror.note_write(written);
             let read = mirror.read(
@@ -404,7 +404,7 @@ mod tests {
                 None,
                 Duration::from_secs(1),
             );
-            assert_eq!(read.now_or_never().is_some(), is_ready, "{keys} {changed} {written}");
+            assert_eq!(read.now_or_never().is_some(), is_ready, "{keys} {changed:?} {written}");
         }
     }
 }

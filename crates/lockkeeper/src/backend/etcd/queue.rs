@@ -23,7 +23,7 @@ use super::mirror::{KeyCensus, KeyMirror};
 use super::status::incomplete_reply;
 use crate::backend::recipes::store::signed;
 use crate::backend::session::snapshot::{Entry, SHORT_QUEUE, Snapshot};
-use crate::backend::session::store::{Committed, NameChange, SessionFuture, WatchEvent};
+use crate::backend::session::store::{Committed, NameChange, RecordWrite, SessionFuture, WatchEvent};
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::engine::StepError;
@@ -99,8 +99,7 @@ impl EtcdClient {
             return Err(incomplete_reply());
         }
         let has_changed = |change: &NameChange| {
-            // `Some(Some(_))` writes the name's record, whereas `Some(None)` deletes it.
-            let writes_record = matches!(change.record, Some(Some(_)));
+            let writes_record = change.record.as_ref().and_then(RecordWrite::text).is_some();
             is_applied && (writes_record || !change.add.is_empty() || !change.remove.is_empty())
         };
         // Tell the mirrors of this write, so that later reads wait for it. Otherwise this keeper could read a state
@@ -110,9 +109,8 @@ impl EtcdClient {
             mirror.inspect(|mirror| mirror.note_write(revision));
         }
         let mut snapshots = Vec::new();
-        let is_inspection = false;
         for (change, found) in changes.iter().zip(found) {
-            let mut snapshot = self.snapshot(&change.name, revision, found.kvs, is_inspection).await;
+            let mut snapshot = self.snapshot(&change.name, revision, found.kvs);
             // `more` means that the server has sent only some of the name's keys, so all are taken from the mirror.
             //
             // A try on a busy lock is the exception. A try sets the condition `if_empty`, that the name has no keys. If
@@ -121,7 +119,7 @@ impl EtcdClient {
                 let census = KeyCensus {
                     revision,
                     keys: found.count,
-                    changed: if has_changed(change) { revision } else { 0 },
+                    changed: has_changed(change).then_some(revision),
                 };
                 let mut read = self.read_mirror(change, census).boxed().await;
                 if read.as_ref().is_err_and(StepError::is_transient) {
@@ -136,7 +134,7 @@ impl EtcdClient {
                     Err(error) if changes.iter().any(writes) => return Err(StepError::possible(error.cause)),
                     read => read?,
                 };
-                snapshot = self.snapshot(&change.name, revision, keys, is_inspection).await;
+                snapshot = self.snapshot(&change.name, revision, keys);
             }
             snapshots.push(snapshot);
         }
@@ -152,15 +150,15 @@ impl EtcdClient {
         // request is unnecessary in three cases:
         //
         // - The caller accepts an old state (`may_lag`).
-        // - The caller's own transaction made the newest write, so the census has its revision (`changed` is not 0).
+        // - The caller's own transaction made the newest write, so the census has its revision.
         // - The mirror has already reached the revision of the census.
-        if !change.may_lag && census.changed == 0 && mirrored < census.revision {
+        if !change.may_lag && census.changed.is_none() && mirrored < census.revision {
             let newest = RangeRequest::newest_after(&mirror.prefix, mirrored);
             let found = self.send_retryable(newest).await?;
             census = KeyCensus {
                 revision: found.header.revision,
                 keys: found.count,
-                changed: found.kvs.first().map_or(0, |newest| newest.mod_revision),
+                changed: found.kvs.first().map(|newest| newest.mod_revision),
             };
         }
         // With `excerpt_for`, the mirror may return only the entries that matter to that owner id.

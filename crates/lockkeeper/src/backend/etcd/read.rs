@@ -17,7 +17,7 @@ use futures_util::future::try_join_all;
 use super::client::EtcdClient;
 use super::keys::{self, ParsedKey};
 use super::messages::{KeyValue, RangeRequest, TimeToLiveRequest};
-use super::txn::end_of;
+use super::txn::{NEWEST_REVISION, end_of, key_after};
 use crate::backend::session::snapshot::{Entry, MAX_TIMED_ENTRIES, ObjectRecord, Role, Snapshot};
 use crate::base::name::Name;
 use crate::engine::{Cursor, Page, StepError};
@@ -26,14 +26,52 @@ use crate::engine::{Cursor, Page, StepError};
 /// must count them. With small pages, it would do that more often.
 const KEYS_PER_PAGE: i64 = 1_000;
 
+/// An entry, with the etcd lease to which its key is attached.
+struct LeasedEntry {
+    entry: Entry,
+    lease: i64,
+}
+
+/// The parsed keys of a name.
+struct NameKeys {
+    entries: Vec<LeasedEntry>,
+    record: Option<ObjectRecord>,
+}
+
+impl NameKeys {
+    fn into_snapshot(self, name: &Name, revision: i64) -> Snapshot {
+        Snapshot {
+            name: name.clone(),
+            revision: revision.cast_unsigned(),
+            entries: self.entries.into_iter().map(|leased| leased.entry).collect(),
+            older_permits: 0,
+            record: self.record,
+        }
+    }
+}
+
 impl EtcdClient {
     /// Reads the whole state of a name.
-    ///
-    /// With `is_inspection`, the snapshot also has the lease of each entry, and the time left of the first
-    /// `MAX_TIMED_ENTRIES` entries.
-    pub(super) async fn read_name(&self, name: &Name, is_inspection: bool) -> Result<Snapshot, StepError> {
+    pub(super) async fn read_name(&self, name: &Name) -> Result<Snapshot, StepError> {
         let (revision, keys) = self.read_keys(&self.root.prefix(name)).await?;
-        Ok(self.snapshot(name, revision, keys, is_inspection).await)
+        Ok(self.snapshot(name, revision, keys))
+    }
+
+    /// Like [`read_name`](Self::read_name), with the lease of each entry, and the time left of the first ones.
+    pub(super) async fn inspect_name(&self, name: &Name) -> Result<Snapshot, StepError> {
+        let (revision, keys) = self.read_keys(&self.root.prefix(name)).await?;
+        let mut found = self.parse_keys(name, keys);
+        let mut lookups = Vec::new();
+        for LeasedEntry { entry, lease } in &mut found.entries {
+            entry.session = Some(format!("lease {lease:016x}"));
+            // The mark of a job belongs to no session.
+            if entry.role != Role::Mark && lookups.len() < MAX_TIMED_ENTRIES {
+                lookups.push(self.set_time_left(entry, *lease));
+            }
+        }
+        // After a failure, the time stays unknown.
+        drop(try_join_all(lookups).await);
+        Ok(found.into_snapshot(name, revision))
     }
 
     /// Reads all keys under a prefix in pages. Returns them with the revision (etcd's counter of writes) at which they
@@ -44,39 +82,31 @@ impl EtcdClient {
         request.limit = KEYS_PER_PAGE;
         loop {
             let page = self.send_retryable(request.clone()).await?;
-            // The first request has the revision 0, which asks for the newest state. Read all later pages at the
-            // revision of its reply, so that writes in between do not show in only some of the pages.
-            if request.revision == 0 {
+            // Read all later pages at the revision of the first, so that writes in between do not show in only some of
+            // the pages.
+            if request.revision == NEWEST_REVISION {
                 request.revision = page.header.revision;
             }
             keys.extend(page.kvs);
             match keys.last().filter(|_| page.more) {
-                // The smallest key after `last` is that key with a zero byte appended.
-                Some(last) => request.key = [&last.key[..], &[0]].concat(),
+                Some(last) => request.key = key_after(&last.key),
                 None => return Ok((request.revision, keys)),
             }
         }
     }
 
-    /// Parses the keys of a name into a snapshot. Only an inspection sends further requests, for the time left of each
-    /// lease.
-    pub(super) async fn snapshot(
-        &self,
-        name: &Name,
-        revision: i64,
-        keys: Vec<KeyValue>,
-        is_inspection: bool,
-    ) -> Snapshot {
+    pub(super) fn snapshot(&self, name: &Name, revision: i64, keys: Vec<KeyValue>) -> Snapshot {
+        self.parse_keys(name, keys).into_snapshot(name, revision)
+    }
+
+    fn parse_keys(&self, name: &Name, keys: Vec<KeyValue>) -> NameKeys {
         let prefix = self.root.prefix(name);
         let mut entries = Vec::with_capacity(keys.len());
         let mut record = None;
         for stored in keys {
             let lease = stored.lease;
             match keys::parse(&prefix, stored) {
-                ParsedKey::Entry(entry) => {
-                    let session = is_inspection.then(|| format!("lease {lease:016x}"));
-                    entries.push((Entry { session, ..entry }, lease));
-                }
+                ParsedKey::Entry(entry) => entries.push(LeasedEntry { entry, lease }),
                 ParsedKey::Record(found) => record = Some(found),
                 // Another application has stored a key under this name's prefix, so callers must not use the name. They
                 // learn its kind from the first word of the name's record. So make up a record of the kind `string`,
@@ -89,25 +119,8 @@ impl EtcdClient {
                 }
             }
         }
-        entries.sort_by_key(|(entry, _)| entry.position);
-        if is_inspection {
-            // The mark of a job is stored as an entry too, but belongs to no session, so it is left out.
-            let timed = entries
-                .iter_mut()
-                .filter(|(entry, _)| entry.role != Role::Mark)
-                .take(MAX_TIMED_ENTRIES);
-            let lookups: Vec<_> = timed.map(|(entry, lease)| self.set_time_left(entry, *lease)).collect();
-            // After a failure, the time stays unknown.
-            drop(try_join_all(lookups).await);
-        }
-        Snapshot {
-            // This counts the permits that are left out of `entries`, and a full read leaves out none.
-            older_permits: 0,
-            name: name.clone(),
-            revision: revision.cast_unsigned(),
-            entries: entries.into_iter().map(|(entry, _)| entry).collect(),
-            record,
-        }
+        entries.sort_by_key(|leased| leased.entry.position);
+        NameKeys { entries, record }
     }
 
     async fn set_time_left(&self, entry: &mut Entry, lease: i64) -> Result<(), StepError> {
@@ -137,7 +150,7 @@ impl EtcdClient {
             // the rest of a long queue, or of another application's keys. Otherwise it starts just after that key.
             Cursor::at::<Vec<u8>>(match self.root.split(&last.key) {
                 Some((prefix, _)) => end_of(prefix),
-                None => [&last.key[..], &[0]].concat(),
+                None => key_after(&last.key),
             })
         });
         Ok((names, next))

@@ -26,14 +26,16 @@ use super::client::EtcdClient;
 use super::keys::StoredKey;
 use super::lease::SessionLease;
 use super::messages::{Compare, RangeRequest, RequestOp, TimeToLiveRequest, TxnRequest};
-use super::txn::MAX_OPERATIONS;
+use super::txn::{MAX_OPERATIONS, NEVER_WRITTEN, NO_LEASE};
 use super::{EtcdCluster, keys, status};
 use crate::backend::recipes::store::signed;
 use crate::backend::session::snapshot::{Entry, SHORT_QUEUE, Snapshot, TokenBlock};
-use crate::backend::session::store::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
+use crate::backend::session::store::{
+    Committed, NameAccess, NameChange, RecordWrite, Session, SessionFuture, WatchEvent,
+};
 use crate::base::name::Name;
 use crate::base::task;
-use crate::engine::{Cause, Cursor, Page, SessionProof, StepError};
+use crate::engine::{Cause, Cursor, Freshness, Page, SessionProof, StepError};
 use crate::error::Effect;
 
 #[derive(Debug)]
@@ -90,8 +92,12 @@ impl EtcdSession {
         let has_conditions = !conditions.is_empty();
         // An entry's position in the queue is its key's *create revision*: etcd's counter of writes when the key was
         // created. Overwriting a key keeps that revision, so a new entry would inherit the old one's position. Each new
-        // entry therefore requires that its slot's key does not exist, which etcd expresses as a create revision of 0.
-        conditions.extend(in_slots.iter().map(|(key, _)| Compare::created_at(key, 0)));
+        // entry therefore requires that its slot's key does not exist.
+        conditions.extend(
+            in_slots
+                .iter()
+                .map(|slot| Compare::created_at(&slot.key, NEVER_WRITTEN)),
+        );
         let prefixes = Vec::from_iter(prefixes.iter().map(String::as_str));
         let reads = Vec::from_iter(prefixes.iter().map(|prefix| RequestOp::read(client.first_keys(prefix))));
         let result = fence.transact(client, &prefixes, &conditions, &writes, &reads).await;
@@ -120,7 +126,7 @@ impl EtcdSession {
             Err(error) if error.effect == Effect::Possible && !in_slots.is_empty() => client.slots.reset(),
             // No entry was added to a slot, so the reserved slots are free again.
             _ => {
-                for (key, value) in &in_slots {
+                for ReservedSlot { key, value } in &in_slots {
                     client.slots.free(StoredKey {
                         key,
                         value: Some(value),
@@ -162,13 +168,15 @@ impl EtcdSession {
                 key = slots.take(&folder, &description);
             }
             writes.push(RequestOp::put(key.clone(), &description, self.id));
-            in_slots.push((key, description));
+            in_slots.push(ReservedSlot {
+                key,
+                value: description,
+            });
         }
         writes.extend(change.record.as_ref().map(|record| match record {
-            Some(text) if change.is_record_ephemeral => RequestOp::put(keys::record_key(prefix), text, self.id),
-            // 0 means no lease, so the name's record outlives the session.
-            Some(text) => RequestOp::put(keys::record_key(prefix), text, 0),
-            None => RequestOp::delete(&keys::record_key(prefix)),
+            RecordWrite::Ephemeral(text) => RequestOp::put(keys::record_key(prefix), text, self.id),
+            RecordWrite::Lasting(text) => RequestOp::put(keys::record_key(prefix), text, NO_LEASE),
+            RecordWrite::Delete => RequestOp::delete(&keys::record_key(prefix)),
         }));
     }
 }
@@ -184,8 +192,12 @@ impl Drop for EtcdSession {
 struct TransactionPlan {
     conditions: Vec<Compare>,
     writes: Vec<RequestOp>,
-    /// The key and the value of each new entry that has a slot.
-    in_slots: Vec<(String, String)>,
+    in_slots: Vec<ReservedSlot>,
+}
+
+struct ReservedSlot {
+    key: String,
+    value: String,
 }
 
 /// Adds the conditions of one change. `prefix` is the common start of all keys of its name.
@@ -193,9 +205,8 @@ fn add_conditions(conditions: &mut Vec<Compare>, prefix: &str, change: &NameChan
     if change.if_empty {
         conditions.push(Compare::nothing_under(prefix));
     }
-    if let Some(version) = change.if_record {
-        // `None` requires that there is no record. For etcd, a missing key was last written at revision 0.
-        let revision = version.unwrap_or(0).cast_signed();
+    if let Some(expected) = change.if_record {
+        let revision = expected.version().map_or(NEVER_WRITTEN, u64::cast_signed);
         conditions.push(Compare::written_at(&keys::record_key(prefix), revision));
     }
     conditions.extend(change.remove.iter().map(still_exists));
@@ -210,8 +221,8 @@ impl NameAccess for EtcdSession {
         self.client.inspect(name)
     }
 
-    fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>> {
-        self.client.look(names, may_lag)
+    fn look<'a>(&'a self, names: &'a [Name], freshness: Freshness) -> SessionFuture<'a, Vec<Snapshot>> {
+        self.client.look(names, freshness)
     }
 
     fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {

@@ -16,6 +16,15 @@ use super::messages::{
 /// each list of a nested one may have 28.
 pub(super) const MAX_OPERATIONS: usize = 128;
 
+/// The lease of a key that never expires.
+pub(super) const NO_LEASE: i64 = 0;
+
+/// The create revision and the mod revision of a missing key.
+pub(super) const NEVER_WRITTEN: i64 = 0;
+
+/// The default of `RangeRequest::revision`.
+pub(super) const NEWEST_REVISION: i64 = 0;
+
 // Values of `Compare::operator`.
 const EQUAL: i32 = 0;
 const GREATER: i32 = 1;
@@ -39,6 +48,11 @@ pub(super) fn end_of(prefix: &str) -> Vec<u8> {
         [start @ .., last] => [start, &[last + 1]].concat(),
         [] => vec![0],
     }
+}
+
+/// The smallest key after `key`.
+pub(super) fn key_after(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
 }
 
 impl RangeRequest {
@@ -70,7 +84,6 @@ impl RangeRequest {
     }
 }
 
-/// The conditions of transactions. For a missing key, etcd takes both the create revision and the mod revision to be 0.
 impl Compare {
     pub(super) fn created_at(key: &str, revision: i64) -> Self {
         Self {
@@ -85,16 +98,15 @@ impl Compare {
     pub(super) fn exists(key: &str) -> Self {
         Self {
             operator: GREATER,
-            ..Self::created_at(key, 0)
+            ..Self::created_at(key, NEVER_WRITTEN)
         }
     }
 
-    /// The condition that no key starts with `prefix`. A condition on a range must hold for every key in it, and no
-    /// existing key has the create revision 0.
+    /// The condition that no key starts with `prefix`. A condition on a range must hold for every key in it.
     pub(super) fn nothing_under(prefix: &str) -> Self {
         Self {
             range_end: end_of(prefix),
-            ..Self::created_at(prefix, 0)
+            ..Self::created_at(prefix, NEVER_WRITTEN)
         }
     }
 
@@ -153,7 +165,7 @@ impl RequestOp {
         }
     }
 
-    /// Writes a key, and attaches it to the etcd lease with this id. 0 means no lease.
+    /// Writes a key, and attaches it to the etcd lease with this id.
     pub(super) fn put(key: String, value: &str, lease: i64) -> Self {
         let value = value.to_owned();
         Self {

@@ -53,8 +53,8 @@ pub(crate) struct RequestOptions {
     traffic: ApiTraffic,
     /// The timeout of each single request.
     each: Duration,
-    /// The timeout of all requests together, counted from `began`. `Duration::MAX` if there is none.
-    total: Duration,
+    /// The timeout of all requests together, counted from `began`.
+    total: Option<Duration>,
     began: Instant,
 }
 
@@ -64,7 +64,7 @@ impl RequestOptions {
         Self {
             traffic: ApiTraffic::Other,
             each: total,
-            total,
+            total: Some(total),
             began: Instant::now(),
         }
     }
@@ -81,7 +81,8 @@ impl RequestOptions {
     }
 
     fn next_timeout(self) -> Duration {
-        self.each.min(self.total.saturating_sub(self.began.elapsed()))
+        let time_left = self.total.map(|total| total.saturating_sub(self.began.elapsed()));
+        time_left.map_or(self.each, |left| left.min(self.each))
     }
 }
 
@@ -141,7 +142,10 @@ impl ApiClient {
     ///
     /// On a slow server, each request gets the [`needed_timeout`](Self::needed_timeout) instead.
     pub(super) fn in_background(&self, timeout: Duration, lease: Duration) -> RequestOptions {
-        RequestOptions::within(Duration::MAX).each_within(timeout.max(self.needed_timeout(lease)))
+        RequestOptions {
+            total: None,
+            ..RequestOptions::within(timeout.max(self.needed_timeout(lease)))
+        }
     }
 
     /// The timeout that suits the server's recent speed, up to a third of `lease` or of the default lease.
@@ -269,7 +273,8 @@ impl ApiClient {
         }
         let time_left = options.next_timeout();
         if time_left.is_zero() {
-            return Err(StepError::none(Cause::no_reply("reply", &self.server, options.total)));
+            let timeout = options.total.unwrap_or(options.each);
+            return Err(StepError::none(Cause::no_reply("reply", &self.server, timeout)));
         }
         self.round_trips.fetch_add(1, Ordering::Relaxed);
         let (is_write, sent) = (matches!(request, ApiRequest::Put(..)), Instant::now());

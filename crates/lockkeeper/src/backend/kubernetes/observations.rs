@@ -34,7 +34,7 @@ pub(super) struct ObservedLease {
     changed_at: Moment,
     /// Until when candidates must wait because an earlier Lease of this name was deleted while it was held. Its holder
     /// may be working until then.
-    reserved_until: Moment,
+    reserved_until: Option<Moment>,
     /// When a reply or a watch event last delivered the Lease, changed or not. This only decides when to forget it.
     last_seen: Moment,
 }
@@ -50,7 +50,8 @@ impl ObservedLease {
 
     /// How long a candidate must still wait before it takes the Lease. `None` if it must wait for a release.
     pub(super) fn busy_for(&self, now: Moment) -> Option<Duration> {
-        Some(self.time_left(now)?.max(self.reserved_until.since(now)))
+        let reserved_for = self.reserved_until.map_or(Duration::ZERO, |until| until.since(now));
+        Some(self.time_left(now)?.max(reserved_for))
     }
 
     /// Adopts a newer state of the Lease. If its `uid` differs, the Lease was deleted and created again.
@@ -64,7 +65,7 @@ impl ObservedLease {
             // The old holder may have renewed just before the deletion, and learns of it only at its next renewal. So
             // candidates must wait for its whole duration, even if the new Lease is free.
             let duration = self.lease.duration().unwrap_or(DEFAULT_LEASE).min(MAX_LEASE);
-            self.reserved_until = self.reserved_until.max(now.plus(duration));
+            self.reserved_until = self.reserved_until.max(Some(now.plus(duration)));
         }
         if was_deleted || !lease.has_same_spec(&self.lease) {
             self.changed_at = now;
@@ -74,8 +75,26 @@ impl ObservedLease {
 
     fn is_worth_keeping(&self, now: Moment) -> bool {
         let duration = self.lease.duration().unwrap_or_default();
-        now < self.last_seen.max(self.reserved_until).plus(duration).plus(KEEP_UNUSED)
+        let last_needed = self
+            .reserved_until
+            .map_or(self.last_seen, |until| until.max(self.last_seen));
+        now < last_needed.plus(duration).plus(KEEP_UNUSED)
     }
+}
+
+/// How a Lease has reached this process.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum LeaseSource {
+    Reply {
+        /// The version that this keeper knew when it sent the request.
+        version_at_send: Option<u64>,
+    },
+    WatchEvent,
+}
+
+pub(super) struct RememberedLease {
+    pub(super) latest: ObservedLease,
+    pub(super) has_new_holder: bool,
 }
 
 /// The observations of one keeper, by name.
@@ -92,7 +111,7 @@ impl LeaseObservations {
         lock(&self.0).get(name).map(|observed| observed.lease.version)
     }
 
-    /// Remembers a Lease that has arrived `now`. Returns the latest observation, and whether the holder has changed.
+    /// Remembers a Lease that has arrived `now`.
     ///
     /// A Lease can arrive with a lower version than the remembered one, for two reasons:
     ///
@@ -100,16 +119,9 @@ impl LeaseObservations {
     /// - The API server's database, etcd, was restored from a backup, which lowers the versions for good. The Lease
     ///   must then be accepted.
     ///
-    /// `version_at_send` tells the two apart. It is the [`version`](Self::version) that this keeper knew when the
-    /// request was sent. If that is still the remembered one, nothing has overtaken the reply, so it is accepted. A
-    /// watch event has no request and passes `None`, so it counts only with a higher version.
-    pub(super) fn remember(
-        &self,
-        name: &str,
-        lease: LeaseObject,
-        version_at_send: Option<u64>,
-        now: Moment,
-    ) -> (ObservedLease, bool) {
+    /// `version_at_send` tells the two apart. If that is still the remembered one, nothing has overtaken the reply, so
+    /// it is accepted. A watch event has no request, so it counts only with a higher version.
+    pub(super) fn remember(&self, name: &str, lease: LeaseObject, source: LeaseSource, now: Moment) -> RememberedLease {
         let mut all = lock(&self.0);
         let Some(observed) = all.get_mut(name) else {
             // A new name is added, so forget those that have long been unused. That visits all names, so to keep the
@@ -120,19 +132,27 @@ impl LeaseObservations {
             let first = ObservedLease {
                 lease,
                 changed_at: now,
-                reserved_until: Moment::ZERO,
+                reserved_until: None,
                 last_seen: now,
             };
             all.insert(name.to_owned(), first.clone());
-            let has_new_holder = true;
-            return (first, has_new_holder);
+            return RememberedLease {
+                latest: first,
+                has_new_holder: true,
+            };
         };
         observed.last_seen = now;
-        let is_newer = lease.version > observed.lease.version || version_at_send == Some(observed.lease.version);
+        let is_newer = match source {
+            LeaseSource::Reply { version_at_send } if version_at_send == Some(observed.lease.version) => true,
+            _ => lease.version > observed.lease.version,
+        };
         let has_new_holder = is_newer && lease.holder() != observed.lease.holder();
         if is_newer {
             observed.replace(lease, now);
         }
-        (observed.clone(), has_new_holder)
+        RememberedLease {
+            latest: observed.clone(),
+            has_new_holder,
+        }
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::LeaseClient;
 use super::api::RequestOptions;
 use super::lease::{LeaseObject, LeaseWrite};
-use super::observations::ObservedLease;
+use super::observations::{LeaseSource, ObservedLease, RememberedLease};
 use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
 use crate::base::owner::Owner;
@@ -187,7 +187,7 @@ impl LeaseClient {
     async fn read(&self, name: &str, options: RequestOptions) -> Result<Option<ObservedLease>, StepError> {
         let version_at_send = self.observations.version(name);
         let lease = self.api.get(name, options).await?;
-        Ok(lease.map(|lease| self.observe(name, lease, version_at_send)))
+        Ok(lease.map(|lease| self.observe(name, lease, LeaseSource::Reply { version_at_send })))
     }
 
     /// Returns `None` after a conflict.
@@ -199,22 +199,19 @@ impl LeaseClient {
     ) -> Result<Option<ObservedLease>, StepError> {
         let version_at_send = self.observations.version(name);
         let lease = self.api.put(name, write, options).await?;
-        Ok(lease.map(|lease| self.observe(name, lease, version_at_send)))
+        Ok(lease.map(|lease| self.observe(name, lease, LeaseSource::Reply { version_at_send })))
     }
 
     /// Remembers a Lease from a reply or a watch event, and wakes this process's waiters if its holder has changed.
     ///
     /// Returns the latest known state. That is not `lease` if a newer reply or watch event has overtaken it.
-    ///
-    /// `version_at_send` serves to detect such overtaking. It is the latest version that this keeper knew when it sent
-    /// the request, or `None` for a watch event. If the known version is still the same, nothing has overtaken the
-    /// reply.
-    pub(super) fn observe(&self, name: &str, lease: LeaseObject, version_at_send: Option<u64>) -> ObservedLease {
-        let (observed, has_new_holder) = self.observations.remember(name, lease, version_at_send, self.api.now());
+    pub(super) fn observe(&self, name: &str, lease: LeaseObject, source: LeaseSource) -> ObservedLease {
+        let RememberedLease { latest, has_new_holder } =
+            self.observations.remember(name, lease, source, self.api.now());
         if has_new_holder && let Some(channel) = self.signals.get(name) {
             channel.signal();
         }
-        observed
+        latest
     }
 }
 

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::LeaseClient;
 use super::api::{MAX_REPLY_BYTES, WATCH_DURATION};
 use super::lease::LeaseObject;
+use super::observations::LeaseSource;
 use crate::base::lease::DEFAULT_LEASE;
 use crate::base::timeouts::Backoff;
 use crate::engine::{Channel, StepError};
@@ -71,11 +72,7 @@ impl LeaseClient {
                 buffer.drain(..=end);
                 let object = event.get_mut("object").map(Value::take).unwrap_or_default();
                 match (event["type"].as_str(), LeaseObject::parse(object, name)) {
-                    // The last argument of `observe` is for replies: it is the Lease's version that was known when the
-                    // request was sent, and shows whether newer data has overtaken the reply. An event has no request
-                    // of its own, so it passes `None`. The event then counts only if its version is higher than the
-                    // known one.
-                    (Some("ADDED" | "MODIFIED"), Ok(lease)) => drop(self.observe(name, lease, None)),
+                    (Some("ADDED" | "MODIFIED"), Ok(lease)) => drop(self.observe(name, lease, LeaseSource::WatchEvent)),
                     (Some("DELETED"), _) => channel.signal(),
                     _ => return Ok(()),
                 }

@@ -41,10 +41,13 @@ use super::transaction::{TransactBatch, TransactReply, TransactRequest};
 use crate::backend::session::ReplySender;
 use crate::backend::session::grouping::{Group, Grouping};
 use crate::backend::session::reply_of;
+use crate::base::lease::MAX_LEASE;
 use crate::base::timeouts::ReplyPace;
 use crate::base::{lock, task};
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
+
+const MAX_SENDERS: usize = 1;
 
 #[derive(Debug)]
 enum QueuedCall {
@@ -187,16 +190,14 @@ impl CallQueue {
     }
 
     fn push(&self, call: QueuedCall) {
-        // A queue has at most one sending task, hence the 1. `push` returns true if none is running.
-        if lock(&self.calls).push(call, 1) {
+        if lock(&self.calls).push(call, MAX_SENDERS) {
             task::spawn(&Handle::current(), self.clone().run());
         }
     }
 
     /// Runs until no call waits.
     async fn run(self) {
-        // `keeps_sender` returns false once the queue is empty, and the next `push` then starts a new task.
-        while lock(&self.calls).keeps_sender(1) {
+        while lock(&self.calls).keeps_sender(MAX_SENDERS) {
             let taken = match self.kind {
                 CallKind::Heartbeat(session_timeout) => self.pool.take_for_heartbeat(session_timeout).await,
                 _ => self.pool.take().await,
@@ -267,8 +268,9 @@ impl CallQueue {
         let search = &self.pool.search;
         let connection = &mut pooled.connection;
         let timeout = self.call_timeout();
-        // Count the request for the keeper's statistics. This adds 0 for background work such as a heartbeat or a poll.
-        search.round_trips.fetch_add(call.is_counted.into(), Ordering::Relaxed);
+        if call.is_counted {
+            search.round_trips.fetch_add(1, Ordering::Relaxed);
+        }
         // `admit` checks that the schema has a suitable version, and that this login may run its code. If the call
         // opens a session, `admit` first installs or upgrades the schema. If any of that fails, the call itself is
         // never sent, so the error has no effect.
@@ -300,9 +302,10 @@ impl CallQueue {
             // same way. If only the connection broke, they stay in the queue, because a new connection may work at
             // once.
             if matches!(error.cause, Cause::NoReply(..) | Cause::Refused(..)) {
-                // Only a queue that flushes has a `flush_lock`. A failure there can mean that this server has been
-                // replaced as the primary, so the next search for a server tries it last.
-                self.flush_lock.inspect(|_| self.pool.search.avoid(connection.started));
+                // A failed flush can mean that this server has been replaced as the primary.
+                if self.kind != CallKind::Unflushed {
+                    self.pool.search.avoid(connection.started);
+                }
                 self.fail_waiting(&error.cause);
             }
         }
@@ -314,10 +317,9 @@ impl CallQueue {
     /// statements must find out whether that write took effect.
     fn call_timeout(&self) -> Duration {
         let timeout = self.pool.search.config.session.options.response_timeout;
-        // `silence_timeout` caps its result at a fraction of the lease that it is given. A queue serves all leases, so
-        // `Duration::MAX` turns that cap off. Heartbeats get their own cap below, which leaves time to retry one before
-        // its session expires.
-        let timeout = self.pace.silence_timeout(timeout, Duration::MAX);
+        // A queue serves all leases, so only the longest caps the timeout. Heartbeats get their own cap, which leaves
+        // time to retry one before its session expires.
+        let timeout = self.pace.silence_timeout(timeout, MAX_LEASE);
         match self.kind {
             CallKind::Heartbeat(session_timeout) => timeout.min(session_timeout / 3),
             _ => timeout,

@@ -60,7 +60,7 @@ pub(super) struct PostgresConnection {
     pub(super) address: Option<HostAddress>,
     /// When the server was started, in microseconds since the Unix epoch. This serves as the server's identity, because
     /// behind a proxy several servers have the same address.
-    pub(super) started: u64,
+    pub(super) started: Option<u64>,
     /// Whether the server has warned, during the current `call`, that its commit may not have reached the standby.
     is_unconfirmed: Arc<AtomicBool>,
     is_pgpool: OnceCell<bool>,
@@ -154,8 +154,7 @@ impl PostgresConnection {
             config: Arc::clone(config),
             server,
             address,
-            // `check_server` fills this in.
-            started: 0,
+            started: None,
             is_pgpool: OnceCell::new(),
             is_unconfirmed,
             socket_task,
@@ -190,7 +189,7 @@ impl PostgresConnection {
                 format!("it is a standby, or read-only for this role; {PRIMARY_ADVICE}"),
             )
         } else {
-            self.started = started;
+            self.started = Some(started);
             return Ok(());
         };
         Err(StepError::refused(refusal, format!("{}: {why}", self.server)))

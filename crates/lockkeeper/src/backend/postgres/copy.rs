@@ -21,7 +21,7 @@ use tokio_postgres::types::{FromSql, Type};
 
 use super::connection::PostgresConnection;
 use super::error::malformed_reply;
-use super::rows::{EntryRow, SnapshotRow};
+use super::rows::{EntryRow, SnapshotRow, StoredRecordRow};
 use super::schema::SchemaFacts;
 use crate::base::lease::whole_milliseconds;
 use crate::base::random::HashMap;
@@ -34,12 +34,11 @@ use crate::error::Refusal;
 /// from the table `counter`, which is not copied.
 pub(super) type TableCopy = BTreeMap<String, SnapshotRow>;
 
-// The columns to copy from each table. `field` reads them by their index in these lists.
-const SESSION: [(&str, Type); 2] = [("id", Type::INT8), ("expires_at", Type::TIMESTAMPTZ)];
+static SESSION: [(&str, Type); 2] = [("id", Type::INT8), ("expires_at", Type::TIMESTAMPTZ)];
 
-const RECORD: [(&str, Type); 3] = [("name", Type::TEXT), ("version", Type::INT8), ("text", Type::TEXT)];
+static RECORD: [(&str, Type); 3] = [("name", Type::TEXT), ("version", Type::INT8), ("text", Type::TEXT)];
 
-const ENTRY: [(&str, Type); 12] = [
+static ENTRY: [(&str, Type); 12] = [
     ("name", Type::TEXT),
     ("session", Type::INT8),
     ("id", Type::INT8),
@@ -90,30 +89,31 @@ pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<Table
     let now = UNIX_EPOCH + Duration::from_micros(connection.query(start).await?);
     let ms = |from, to: SystemTime| whole_milliseconds(to.duration_since(from).unwrap_or_default());
     let mut ends = HashMap::<i64, SystemTime>::default();
-    for row in connection.copy("session", &SESSION).await? {
-        ends.insert(field(&row, 0)?, field(&row, 1)?);
+    for row in CopiedRow::all(connection, "session", &SESSION).await? {
+        ends.insert(row.get("id")?, row.get("expires_at")?);
     }
-    for row in connection.copy("record", &RECORD).await? {
-        let record = (field::<i64>(&row, 1)?.cast_unsigned(), field(&row, 2)?);
-        names.entry(field(&row, 0)?).or_default().record = Some(record);
+    for row in CopiedRow::all(connection, "record", &RECORD).await? {
+        names.entry(row.get("name")?).or_default().record = Some(StoredRecordRow {
+            version: row.get::<i64>("version")?.cast_unsigned(),
+            escaped_text: row.get("text")?,
+        });
     }
-    for row in connection.copy("entry", &ENTRY).await? {
-        let session = field(&row, 1)?;
-        // An entry ends at its own `expires_at` (column 9), which only a job's mark has, or else when its session
-        // expires. If the session's row is gone too, the entry has no time left.
-        let end = field::<Option<_>>(&row, 9)?.or_else(|| ends.get(&session).copied());
-        // The age counts from the grant (`granted_at`) if that is stored, or else from when the entry was added
-        // (`since`).
-        let start = field::<Option<_>>(&row, 10)?.unwrap_or(field(&row, 11)?);
-        names.entry(field(&row, 0)?).or_default().entries.push(EntryRow {
+    for row in CopiedRow::all(connection, "entry", &ENTRY).await? {
+        let session = row.get("session")?;
+        // Only a job's mark has an expiry of its own.
+        let end = row
+            .get::<Option<_>>("expires_at")?
+            .or_else(|| ends.get(&session).copied());
+        let start = row.get::<Option<_>>("granted_at")?.unwrap_or(row.get("since")?);
+        names.entry(row.get("name")?).or_default().entries.push(EntryRow {
             session,
-            id: field(&row, 2)?,
-            owner: field(&row, 3)?,
-            role: field(&row, 4)?,
-            position: field(&row, 5)?,
-            token: field::<Option<_>>(&row, 6)?.map(i64::cast_unsigned),
-            tokens: field::<Option<_>>(&row, 7)?.map(i32::cast_unsigned),
-            text: field(&row, 8)?,
+            id: row.get("id")?,
+            owner: row.get("owner")?,
+            role: row.get("role")?,
+            position: row.get("position")?,
+            token: row.get::<Option<_>>("token")?.map(i64::cast_unsigned),
+            tokens: row.get::<Option<_>>("tokens")?.map(i32::cast_unsigned),
+            text: row.get("text")?,
             ms_left: Some(end.map_or(0, |end| ms(now, end))),
             age_ms: Some(ms(start, now)),
         });
@@ -122,6 +122,22 @@ pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<Table
     Ok(names)
 }
 
-fn field<'a, T: FromSql<'a>>(row: &'a BinaryCopyOutRow, index: usize) -> Result<T, StepError> {
-    row.try_get(index).map_err(malformed_reply)
+type Columns = &'static [(&'static str, Type)];
+
+struct CopiedRow {
+    columns: Columns,
+    values: BinaryCopyOutRow,
+}
+
+impl CopiedRow {
+    async fn all(connection: &PostgresConnection, table: &str, columns: Columns) -> Result<Vec<Self>, StepError> {
+        let rows = connection.copy(table, columns).await?;
+        Ok(rows.into_iter().map(|values| Self { columns, values }).collect())
+    }
+
+    fn get<'a, T: FromSql<'a>>(&'a self, column: &str) -> Result<T, StepError> {
+        let index = self.columns.iter().position(|(name, _)| *name == column);
+        let index = index.expect("the column was copied");
+        self.values.try_get(index).map_err(malformed_reply)
+    }
 }

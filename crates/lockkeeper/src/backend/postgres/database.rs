@@ -28,11 +28,11 @@ use super::rows::{RowKey, escape, is_overdue, unescape};
 use super::transaction::TransactRequest;
 use super::watch::{PolledWatches, watch_timeout};
 use crate::backend::session::snapshot::{Entry, Snapshot};
-use crate::backend::session::store::{MAX_ENTRIES_PER_COMMIT, NameAccess, NameChange, SessionFuture, WatchEvent};
+use crate::backend::session::store::{MAX_ENTRIES_PER_COMMIT, NameAccess, SessionFuture, WatchEvent};
 use crate::base::name::Name;
 use crate::base::random::HashMap;
 use crate::base::{lock, task};
-use crate::engine::{Cursor, Page, StepError};
+use crate::engine::{Cursor, Freshness, Page, StepError};
 
 pub(super) const ROWS_PER_PAGE: usize = 1_000;
 
@@ -78,6 +78,14 @@ pub(super) struct PostgresDatabase {
 /// The result of `PostgresDatabase::mark_as_expired`, for which several callers can wait.
 type ExpiryResult = SetOnce<Result<bool, StepError>>;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ExpiryReason {
+    /// The session seems to have run out of time, which the server must confirm.
+    Overdue,
+    /// The session's own keeper ends it, whatever time it has left.
+    Closing,
+}
+
 impl PostgresDatabase {
     pub(super) fn new(config: PostgresConfig) -> Self {
         let pool = Arc::new(ConnectionPool::new(PrimarySearch::new(config)));
@@ -117,9 +125,12 @@ impl PostgresDatabase {
         Ok(())
     }
 
-    /// The queue for a transaction, depending on whether its commit may wait for a flush.
-    pub(super) const fn queue(&self, may_flush: bool) -> &CallQueue {
-        if may_flush { &self.flushed } else { &self.quick }
+    pub(super) const fn queue_for(&self, request: &TransactRequest) -> &CallQueue {
+        if request.may_flush() {
+            &self.flushed
+        } else {
+            &self.quick
+        }
     }
 
     /// Removes entries on behalf of `session`, or without a session. Returns how many of them existed.
@@ -132,7 +143,7 @@ impl PostgresDatabase {
         let mut count = 0;
         for (index, chunk) in keys.chunks(MAX_ENTRIES_PER_COMMIT).enumerate() {
             let request = TransactRequest::removing(session, chunk);
-            match self.queue(request.may_flush()).transact(request).await {
+            match self.queue_for(&request).transact(request).await {
                 Ok(reply) => count += reply.removed,
                 // Earlier chunks have been removed, so the call as a whole has had an effect.
                 Err(error) if index > 0 => return Err(StepError::possible(error.cause)),
@@ -142,16 +153,15 @@ impl PostgresDatabase {
         Ok(count)
     }
 
-    /// Marks a session as expired if its timeout has passed. Returns whether its entries may be deleted.
-    ///
-    /// A keeper sets `is_closing` to end a session of its own, which is then marked regardless of the timeout.
+    /// Marks a session as expired. Returns whether its entries may be deleted.
     ///
     /// The commit is flushed. After a failover, a live session looks expired on the old primary, because its heartbeats
     /// go to the new one. The old primary cannot finish a flush, and so cannot free that session's locks.
     ///
     /// The entries are deleted by a second call, `purge`. The procedure cannot do that itself, because only the client
     /// learns whether the standby has confirmed the flush.
-    pub(super) async fn mark_as_expired(&self, session: i64, is_closing: bool) -> Result<bool, StepError> {
+    pub(super) async fn mark_as_expired(&self, session: i64, reason: ExpiryReason) -> Result<bool, StepError> {
+        let is_closing = reason == ExpiryReason::Closing;
         self.flushed
             .step(Some(session), "expire", json!({ "is_closing": is_closing }))
             .await
@@ -174,8 +184,7 @@ impl PostgresDatabase {
             let expiry = Arc::<ExpiryResult>::default();
             let result = Arc::clone(&expiry);
             task::spawn(&Handle::current(), async move {
-                let is_closing = false;
-                let marked = this.mark_as_expired(session, is_closing).await;
+                let marked = this.mark_as_expired(session, ExpiryReason::Overdue).await;
                 drop(result.set(marked.clone()));
                 let purged = if marked == Ok(true) {
                     this.purge(session).await
@@ -230,12 +239,8 @@ impl PostgresDatabase {
     fn recently_listed(&self, name: &Name) -> Option<Snapshot> {
         let mut listed = lock(&self.listed);
         listed.take_if(|(_, made)| made.elapsed() > COPY_INTERVAL);
-        let snapshot = listed
-            .as_ref()?
-            .0
-            .get(&escape(name.as_str()))?
-            .clone()
-            .into_snapshot(name);
+        let (copy, _) = listed.as_ref()?;
+        let snapshot = copy.get(&escape(name.as_str()))?.clone().into_snapshot(name);
         // The copy is at most `COPY_INTERVAL` old, so an entry that had more time left has not expired yet.
         let is_live = |entry: &Entry| entry.time_left > Some(COPY_INTERVAL);
         snapshot.entries.first().is_some_and(is_live).then_some(snapshot)
@@ -258,6 +263,7 @@ impl PostgresDatabase {
         // thereby expires that session.
         let timeout = watch_timeout(seen, &entries);
         let watch = Arc::clone(&self.watches).watch(escape(seen.name.as_str()), seen.revision, entries);
+        let Some(timeout) = timeout else { return watch.boxed() };
         async move { time::timeout(timeout, watch).await.unwrap_or(Ok(WatchEvent::Changed)) }.boxed()
     }
 }
@@ -279,10 +285,7 @@ fn without_overdue(mut snapshot: Snapshot) -> Snapshot {
 impl NameAccess for PostgresDatabase {
     fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
         Box::pin(async move {
-            // A transaction without a session and without changes, which only reads the name. The closure would supply
-            // the ids of new entries, and is never called.
-            let request = TransactRequest::of(None, &[NameChange::of(name)], || 0);
-            let read = self.quick.transact(request).await;
+            let read = self.quick.transact(TransactRequest::reading(name)).await;
             let is_copying = read.as_ref().is_err_and(|error| *error == MUST_COPY);
             self.is_copying.store(is_copying, Ordering::Relaxed);
             let row = if is_copying {
@@ -301,7 +304,7 @@ impl NameAccess for PostgresDatabase {
         read.map_ok(without_overdue).boxed()
     }
 
-    fn look<'a>(&'a self, names: &'a [Name], _may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>> {
+    fn look<'a>(&'a self, names: &'a [Name], _: Freshness) -> SessionFuture<'a, Vec<Snapshot>> {
         try_join_all(names.iter().map(|name| self.read(name).map_ok(without_overdue))).boxed()
     }
 

@@ -1,8 +1,6 @@
 //! Converts the errors of PostgreSQL and of its driver into `StepError`s.
 //!
-//! Each error says whether the request may have had an effect, and its message tells the operator what to do. The
-//! server's errors are recognized by their SQLSTATE codes. The codes that start with `LK` are raised by Lockkeeper's
-//! own SQL. The *installation* is the SQL that creates or migrates Lockkeeper's schema.
+//! Each error says whether the request may have had an effect, and its message tells the operator what to do.
 
 use std::error::Error as _;
 use std::io;
@@ -10,12 +8,39 @@ use std::iter::successors;
 use std::time::Duration;
 
 use tokio::time;
-use tokio_postgres::error::{DbError, SqlState};
+use tokio_postgres::error::DbError;
 
 use super::config::PostgresConfig;
 use crate::connect::TlsSettings;
 use crate::engine::{Cause, StepError};
 use crate::error::{Refusal, TlsFault};
+
+// The SQLSTATE codes, under the names that PostgreSQL's manual gives them.
+const PROTOCOL_VIOLATION: &str = "08P01";
+const FEATURE_NOT_SUPPORTED: &str = "0A000";
+const UNIQUE_VIOLATION: &str = "23505";
+const READ_ONLY_SQL_TRANSACTION: &str = "25006";
+const INVALID_AUTHORIZATION_SPECIFICATION: &str = "28000";
+const INVALID_PASSWORD: &str = "28P01";
+const INVALID_TRANSACTION_TERMINATION: &str = "2D000";
+const INVALID_CATALOG_NAME: &str = "3D000";
+const INVALID_SCHEMA_NAME: &str = "3F000";
+const INSUFFICIENT_PRIVILEGE: &str = "42501";
+const DUPLICATE_OBJECT: &str = "42710";
+const DUPLICATE_FUNCTION: &str = "42723";
+const UNDEFINED_FUNCTION: &str = "42883";
+const UNDEFINED_TABLE: &str = "42P01";
+const DUPLICATE_TABLE: &str = "42P07";
+const DISK_FULL: &str = "53100";
+const OUT_OF_MEMORY: &str = "53200";
+const TOO_MANY_CONNECTIONS: &str = "53300";
+const LOCK_NOT_AVAILABLE: &str = "55P03";
+const CANNOT_CONNECT_NOW: &str = "57P03";
+
+// The codes that Lockkeeper's own SQL raises.
+const EARLIER_FLUSH_PENDING: &str = "LK002";
+const UNTRUSTED_SCHEMA: &str = "LK003";
+const SUBSCRIBERS_NOT_READY: &str = "LK004";
 
 /// Converts the failure of a request to `server`, or of connecting to it.
 pub(super) fn to_error(config: &PostgresConfig, server: &str, error: &tokio_postgres::Error) -> StepError {
@@ -52,7 +77,7 @@ pub(super) fn to_error(config: &PostgresConfig, server: &str, error: &tokio_post
 /// Its code, 42501, is also used when row level security would filter a query, which no `GRANT` can fix. That case is
 /// recognized by `check_enable_rls`, the function in the server's source that reports it.
 fn lacks_grant(error: &DbError) -> bool {
-    *error.code() == SqlState::INSUFFICIENT_PRIVILEGE && error.routine() != Some("check_enable_rls")
+    error.code().code() == INSUFFICIENT_PRIVILEGE && error.routine() != Some("check_enable_rls")
 }
 
 /// Converts an error reply of the server.
@@ -64,74 +89,69 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
     let (code, text) = (error.code().code(), error.message());
     let refused = |refusal, advice: &str| Cause::Refused(refusal, format!("{server}: {text}; {advice}"));
     let (none, possible) = (StepError::none, StepError::possible);
-    // PgBouncer uses the code 08P01 for all its errors. Translate them by their text into PostgreSQL's codes. In order,
-    // these mean a wrong password, an unknown database, too many connections and an unsupported feature.
+    // PgBouncer uses one code for all its errors, so they are told apart by their text.
     let code = match code {
-        "08P01" if text.contains("authentication failed") || text.starts_with("no such user") => "28P01",
-        "08P01" if text.starts_with("no such database") => "3D000",
-        "08P01" if text.starts_with("no more connections") => "53300",
-        "08P01" if text.starts_with("unsupported startup parameter") => "0A000",
+        PROTOCOL_VIOLATION if text.contains("authentication failed") || text.starts_with("no such user") => {
+            INVALID_PASSWORD
+        }
+        PROTOCOL_VIOLATION if text.starts_with("no such database") => INVALID_CATALOG_NAME,
+        PROTOCOL_VIOLATION if text.starts_with("no more connections") => TOO_MANY_CONNECTIONS,
+        PROTOCOL_VIOLATION if text.starts_with("unsupported startup parameter") => FEATURE_NOT_SUPPORTED,
         code => code,
     };
     match code {
-        "28P01" => none(refused(Refusal::Permission, "check the user and the password")),
-        // The login was rejected for another reason than its password, usually by a rule in `pg_hba.conf`.
-        "28000" if config.session.options.tls.is_none() => none(refused(
+        INVALID_PASSWORD => none(refused(Refusal::Permission, "check the user and the password")),
+        INVALID_AUTHORIZATION_SPECIFICATION if config.session.options.tls.is_none() => none(refused(
             Refusal::Permission,
             "check the user and pg_hba.conf; if the server requires TLS, remove sslmode=disable, and enable \
              Lockkeeper's cargo feature \"tls\"",
         )),
-        "28000" => none(refused(Refusal::Permission, "check the user and pg_hba.conf")),
+        INVALID_AUTHORIZATION_SPECIFICATION => none(refused(Refusal::Permission, "check the user and pg_hba.conf")),
         _ if lacks_grant(error) => none(refused(Refusal::Permission, &rights_advice(config))),
-        // This is the code of a missing privilege, but the arm above has handled that. So the cause is row level
-        // security.
-        "42501" => none(refused(
+        // No grant is missing, so the cause is row level security.
+        INSUFFICIENT_PRIVILEGE => none(refused(
             Refusal::Permission,
             "a policy could hide a holder; disable row level security on Lockkeeper's tables",
         )),
-        // The installation has stopped, because this login is a superuser's, and another role can change the schema's
-        // code. That role could thereby make itself a superuser. The server's message already contains the advice.
-        "LK003" => none(Cause::Refused(Refusal::Permission, format!("{server}: {text}"))),
-        // The installation has stopped, because logical replication would send the new tables to subscribers that lack
-        // them, which would halt the replication. This message contains its advice too.
-        "LK004" => none(Cause::Refused(Refusal::Unsupported, format!("{server}: {text}"))),
-        // The database does not exist.
-        "3D000" => none(refused(
+        // The messages of these two already contain their advice.
+        UNTRUSTED_SCHEMA => none(Cause::Refused(Refusal::Permission, format!("{server}: {text}"))),
+        SUBSCRIBERS_NOT_READY => none(Cause::Refused(Refusal::Unsupported, format!("{server}: {text}"))),
+        INVALID_CATALOG_NAME => none(refused(
             Refusal::Other,
             "compare the path of the URL with that of the other clients",
         )),
-        // A write in a read-only transaction.
-        "25006" => none(refused(
+        READ_ONLY_SQL_TRANSACTION => none(refused(
             Refusal::ReadOnly,
             &format!(
                 "turn default_transaction_read_only off for this role; if the server is a standby, {PRIMARY_ADVICE}"
             ),
         )),
-        "53300" => none(refused(
+        TOO_MANY_CONNECTIONS => none(refused(
             Refusal::TooManyClients,
             "a keeper uses one to four connections; raise the limit, or use a pooler",
         )),
-        // The server is starting or shutting down.
-        "57P03" => none(refused(Refusal::NotReady, "the keeper tries again")),
-        // A wait for a row or table lock has timed out.
-        "55P03" => possible(refused(Refusal::NotReady, "look for the blocking backend in pg_locks")),
-        // A unique violation. Two requests may insert the same session at once. The insert's `ON CONFLICT` covers only
-        // one of the table's two unique indexes, so they can collide in the other. A retry finds the row, so the error
-        // is reported as transient.
-        "23505" if error.table() == Some("session") => possible(Cause::Unreachable(format!("{server}: {text}"))),
-        // An earlier request still waits for the disk or the synchronous standby, so this one did not start.
-        "LK002" => none(refused(Refusal::Durability, "check pg_stat_replication")),
-        // The schema, a function or a table is missing. The keeper closes the connection after such an error, and
-        // checks the schema again when it opens a new one.
-        "3F000" | "42883" | "42P01" => possible(Cause::Unreachable(format!("{server}: {text}; {REPAIR_ADVICE}"))),
-        // The installation could not create a table, a type or a function, because its name is already in use.
-        "42P07" | "42710" | "42723" => none(refused(
+        CANNOT_CONNECT_NOW => none(refused(Refusal::NotReady, "the keeper tries again")),
+        LOCK_NOT_AVAILABLE => possible(refused(Refusal::NotReady, "look for the blocking backend in pg_locks")),
+        // Two requests may insert the same session at once. The insert's `ON CONFLICT` covers only one of the table's
+        // two unique indexes, so they can collide in the other. A retry finds the row, so the error is reported as
+        // transient.
+        UNIQUE_VIOLATION if error.table() == Some("session") => {
+            possible(Cause::Unreachable(format!("{server}: {text}")))
+        }
+        EARLIER_FLUSH_PENDING => none(refused(Refusal::Durability, "check pg_stat_replication")),
+        // The keeper closes the connection after such an error, and checks the schema again when it opens a new one.
+        INVALID_SCHEMA_NAME | UNDEFINED_FUNCTION | UNDEFINED_TABLE => {
+            possible(Cause::Unreachable(format!("{server}: {text}; {REPAIR_ADVICE}")))
+        }
+        DUPLICATE_TABLE | DUPLICATE_OBJECT | DUPLICATE_FUNCTION => none(refused(
             Refusal::Other,
             "Lockkeeper needs a schema to itself, and all clients need the same ?lockkeeper-schema=",
         )),
-        // An unsupported feature, or a procedure that may not commit because a transaction is open around it.
-        "0A000" | "2D000" => none(refused(Refusal::Unsupported, "check the URL and the pooler")),
-        "53100" | "53200" => possible(refused(Refusal::OutOfMemory, "free disk space or memory on the server")),
+        // A procedure may not commit if a transaction is open around it.
+        FEATURE_NOT_SUPPORTED | INVALID_TRANSACTION_TERMINATION => {
+            none(refused(Refusal::Unsupported, "check the URL and the pooler"))
+        }
+        DISK_FULL | OUT_OF_MEMORY => possible(refused(Refusal::OutOfMemory, "free disk space or memory on the server")),
         // These classes of codes are transient: connection failures, rollbacks such as after a deadlock, a lack of
         // resources, and interventions such as a shutdown.
         _ if ["08", "40", "53", "57"].iter().any(|class| code.starts_with(class)) => {

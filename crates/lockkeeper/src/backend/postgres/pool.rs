@@ -45,11 +45,20 @@ const WAIT_WINDOW: Duration = Duration::from_secs(1);
 /// this number. In a session of 30 seconds, that is after 5 seconds.
 const STALLS_PER_TIMEOUT: u32 = 6;
 
-/// The `place` of the *listener*, the connection that receives notifications and also serves ordinary calls.
-///
-/// A place is a connection's rank in the pool: the free connection with the lowest place is used first. With place 0,
-/// the listener gets the most use, and is the last to be closed as idle.
-const LISTENER: u64 = 0;
+/// A connection's rank in the pool. The lowest free one is used first, so that the others can become idle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum ConnectionRank {
+    /// The connection that receives notifications, and also serves ordinary calls.
+    Listener,
+    /// Numbered in the order of opening.
+    Ordinary(u64),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ConnectionPurpose {
+    Call,
+    Heartbeat,
+}
 
 pub(super) struct ConnectionPool {
     /// Opens connections to the primary, and knows which server is current.
@@ -66,10 +75,8 @@ pub(super) struct ConnectionPool {
 }
 
 struct PoolState {
-    /// The free connections, by their `place`.
-    idle: BTreeMap<u64, PooledConnection>,
-    /// The `place` of the newest connection.
-    last_place: u64,
+    idle: BTreeMap<ConnectionRank, PooledConnection>,
+    opened: u64,
     in_use: usize,
     is_connecting: bool,
     /// When the last attempt to connect failed, and why.
@@ -77,8 +84,9 @@ struct PoolState {
     backoff: Backoff,
     /// The end of the pause after a failure. No attempt to connect starts earlier, except for a heartbeat.
     connect_after: Instant,
-    /// The start of the current [`WAIT_WINDOW`], and how long all calls together have waited for connections in it.
-    waited: (Instant, Duration),
+    window_start: Instant,
+    /// How long all calls together have waited for connections since `window_start`.
+    waited: Duration,
     /// Whether the task that closes idle connections is running.
     is_closing_idle: bool,
 }
@@ -97,9 +105,7 @@ pub(super) struct PooledConnection {
     /// 2. The pool opens a connection to the old primary A, which still accepts connections. That makes A current.
     /// 3. Heartbeats would fail on A, and the session would expire. So they stay on the connection to B.
     pub(super) has_confirmed: bool,
-    /// The connection's number in the order of opening. Lower numbers are used first, so that the others can become
-    /// idle.
-    place: u64,
+    rank: ConnectionRank,
     idle_since: Instant,
     /// Whether another connection has failed since this one was last used.
     is_suspect: bool,
@@ -127,13 +133,14 @@ impl ConnectionPool {
     pub(super) fn new(search: PrimarySearch) -> Self {
         let state = PoolState {
             idle: BTreeMap::new(),
-            last_place: LISTENER,
+            opened: 0,
             in_use: 0,
             is_connecting: false,
             failure: None,
             backoff: Backoff::new(),
             connect_after: Instant::now(),
-            waited: (Instant::now(), Duration::ZERO),
+            window_start: Instant::now(),
+            waited: Duration::ZERO,
             is_closing_idle: false,
         };
         Self {
@@ -150,8 +157,7 @@ impl ConnectionPool {
     /// An attempt to connect runs as its own task. If it is too slow for this call, its connection serves the next
     /// call.
     pub(super) async fn take(self: &Arc<Self>) -> Result<TakenConnection<'_>, StepError> {
-        let is_heartbeat = false;
-        self.take_in_turn(is_heartbeat).await
+        self.take_in_turn(ConnectionPurpose::Call).await
     }
 
     /// Like [`take`](Self::take), for a heartbeat, which must get through before its session expires.
@@ -178,8 +184,8 @@ impl ConnectionPool {
                 }
             }
         };
-        let is_heartbeat = true;
-        tokio::select! { biased; taken = self.take_in_turn(is_heartbeat) => taken, never = retrying => never }
+        let taking = self.take_in_turn(ConnectionPurpose::Heartbeat);
+        tokio::select! { biased; taken = taking => taken, never = retrying => never }
     }
 
     /// Makes an extra attempt to connect. It ignores a failure, because the pool's regular attempt reports its own.
@@ -189,14 +195,14 @@ impl ConnectionPool {
         }
     }
 
-    async fn take_in_turn(self: &Arc<Self>, is_heartbeat: bool) -> Result<TakenConnection<'_>, StepError> {
+    async fn take_in_turn(self: &Arc<Self>, purpose: ConnectionPurpose) -> Result<TakenConnection<'_>, StepError> {
         let asked = Instant::now();
         let config = &self.search.config.session;
         let waiting = async {
             let _turn = self.turn.lock().await;
             loop {
                 let changed = pin!(self.changed.notified());
-                if let Some(result) = self.try_take(asked, is_heartbeat) {
+                if let Some(result) = self.try_take(asked, purpose) {
                     return result.map(|connection| (connection, ConnectionInUse(self)));
                 }
                 // Check again after a while even if nothing has changed. By then this call may have waited long enough
@@ -215,11 +221,16 @@ impl ConnectionPool {
     ///
     /// A failure to connect is returned only if no connection is in use, because the caller can otherwise wait until
     /// one becomes free. `asked` is when the caller began to wait.
-    fn try_take(self: &Arc<Self>, asked: Instant, is_heartbeat: bool) -> Option<Result<PooledConnection, StepError>> {
+    fn try_take(
+        self: &Arc<Self>,
+        asked: Instant,
+        purpose: ConnectionPurpose,
+    ) -> Option<Result<PooledConnection, StepError>> {
         let state = &mut *lock(&self.state);
         let waited = asked.elapsed();
-        if state.waited.0.elapsed() > WAIT_WINDOW {
-            state.waited = (Instant::now(), Duration::ZERO);
+        if state.window_start.elapsed() > WAIT_WINDOW {
+            state.window_start = Instant::now();
+            state.waited = Duration::ZERO;
         }
         // Ignore a failure to connect from before this caller began to wait. The caller gets a fresh attempt.
         let failure = state.failure.as_ref().filter(|(time, _)| *time >= asked);
@@ -229,32 +240,33 @@ impl ConnectionPool {
         (state.idle).retain(|_, idle| !idle.connection.is_closed() && (idle.has_confirmed || is_current(idle)));
         // Fall back to a suspect connection only if connecting has failed or is slow.
         let accepts_suspect = failure.is_some() || waited >= NO_REPLY_AFTER;
+        let is_heartbeat = purpose == ConnectionPurpose::Heartbeat;
         let is_usable =
             |idle: &&PooledConnection| (is_heartbeat || is_current(idle)) && (accepts_suspect || !idle.is_suspect);
         // `false` sorts first, so the order of preference is:
         // 1. A connection that is not suspect.
         // 2. A connection to a server that is *not* current. Only a heartbeat can get one (see `has_confirmed`).
-        // 3. The lowest place.
+        // 3. The lowest rank.
         let best = state
             .idle
             .values()
             .filter(is_usable)
             .min_by_key(|idle| (idle.is_suspect, is_current(idle)));
-        if let Some(place) = best.map(|idle| idle.place) {
+        if let Some(rank) = best.map(|idle| idle.rank) {
             state.in_use += 1;
             // Add this wait to the total that makes the pool grow. Skip that if the pool is already growing, or has
             // just grown: a connection without `schema` is new, and has not served a call yet.
-            if !state.is_connecting && state.idle[&place].schema.is_some() {
-                state.waited.1 += waited;
+            if !state.is_connecting && state.idle[&rank].schema.is_some() {
+                state.waited += waited;
             }
-            return state.idle.remove(&place).map(Ok);
+            return state.idle.remove(&rank).map(Ok);
         }
         if let Some((_, error)) = failure {
             return (state.in_use == 0).then(|| Err(error.clone()));
         }
-        let is_needed = state.in_use == 0 || state.waited.1 + waited >= GROW_AFTER_WAIT;
+        let is_needed = state.in_use == 0 || state.waited + waited >= GROW_AFTER_WAIT;
         if is_needed && !state.is_connecting && state.in_use < MAX_CONNECTIONS {
-            (state.is_connecting, state.waited.1) = (true, Duration::ZERO);
+            (state.is_connecting, state.waited) = (true, Duration::ZERO);
             task::spawn(&Handle::current(), Arc::clone(self).connect());
         }
         None
@@ -283,8 +295,9 @@ impl ConnectionPool {
     /// Adds a new connection, which replaces the suspect ones.
     fn add(self: &Arc<Self>, state: &mut PoolState, connection: PostgresConnection) {
         state.idle.retain(|_, idle| !idle.is_suspect);
-        state.last_place += 1;
-        self.keep(state, PooledConnection::new(connection, state.last_place));
+        state.opened += 1;
+        let rank = ConnectionRank::Ordinary(state.opened);
+        self.keep(state, PooledConnection::new(connection, rank));
     }
 
     /// Takes back a connection whose request was answered.
@@ -316,7 +329,7 @@ impl ConnectionPool {
         state
             .idle
             .retain(|_, idle| idle.connection.started != connection.started);
-        self.keep(&mut state, PooledConnection::new(connection, LISTENER));
+        self.keep(&mut state, PooledConnection::new(connection, ConnectionRank::Listener));
     }
 
     /// Takes the listener, to run a statement such as `UNLISTEN` that applies only to its own connection.
@@ -325,11 +338,11 @@ impl ConnectionPool {
     pub(super) async fn take_listener(&self) -> Option<TakenConnection<'_>> {
         let _turn = self.turn.lock().await;
         let changed = pin!(self.changed.notified());
-        if !lock(&self.state).idle.contains_key(&LISTENER) {
+        if !lock(&self.state).idle.contains_key(&ConnectionRank::Listener) {
             drop(time::timeout(GROW_AFTER_WAIT, changed).await);
         }
         let mut state = lock(&self.state);
-        let listener = state.idle.remove(&LISTENER)?;
+        let listener = state.idle.remove(&ConnectionRank::Listener)?;
         state.in_use += 1;
         Some((listener, ConnectionInUse(self)))
     }
@@ -337,7 +350,7 @@ impl ConnectionPool {
     /// Adds a connection to the free ones, and starts the task that closes idle connections unless it is running.
     fn keep(self: &Arc<Self>, state: &mut PoolState, mut connection: PooledConnection) {
         (connection.idle_since, connection.is_suspect) = (Instant::now(), false);
-        state.idle.insert(connection.place, connection);
+        state.idle.insert(connection.rank, connection);
         if state.idle.len() > MAX_CONNECTIONS {
             state.idle.pop_last();
         }
@@ -381,12 +394,12 @@ impl ConnectionPool {
 }
 
 impl PooledConnection {
-    fn new(connection: PostgresConnection, place: u64) -> Self {
+    fn new(connection: PostgresConnection, rank: ConnectionRank) -> Self {
         Self {
             connection,
             schema: None,
             has_confirmed: false,
-            place,
+            rank,
             idle_since: Instant::now(),
             is_suspect: false,
         }

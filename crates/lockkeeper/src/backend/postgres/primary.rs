@@ -17,7 +17,7 @@
 //!   would expire. On the kept connection they still reach the real primary, and their next success makes that server
 //!   current again.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt;
@@ -37,13 +37,16 @@ pub(super) struct PrimarySearch {
     pub(super) config: Arc<PostgresConfig>,
     /// Counts the keeper's requests, for its statistics.
     pub(super) round_trips: AtomicU64,
-    /// Identifies the current server by its start time in microseconds. It is 0 before the first connection.
-    ///
-    /// An address would not do, because a proxy's address leads to another server after a failover.
-    current: AtomicU64,
-    /// The address of the current server, and whether a flush has failed there.
-    last_used: Mutex<Option<(HostAddress, bool)>>,
+    current: Mutex<Option<CurrentServer>>,
     last_failure: Mutex<Option<Cause>>,
+}
+
+#[derive(Clone, Debug)]
+struct CurrentServer {
+    /// See [`PostgresConnection::started`].
+    started: Option<u64>,
+    address: Option<HostAddress>,
+    has_failed_flush: bool,
 }
 
 impl PrimarySearch {
@@ -51,8 +54,7 @@ impl PrimarySearch {
         Self {
             config: Arc::new(config),
             round_trips: AtomicU64::new(0),
-            current: AtomicU64::new(0),
-            last_used: Mutex::default(),
+            current: Mutex::default(),
             last_failure: Mutex::default(),
         }
     }
@@ -64,17 +66,15 @@ impl PrimarySearch {
     ///
     /// The connection passes its notifications to `sink`, if there is one.
     pub(super) async fn connect(&self, sink: Option<NotificationSink>) -> Result<PostgresConnection, StepError> {
-        let last_used = lock(&self.last_used).clone();
+        let current = lock(&self.current).clone();
         let session = &self.config.session;
-        let failed = last_used.as_ref().filter(|(_, has_failed)| *has_failed);
-        // The order of the hosts depends on whether a flush has failed on the current server:
-        //
-        // - If not, the search begins with that server's host, whose index is `first`.
-        // - If so, that server may be an old primary. Its address is passed as `previous`, which makes the search
-        //   ignore `first`, begin with the next host, and try this address last.
+        let address = current.as_ref().and_then(|server| server.address.as_ref());
+        let has_failed_flush = current.as_ref().is_some_and(|server| server.has_failed_flush);
+        // The search begins with the current server, unless a flush has failed there. It may then be an old primary,
+        // and is tried last.
         let search = || HostSearch {
-            previous: failed.map(|(address, _)| address),
-            first: last_used.as_ref().map_or(0, |(address, _)| address.index),
+            previous: address.filter(|_| has_failed_flush),
+            first: address.map_or(0, |address| address.index),
             timeout: MAX_REQUEST_TIMEOUT.max(session.options.connect_timeout),
             ..HostSearch::of(&session.members)
         };
@@ -140,20 +140,25 @@ impl PrimarySearch {
 
     /// Makes the connection's server the current one.
     fn follow(&self, connection: &PostgresConnection) {
-        *lock(&self.last_used) = connection.address.clone().map(|address| (address, false));
-        self.current.store(connection.started, Ordering::Relaxed);
+        *lock(&self.current) = Some(CurrentServer {
+            started: connection.started,
+            address: connection.address.clone(),
+            has_failed_flush: false,
+        });
     }
 
     /// Notes that a flush has failed on the server with this start time, so that the next search tries it last.
     ///
     /// It does nothing if another server has become the current one meanwhile.
-    pub(super) fn avoid(&self, started: u64) {
-        if let Some((_, has_failed)) = &mut *lock(&self.last_used) {
-            *has_failed |= self.current.load(Ordering::Relaxed) == started;
+    pub(super) fn avoid(&self, started: Option<u64>) {
+        if let Some(server) = &mut *lock(&self.current) {
+            server.has_failed_flush |= server.started == started;
         }
     }
 
     pub(super) fn is_current(&self, connection: &PostgresConnection) -> bool {
-        self.current.load(Ordering::Relaxed) == connection.started
+        lock(&self.current)
+            .as_ref()
+            .is_some_and(|server| server.started == connection.started)
     }
 }

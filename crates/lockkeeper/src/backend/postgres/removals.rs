@@ -8,35 +8,42 @@
 use super::rows::RowKey;
 use crate::base::random::HashMap;
 
+#[derive(Clone, Debug)]
+pub(super) struct UnflushedRemoval {
+    pub(super) key: RowKey,
+    sequence_number: u64,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct UnflushedRemovals {
-    /// The removed entries by their ids. Each has the sequence number of its latest removal.
-    keys: HashMap<i64, (RowKey, u64)>,
-    /// The sequence number of the latest removal of any entry.
+    latest_by_id: HashMap<i64, UnflushedRemoval>,
     count: u64,
 }
 
 impl UnflushedRemovals {
     pub(super) fn insert(&mut self, key: RowKey) {
         self.count += 1;
-        self.keys.insert(key.id, (key, self.count));
+        let sequence_number = self.count;
+        self.latest_by_id
+            .insert(key.id, UnflushedRemoval { key, sequence_number });
     }
 
     pub(super) fn contains(&self, id: i64) -> bool {
-        self.keys.contains_key(&id)
+        self.latest_by_id.contains_key(&id)
     }
 
-    pub(super) fn to_vec(&self) -> Vec<(RowKey, u64)> {
-        self.keys.values().cloned().collect()
+    pub(super) fn to_vec(&self) -> Vec<UnflushedRemoval> {
+        self.latest_by_id.values().cloned().collect()
     }
 
     /// Forgets a removal, because a flushed read has not found its entry.
     ///
     /// The argument is an element of `to_vec`, taken before that read. If the session has removed the same entry again
     /// since, the removal stays remembered, because the read may not cover the newer one.
-    pub(super) fn confirm(&mut self, (key, number): &(RowKey, u64)) {
-        if self.keys.get(&key.id).is_some_and(|(_, latest)| latest == number) {
-            self.keys.remove(&key.id);
+    pub(super) fn confirm(&mut self, removal: &UnflushedRemoval) {
+        let latest = self.latest_by_id.get(&removal.key.id);
+        if latest.is_some_and(|latest| latest.sequence_number == removal.sequence_number) {
+            self.latest_by_id.remove(&removal.key.id);
         }
     }
 }

@@ -30,6 +30,13 @@ pub(super) fn unescape(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
+/// Identifies an entry among those of one name. The server sends it as a JSON array.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize)]
+pub(super) struct EntryNumbers {
+    pub(super) session: i64,
+    pub(super) id: i64,
+}
+
 /// The primary key of an entry's row, and its escaped name.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct RowKey {
@@ -53,14 +60,19 @@ impl RowKey {
     }
 
     /// The [`numbers`](Self::numbers) of an entry, without parsing its whole key.
-    pub(super) fn numbers_of(entry: &Entry) -> (i64, i64) {
+    pub(super) fn numbers_of(entry: &Entry) -> EntryNumbers {
         let mut numbers = entry.key.split('\n').map(|part| part.parse().unwrap_or_default());
-        (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default())
+        EntryNumbers {
+            session: numbers.next().unwrap_or_default(),
+            id: numbers.next().unwrap_or_default(),
+        }
     }
 
-    /// The session and the id, which identify the entry among those of one name.
-    pub(super) const fn numbers(&self) -> (i64, i64) {
-        (self.session, self.id)
+    pub(super) const fn numbers(&self) -> EntryNumbers {
+        EntryNumbers {
+            session: self.session,
+            id: self.id,
+        }
     }
 }
 
@@ -121,12 +133,17 @@ impl EntryRow {
     }
 }
 
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct StoredRecordRow {
+    pub(super) version: u64,
+    pub(super) escaped_text: String,
+}
+
 /// A snapshot as the server sends it: a JSON array, whose order must match the SQL function `snapshots`.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(super) struct SnapshotRow {
     pub(super) revision: Option<u64>,
-    /// The version and the escaped text of the name's record.
-    pub(super) record: Option<(u64, String)>,
+    pub(super) record: Option<StoredRecordRow>,
     pub(super) entries: Vec<EntryRow>,
     /// How many permits of a semaphore the server has left out of `entries`. A caller that acquires permits needs only
     /// the number of those that are older than its own, so the server counts them instead of listing them.
@@ -142,9 +159,9 @@ impl SnapshotRow {
         // Of a long queue, the server sends only selections, such as the first entries and the caller's own. An entry
         // may be in more than one of them.
         entries.dedup_by(|one, other| one.key == other.key);
-        let record = |(version, text): (_, String)| ObjectRecord {
-            text: unescape(&text),
-            version,
+        let record = |row: StoredRecordRow| ObjectRecord {
+            text: unescape(&row.escaped_text),
+            version: row.version,
         };
         Snapshot {
             name: name.clone(),

@@ -29,10 +29,10 @@ use futures_util::{FutureExt, TryFutureExt};
 use serde_json::json;
 
 use super::calls::{CallKind, CallQueue};
-use super::database::{PostgresDatabase, ROWS_PER_PAGE, successor};
+use super::database::{ExpiryReason, PostgresDatabase, ROWS_PER_PAGE, successor};
 use super::error::{SETTLED, session_gone};
 use super::removals::UnflushedRemovals;
-use super::rows::{EntryRow, RowKey, escape, is_overdue, unescape};
+use super::rows::{EntryNumbers, EntryRow, RowKey, escape, is_overdue, unescape};
 use super::transaction::TransactRequest;
 use crate::backend::session::snapshot::{Entry, Role, SHORT_QUEUE, Snapshot, TokenBlock};
 use crate::backend::session::store::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
@@ -41,7 +41,7 @@ use crate::base::lease::whole_milliseconds;
 use crate::base::lock;
 use crate::base::name::Name;
 use crate::base::random::HashSet;
-use crate::engine::{Cursor, Page, SessionProof, StepError};
+use crate::engine::{Cursor, Freshness, Page, SessionProof, StepError};
 
 /// How often one commit may remove overdue or restored entries and read again.
 ///
@@ -125,8 +125,7 @@ impl PostgresSession {
         // Whether no crash can undo the state that the snapshots show. That is so after a commit that adds entries,
         // because it reads the snapshots and then flushes.
         let mut is_flushed = changes.iter().any(|change| !change.add.is_empty());
-        // The same changes as mere reads. With `must_be_durable`, the server flushes before it replies.
-        let reads = |must_be_durable| Vec::from_iter(changes.iter().map(|change| change.only_reading(must_be_durable)));
+        let reads = || changes.iter().map(NameChange::only_reading);
         for _ in 0..MAX_CLEARINGS {
             // Stop if there was nothing to remove, or if the removal has failed. After such a failure the snapshots can
             // still be returned: they show a busy name, and an overdue entry does block its name until it is deleted.
@@ -134,7 +133,7 @@ impl PostgresSession {
                 break;
             } else if !committed.is_applied {
                 committed = self.send(changes).await?;
-            } else if let Ok(later) = self.send(&reads(false)).await {
+            } else if let Ok(later) = self.send(&Vec::from_iter(reads())).await {
                 (committed.snapshots, is_flushed) = (later.snapshots, false);
             } else {
                 break;
@@ -149,7 +148,7 @@ impl PostgresSession {
         // 4. A later writer B could get a lower token than A.
         let mut found = changes.iter().zip(&committed.snapshots);
         if committed.is_applied && !is_flushed && found.any(|(change, snapshot)| grants_writer(change, snapshot)) {
-            let flushed = self.send(&reads(true)).await;
+            let flushed = self.send(&Vec::from_iter(reads().map(NameChange::durable))).await;
             committed.snapshots = flushed.map_err(|error| StepError::possible(error.cause))?.snapshots;
         }
         Ok(committed)
@@ -159,10 +158,10 @@ impl PostgresSession {
     async fn send(&self, changes: &[NameChange]) -> Result<Committed, StepError> {
         let reply = loop {
             let next_id = || self.next_entry.fetch_add(1, Ordering::Relaxed);
-            let mut request = TransactRequest::of(Some(self.id), changes, next_id);
+            let mut request = TransactRequest::of(self.id, changes, next_id);
             let generation = self.generation.load(Ordering::Relaxed);
             request.generation = (!request.is_read()).then_some(generation);
-            match (self.checked(self.database.queue(request.may_flush()).transact(request))).await {
+            match (self.checked(self.database.queue_for(&request).transact(request))).await {
                 // `SETTLED` means that the server has refused the request for its old generation. Another task of this
                 // session has called `settle` to stop a commit of its own, and that has hit this request too. The
                 // request has changed nothing, so send it again in the new generation.
@@ -186,14 +185,16 @@ impl PostgresSession {
 
     /// Removes the restored and the overdue entries in the snapshots. Returns whether there were any.
     async fn clear(&self, snapshots: &[Snapshot]) -> Result<bool, StepError> {
-        // The entries to remove, by the id of their session. That id is the first of the numbers in an entry's key.
-        let mut dead = BTreeMap::<_, Vec<_>>::new();
+        let mut dead_by_session = BTreeMap::<_, Vec<_>>::new();
         for entry in snapshots.iter().flat_map(|snapshot| &snapshot.entries) {
             if is_overdue(entry) || self.is_restored(entry) {
-                dead.entry(RowKey::numbers_of(entry).0).or_default().push(entry.clone());
+                dead_by_session
+                    .entry(RowKey::numbers_of(entry).session)
+                    .or_default()
+                    .push(entry.clone());
             }
         }
-        for (&session, entries) in &dead {
+        for (&session, entries) in &dead_by_session {
             if session == self.id {
                 self.remove(entries).await?;
             } else if self.database.expire(session).wait().await.clone()? {
@@ -202,12 +203,12 @@ impl PostgresSession {
                 self.database.remove_for(Some(session), entries).await?;
             }
         }
-        Ok(!dead.is_empty())
+        Ok(!dead_by_session.is_empty())
     }
 
     /// Whether this session has removed the entry before, so that a crash or a failover must have brought it back.
     fn is_restored(&self, entry: &Entry) -> bool {
-        let (session, id) = RowKey::numbers_of(entry);
+        let EntryNumbers { session, id } = RowKey::numbers_of(entry);
         session == self.id && lock(&self.removed).contains(id)
     }
 
@@ -236,7 +237,7 @@ impl PostgresSession {
             self.heartbeat().await?;
         }
         for page in removals.chunks(ROWS_PER_PAGE) {
-            let request = json!({ "entries": Vec::from_iter(page.iter().map(|(key, _)| key)) });
+            let request = json!({ "entries": Vec::from_iter(page.iter().map(|removal| &removal.key)) });
             // The reply has the indices of the entries that are gone, counted from 1.
             let missing: HashSet<usize> = self.database.flushed.step(Some(self.id), "missing", request).await?;
             let mut restored = Vec::new();
@@ -244,7 +245,7 @@ impl PostgresSession {
                 if missing.contains(&number) {
                     lock(&self.removed).confirm(removal);
                 } else {
-                    restored.push(removal.0.clone());
+                    restored.push(removal.key.clone());
                 }
             }
             self.database.remove_keys(Some(self.id), &restored).await?;
@@ -255,12 +256,15 @@ impl PostgresSession {
     /// Lists all entries of this session, each with its name.
     async fn list_entries(&self) -> Result<Vec<(Name, Entry)>, StepError> {
         let mut entries = Vec::new();
-        // Each page starts after the owner id and the entry id of the previous page's last row.
-        let mut after = (String::new(), 0);
+        let mut after = RowKey::default();
         loop {
-            let request = json!({ "owner": after.0, "id": after.1, "limit": ROWS_PER_PAGE });
+            let request = json!({ "owner": after.owner, "id": after.id, "limit": ROWS_PER_PAGE });
             let rows: Vec<(String, EntryRow)> = self.database.scans.step(Some(self.id), "entries", request).await?;
-            let last = rows.get(ROWS_PER_PAGE - 1).map(|(_, row)| (row.owner.clone(), row.id));
+            let last = rows.get(ROWS_PER_PAGE - 1).map(|(_, row)| RowKey {
+                owner: row.owner.clone(),
+                id: row.id,
+                ..RowKey::default()
+            });
             for (name, row) in rows {
                 entries.extend(Name::new(&unescape(&name)).map(|plain| (plain, row.into_entry(&name))));
             }
@@ -310,8 +314,8 @@ impl NameAccess for PostgresSession {
         self.database.inspect(name)
     }
 
-    fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>> {
-        self.database.look(names, may_lag)
+    fn look<'a>(&'a self, names: &'a [Name], freshness: Freshness) -> SessionFuture<'a, Vec<Snapshot>> {
+        self.database.look(names, freshness)
     }
 
     fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
@@ -342,7 +346,7 @@ impl Session for PostgresSession {
         // 1. A's entry is removed, and B gets the lock.
         // 2. A failover brings back A's entry at its old position, ahead of B's.
         // 3. A takes that entry for its own, and holds the lock beside B.
-        RowKey::numbers_of(entry).0 == self.id && !self.is_restored(entry)
+        RowKey::numbers_of(entry).session == self.id && !self.is_restored(entry)
     }
 
     fn note_moved(&self, entries: &[Entry]) {
@@ -423,10 +427,7 @@ impl Session for PostgresSession {
 
     fn close(&self) -> SessionFuture<'_, ()> {
         Box::pin(async {
-            // With `is_closing`, the session is marked as expired although it has time left. `purge` then deletes its
-            // rows.
-            let is_closing = true;
-            match self.database.mark_as_expired(self.id, is_closing).await {
+            match self.database.mark_as_expired(self.id, ExpiryReason::Closing).await {
                 Ok(_) => self.database.purge(self.id).await,
                 Err(error) if error == session_gone() => Ok(()),
                 Err(error) => Err(error),

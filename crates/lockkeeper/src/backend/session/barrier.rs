@@ -269,20 +269,20 @@ impl CurrentRound {
 
     fn break_round(&mut self) {
         self.barrier.list_as_broken();
-        let is_broken = true;
-        self.dismiss(is_broken);
+        self.barrier.broken = true;
+        self.dismiss();
     }
 
     fn start_next_round(&mut self, draft: &RecordDraft<'_>) {
         self.barrier.round = self.barrier.round.max(draft.version()) + 1;
         self.is_new = true;
-        let is_broken = false;
-        self.dismiss(is_broken);
+        self.barrier.broken = false;
+        self.dismiss();
     }
 
-    /// Clears the arrivals of a round that has ended, and sets whether the barrier is broken afterwards.
-    fn dismiss(&mut self, broken: bool) {
-        (self.barrier.broken, self.barrier.acting) = (broken, None);
+    /// Clears the arrivals of a round that has ended.
+    fn dismiss(&mut self) {
+        self.barrier.acting = None;
         (self.arrived, self.has_lost_participant) = (0, false);
     }
 }

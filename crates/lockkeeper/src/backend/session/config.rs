@@ -10,6 +10,14 @@ use crate::connect::url::{invalid, is_loopback};
 use crate::connect::{ConnectOptions, authority};
 use crate::error::Error;
 
+/// The recipe of Curator, the Java library, with which elections are shared.
+#[cfg(feature = "zookeeper")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CuratorElection {
+    LeaderLatch,
+    LeaderSelector,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct SessionConfig {
     /// The host and port of each member; never empty.
@@ -18,10 +26,8 @@ pub(crate) struct SessionConfig {
     #[cfg(any(feature = "etcd", feature = "zookeeper"))]
     pub(crate) root: String,
     pub(crate) options: ConnectOptions,
-    /// Whether elections are shared with the `LeaderSelector` of Curator, the Java library, instead of its
-    /// `LeaderLatch`.
     #[cfg(feature = "zookeeper")]
-    pub(crate) uses_selector: bool,
+    pub(crate) election: CuratorElection,
     /// ZooKeeper's `tickTime`, if the URL states it.
     #[cfg(feature = "zookeeper")]
     pub(crate) tick: Option<Duration>,
@@ -36,7 +42,7 @@ impl SessionConfig {
             root: String::new(),
             options,
             #[cfg(feature = "zookeeper")]
-            uses_selector: false,
+            election: CuratorElection::LeaderLatch,
             #[cfg(feature = "zookeeper")]
             tick: None,
         }

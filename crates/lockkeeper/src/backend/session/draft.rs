@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use super::record::RecordFields;
 use super::snapshot::{Role, Snapshot};
-use super::store::{NameChange, NewEntry};
+use super::store::{NameChange, NewEntry, RecordWrite};
 use crate::base::owner::Owner;
 use crate::base::random::{HashMap, HashSet};
 use crate::engine::{BarrierSeat, InFlightRequests, Outcome, StepError};
@@ -55,11 +55,16 @@ pub(super) struct LocalWaiters {
     pub(super) is_watched: bool,
     /// The owner id of the one entry that all local waiters of a latch share.
     pub(super) latch_entry: Option<Owner>,
-    /// How the latch last ended (`LATCH_OPENED` or `LATCH_REMOVED`), and the version that its record had just before.
-    ///
-    /// A waiter may ask only after the record has been deleted, and then learns the outcome from here. The version
-    /// shows whether this end came after the waiter last saw the latch closed.
-    pub(super) latch_end: Option<(i64, u64)>,
+    /// How the latch last ended. A waiter may ask only after the record has been deleted, and then learns it from here.
+    pub(super) latch_end: Option<SeenLatchEnd>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct SeenLatchEnd {
+    /// `LATCH_OPENED` or `LATCH_REMOVED`.
+    pub(super) how: i64,
+    /// The version that the record had just before.
+    pub(super) after: u64,
 }
 
 /// A local participant that has arrived at a barrier. Its *seat* is its round and its arrival index.
@@ -114,9 +119,11 @@ impl<'a> RecordDraft<'a> {
         let entry = |owner| NewEntry::new(owner, Role::Participant);
         (self.record != self.stored || !self.joining.is_empty()).then(|| NameChange {
             add: self.joining.iter().map(entry).collect(),
-            // `Some(None)` deletes the record.
-            record: Some(self.record.as_ref().map(RecordFields::to_string)),
-            is_record_ephemeral: self.is_ephemeral,
+            record: Some(match &self.record {
+                Some(record) if self.is_ephemeral => RecordWrite::Ephemeral(record.to_string()),
+                Some(record) => RecordWrite::Lasting(record.to_string()),
+                None => RecordWrite::Delete,
+            }),
             ..NameChange::based_on(self.snapshot)
         })
     }

@@ -50,6 +50,13 @@ impl<C> Grouping<C> {
         needs_sender
     }
 
+    /// Adds a call, for which the caller starts a sender regardless of the limit.
+    #[cfg(any(feature = "etcd", test))]
+    pub(in crate::backend) fn push_with_extra_sender(&mut self, call: C) {
+        self.waiting.push_back(call);
+        self.senders += 1;
+    }
+
     /// Moves the oldest calls into a group, in order. It stops at the first call that neither fits nor may be skipped.
     pub(in crate::backend) fn fill<G: Group<Call = C>>(&mut self, mut group: G) -> G {
         let mut passed = 0;
@@ -67,8 +74,6 @@ impl<C> Grouping<C> {
 
     /// Decides whether a free sender takes another group. If this returns false, the sender is no longer counted and
     /// must end.
-    ///
-    /// There can be more than `max_senders`, because a caller of `push` may pass a higher limit to start an extra one.
     pub(in crate::backend) fn keeps_sender(&mut self, max_senders: usize) -> bool {
         let is_needed = !self.waiting.is_empty() && self.senders <= max_senders;
         self.senders -= usize::from(!is_needed);
@@ -110,7 +115,8 @@ mod tests {
     #[test]
     fn a_sender_beyond_the_limit_ends_but_the_last_one_does_not() {
         let mut grouping = Grouping::new();
-        assert!(grouping.push(1, 1) && grouping.push(2, usize::MAX));
+        assert!(grouping.push(1, 1));
+        grouping.push_with_extra_sender(2);
         assert_eq!([(); 2].map(|()| grouping.keeps_sender(1)), [false, true]);
     }
 }

@@ -44,8 +44,7 @@ impl SessionEngine {
             () = self.closed.wait() => return,
             () = self.retire_when_idle(slot, session) => {}
             () = self.keep_alive(session) => {
-                // `keep_alive` returns only when the session is lost, so retire the session unconditionally.
-                self.retire_if(slot, || true);
+                self.retire(slot);
                 tracing::warn!(server = %self.config.servers(), detail = %why_lost(session.proof(), self.now()), "session lost");
                 self.lost_sessions.send_modify(|count| *count += 1);
                 self.session_lost.notify_waiters();

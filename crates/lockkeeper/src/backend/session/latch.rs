@@ -15,7 +15,7 @@
 
 use std::time::Duration;
 
-use super::draft::{DraftOutcome, RecordDraft};
+use super::draft::{DraftOutcome, RecordDraft, SeenLatchEnd};
 use super::record::RecordFields;
 use crate::base::kind::ObjectKind;
 use crate::base::owner::Owner;
@@ -81,8 +81,8 @@ fn apply(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
 /// has ended since then, such as `LATCH_OPENED`, or else the current count.
 fn wait(draft: &mut RecordDraft<'_>, waiter: &Owner, count: i64, since: Option<u64>) -> Result<i64, StepError> {
     if let Some(since) = since {
-        if let Some((how, _)) = draft.waiters.latch_end.filter(|(_, after)| *after >= since) {
-            return Ok(how);
+        if let Some(end) = draft.waiters.latch_end.filter(|end| end.after >= since) {
+            return Ok(end.how);
         }
         // The record that the waiter saw has been deleted, so it is unknown how that latch ended. Any record that
         // exists now belongs to a later latch: its first version, `created`, is above `since`.
@@ -118,9 +118,9 @@ fn end(draft: &mut RecordDraft<'_>, how: i64) {
 fn remember_end(draft: &mut RecordDraft<'_>) {
     if let Some(record) = &draft.record
         && let (Ok(how), Ok(after)) = (record.get("end"), record.get("end_after"))
-        && draft.waiters.latch_end.is_none_or(|(_, known)| known < after)
+        && draft.waiters.latch_end.is_none_or(|known| known.after < after)
     {
-        draft.waiters.latch_end = Some((how, after));
+        draft.waiters.latch_end = Some(SeenLatchEnd { how, after });
     }
 }
 

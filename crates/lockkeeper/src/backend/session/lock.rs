@@ -28,9 +28,12 @@ impl Contender {
     pub(super) async fn enqueue(&mut self) -> Result<Standing, StepError> {
         let (owner, mut is_queued) = (self.step.owner.clone(), self.is_queued());
         for _ in 0..MAX_ROUNDS {
-            // Read the queue, after adding an entry if the owner id has none. `commit` also sets `self.entries` to the
-            // entries that this owner id has in the snapshot.
-            let (_, snapshot) = self.commit(&self.change(!is_queued)).await?;
+            let change = if is_queued {
+                self.checking_position()
+            } else {
+                self.joining()
+            };
+            let snapshot = self.commit(&change).await?.into_snapshot();
             // The name may have been used for another object before, such as a semaphore, whose state is still in the
             // name's record. If that record has expired, delete it and start again. Otherwise the check of the kind
             // would reject the lock because of an object that no longer exists.
@@ -100,7 +103,7 @@ impl Contender {
         let mut change = NameChange::of(&target.name);
         // The first pass only reads, and prepares the new entry. The second adds it, and releases the old hold.
         for _ in 0..2 {
-            let (_, snapshot) = self.commit(&change).await?;
+            let snapshot = self.commit(&change).await?.into_snapshot();
             let Some(old) = snapshot.entry_of(from) else { break };
             let is_other_reader = |entry: &Entry| entry.role == Role::Reader && entry.key != old.key;
             if role == Role::Writer && snapshot.entries.iter().any(is_other_reader) {
@@ -122,24 +125,29 @@ impl Contender {
         Err(StepError::none(Cause::NotHeld))
     }
 
-    /// The change that reads the queue, after adding an entry if the owner id `needs_entry`.
-    fn change(&self, needs_entry: bool) -> NameChange {
+    /// The change that reads the queue for a waiter.
+    ///
+    /// It may miss the latest writes. A waiter's blockers only disappear over time, so an old state shows too many of
+    /// them at worst, and never grants too early. The waiter's watch then reports the changes that the read has missed.
+    fn checking_position(&self) -> NameChange {
+        NameChange {
+            may_lag: true,
+            ..NameChange::for_owner(&self.step.target.name, &self.step.owner)
+        }
+    }
+
+    /// The change that adds an entry, and reads the queue.
+    fn joining(&self) -> NameChange {
         let role = Role::of(self.step.target.spec);
         let mut change = NameChange::for_owner(&self.step.target.name, &self.step.owner);
-        // A waiter that only checks its position accepts a read that misses the latest writes (`may_lag`). Its blockers
-        // only disappear over time, so an old state shows too many of them at worst, and never grants too early. The
-        // waiter's watch then reports the changes that the read has missed.
-        change.may_lag = !needs_entry;
-        if needs_entry {
-            // A try (a step without `waiting`) adds its entry only if nothing is stored under the name. Otherwise it
-            // would need a second request to remove that entry from a busy lock. A reader cannot use this condition,
-            // because it may get the lock although other readers have entries.
-            change.if_empty = self.step.if_busy.entry.is_none() && role != Role::Reader;
-            change.add.push(NewEntry {
-                text: self.step.candidate.clone(),
-                ..NewEntry::new(&self.step.owner, role)
-            });
-        }
+        // A try adds its entry only if nothing is stored under the name. Otherwise it would need a second request to
+        // remove that entry from a busy lock. A reader cannot use this condition, because it may get the lock although
+        // other readers have entries.
+        change.if_empty = self.step.if_busy.entry.is_none() && role != Role::Reader;
+        change.add.push(NewEntry {
+            text: self.step.candidate.clone(),
+            ..NewEntry::new(&self.step.owner, role)
+        });
         change
     }
 

@@ -42,7 +42,6 @@ mod timeouts;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod url;
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -61,7 +60,7 @@ use self::pool::SessionPool;
 use self::store::{Ensemble, SessionFuture};
 use self::sweep::SweepState;
 use crate::backend::{keeper_ended, request_on};
-use crate::base::clock::{Clock, Moment};
+use crate::base::clock::{AtomicMoment, Clock, Moment};
 use crate::base::kind::ObjectKind;
 use crate::base::lock;
 use crate::base::name::{MARK_SUFFIX, Name, check_unreserved};
@@ -109,12 +108,12 @@ pub(crate) struct SessionEngine {
     ended: OnceCell<()>,
     /// The state of the sweep, which deletes expired records.
     sweep_state: Mutex<SweepState>,
-    /// When the store last replied to a request that was made for a caller, in nanoseconds of `clock`. The services use
-    /// it to tell a slow store from an unreachable one; see [`Engine::last_reply`].
+    /// When the store last replied to a request that was made for a caller. The services use it to tell a slow store
+    /// from an unreachable one; see [`Engine::last_reply`].
     ///
     /// Heartbeats do not count. They may succeed while the callers' requests get no reply, and a caller would then keep
     /// waiting for a store that only seems slow.
-    last_reply: AtomicU64,
+    last_reply: AtomicMoment,
     contenders: Mutex<Contenders>,
     /// Limits how many holders start to watch their own entries at the same time.
     ///
@@ -157,7 +156,7 @@ impl SessionEngine {
             closed: SetOnce::new(),
             ended: OnceCell::new(),
             sweep_state: Mutex::default(),
-            last_reply: AtomicU64::new(0),
+            last_reply: AtomicMoment::default(),
             contenders: Mutex::default(),
             holder_checks: Semaphore::new(MAX_HOLDER_CHECKS),
             merge_queues: Mutex::default(),
@@ -176,7 +175,7 @@ impl SessionEngine {
 
     /// Notes that the store has just replied on behalf of a caller.
     fn note_reply(&self) {
-        self.last_reply.fetch_max(self.now().as_nanos(), Ordering::Relaxed);
+        self.last_reply.raise(self.now());
     }
 
     /// Starts work on the keeper's thread. Dropping the future does not cancel it.
@@ -330,8 +329,10 @@ impl SessionEngine {
                 // `access` is a connection for calls that store nothing. It needs no session on most stores.
                 let access = this.start(async |engine| engine.access().await).await?;
                 // This read may miss the latest writes of other clients, because the watch then reports them.
-                let may_lag = true;
-                let seen = access.look(std::slice::from_ref(&name), may_lag).await?.remove(0);
+                let seen = access
+                    .look(std::slice::from_ref(&name), Freshness::MayLag)
+                    .await?
+                    .remove(0);
                 this.note_reply();
                 // Mark the subscription as in effect (*live*), and wake the subscribers. They then read the name, and
                 // see a state at least as new as `seen`. The watch reports any change after `seen`, so they miss none.
@@ -391,8 +392,7 @@ impl Engine for SessionEngine {
     fn peek<'a>(&'a self, _: ConnectionKind, freshness: Freshness, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
         peek_in_batches(names, PEEK_BATCH, move |batch| {
             let batch = batch.to_vec();
-            let may_lag = freshness == Freshness::MayLag;
-            let read = self.start(async move |engine| engine.access().await?.look(&batch, may_lag).await);
+            let read = self.start(async move |engine| engine.access().await?.look(&batch, freshness).await);
             (self.within(timeout, read)).map_ok(|snapshots| snapshots.iter().map(inspect::occupied).collect())
         })
     }
@@ -451,8 +451,8 @@ impl Engine for SessionEngine {
         // On ZooKeeper, one call of the engine to the store, such as a commit, can take several round trips, and
         // `self.last_reply` changes only after the last. A slow server would look unreachable meanwhile. So the
         // connection probes the server during a slow call, and `last_progress` is the time of the latest reply to such
-        // a probe. On the other stores it is zero.
-        Some(Moment::from_nanos(self.last_reply.load(Ordering::Relaxed)).max(self.ensemble.last_progress()))
+        // a probe.
+        Some(self.last_reply.get()).max(self.ensemble.last_progress())
     }
 
     fn close(&self) -> Option<BoxFuture<'static, ()>> {

@@ -22,7 +22,7 @@ use tokio::task::yield_now;
 use super::contender::ReplySender;
 use super::grouping::{Group, Grouping};
 use super::snapshot::Snapshot;
-use super::store::{MAX_ENTRIES_PER_COMMIT, NameChange, Session, SessionFuture};
+use super::store::{Committed, MAX_ENTRIES_PER_COMMIT, NameChange, Session, SessionFuture};
 use super::{SessionEngine, reply_of};
 use crate::base::name::Name;
 use crate::base::owner::Owner;
@@ -30,21 +30,36 @@ use crate::base::random::HashMap;
 use crate::base::{lock, task};
 use crate::engine::StepError;
 
+const MAX_SENDERS: usize = 1;
+
 /// The changes that wait for a transaction, in one queue for each name and session.
 ///
 /// One task (`send_merged`) sends the transactions of each queue. The queue is in the map for as long as that task
 /// runs.
 pub(super) type MergeQueues = HashMap<MergeKey, Grouping<PendingChange>>;
 
-/// A name, and the timeout that identifies a session. Callers with different leases have different sessions, and so
-/// cannot share a transaction.
-type MergeKey = (Name, Duration);
+/// Callers with different leases have different sessions, and so cannot share a transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct MergeKey {
+    name: Name,
+    session_timeout: Duration,
+}
 
-/// Whether a change was applied, and the name's snapshot after the transaction.
-///
-/// The slice has that one snapshot. It is empty if the transaction only removed the entries of a single caller, because
-/// nothing is read then.
-pub(super) type MergedReply = (bool, Arc<[Snapshot]>);
+#[derive(Clone, Debug)]
+pub(super) struct MergedReply {
+    pub(super) is_applied: bool,
+    /// The name's one snapshot, or none if the transaction only removed the entries of a single caller.
+    pub(super) snapshots: Arc<[Snapshot]>,
+}
+
+impl From<Committed> for MergedReply {
+    fn from(committed: Committed) -> Self {
+        Self {
+            is_applied: committed.is_applied,
+            snapshots: committed.snapshots.into(),
+        }
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct PendingChange {
@@ -61,9 +76,13 @@ struct MergedTransaction {
     /// The permit ids of all callers, concatenated so that they form one owner id. It becomes the transaction's
     /// `excerpt_for`, which makes the snapshot list these permits.
     ids: String,
-    /// The reply channel of each caller, and whether the transaction includes its writes. The others only get the
-    /// snapshot.
-    callers: Vec<(ReplySender<MergedReply>, bool)>,
+    callers: Vec<MergedCaller>,
+}
+
+struct MergedCaller {
+    reply: ReplySender<MergedReply>,
+    /// Whether the transaction includes this caller's writes. Otherwise the caller only gets the snapshot.
+    is_included: bool,
 }
 
 impl SessionEngine {
@@ -84,7 +103,10 @@ impl SessionEngine {
     ) -> SessionFuture<'static, MergedReply> {
         let session = Arc::clone(session);
         let (reply, committed) = oneshot::channel();
-        let key = (change.name.clone(), session.proof().timeout);
+        let key = MergeKey {
+            name: change.name.clone(),
+            session_timeout: session.proof().timeout,
+        };
         let mut queues = lock(&self.merge_queues);
         let queue = queues.entry(key.clone()).or_insert_with(Grouping::new);
         let pending = PendingChange {
@@ -93,8 +115,7 @@ impl SessionEngine {
             free,
             reply,
         };
-        // The queue may have one sending task at most. `push` returns true if it has none yet.
-        if queue.push(pending, 1) {
+        if queue.push(pending, MAX_SENDERS) {
             task::spawn(&self.runtime, self.shared().send_merged(key));
         }
         reply_of(committed)
@@ -112,8 +133,7 @@ impl SessionEngine {
     fn next_transaction(&self, key: &MergeKey) -> Option<MergedTransaction> {
         let mut queues = lock(&self.merge_queues);
         let queue = queues.get_mut(key)?;
-        // `keeps_sender` is false if no change waits. The sending task then ends.
-        if !queue.keeps_sender(1) {
+        if !queue.keeps_sender(MAX_SENDERS) {
             queues.remove(key);
             return None;
         }
@@ -122,7 +142,7 @@ impl SessionEngine {
             change: NameChange {
                 // `may_lag` allows an outdated snapshot. `add` clears it unless every caller allows that.
                 may_lag: true,
-                ..NameChange::of(&key.0)
+                ..NameChange::of(&key.name)
             },
             ids: String::new(),
             callers: Vec::new(),
@@ -170,7 +190,7 @@ impl Group for MergedTransaction {
             merged.add.extend(change.add);
             merged.remove.extend(change.remove);
         }
-        self.callers.push((reply, is_included));
+        self.callers.push(MergedCaller { reply, is_included });
     }
 }
 
@@ -186,18 +206,23 @@ impl MergedTransaction {
         // If the only caller just removes entries, it needs no snapshot. `remove` then saves reading all other permits.
         let result: Result<MergedReply, _> = if callers.len() == 1 && change.add.is_empty() && writes(&change) > 0 {
             let removed = session.remove(&change.remove).await;
-            removed.map(|removed| (removed == change.remove.len(), Vec::new().into()))
+            removed.map(|removed| MergedReply {
+                is_applied: removed == change.remove.len(),
+                snapshots: Arc::new([]),
+            })
         } else {
-            let committed = session.commit(from_ref(&change)).await;
-            committed.map(|committed| (committed.is_applied, committed.snapshots.into()))
+            session.commit(from_ref(&change)).await.map(MergedReply::from)
         };
         // The reply for the callers whose writes were not included. Nothing of theirs was applied, so even an error had
         // no effect for them.
         let read = result
             .clone()
-            .map(|(_, snapshots)| (false, snapshots))
+            .map(|reply| MergedReply {
+                is_applied: false,
+                ..reply
+            })
             .map_err(|error| StepError::none(error.cause));
-        for (reply, is_included) in callers {
+        for MergedCaller { reply, is_included } in callers {
             drop(reply.send(if is_included { result.clone() } else { read.clone() }));
         }
     }

@@ -20,6 +20,7 @@ use tokio::sync::{OnceCell, SetOnce};
 
 use super::snapshot::{Entry, Snapshot};
 use super::store::{NameAccess, Session, SessionFuture, WatchEvent};
+use super::timeouts::{SessionChoice, SessionTimeouts};
 use super::{SessionEngine, timeouts};
 use crate::base::clock::{AtomicMoment, Clock, Moment};
 use crate::base::lease::DEFAULT_LEASE;
@@ -79,13 +80,15 @@ pub(super) struct AccessUse {
 }
 
 impl SessionPool {
-    /// Returns the slot that serves a lease. If none does, `Err` has the timeout of the session to open.
-    fn choose(&self, lease: Duration) -> Result<&Arc<SessionSlot>, Duration> {
+    fn choose(&self, lease: Duration) -> SessionChoice {
         // The servers may grant another timeout than was asked for. For a session that is still being opened, assume
         // that they grant the requested one.
         let granted = |slot: &SessionSlot| slot.session().map_or(slot.timeout, |session| session.proof().timeout);
-        let all = self.slots.iter().map(|slot| (slot.timeout, granted(slot)));
-        timeouts::choose(all, lease).map(|index| &self.slots[index])
+        let all = self.slots.iter().map(|slot| SessionTimeouts {
+            asked: slot.timeout,
+            granted: granted(slot),
+        });
+        timeouts::choose(all, lease)
     }
 }
 
@@ -198,10 +201,11 @@ impl SessionEngine {
     /// extra time would only delay the caller's error.
     pub(super) fn expects_opening(&self, lease: Duration) -> bool {
         let pool = self.live_pool();
-        !pool.is_failing
-            && !pool
-                .choose(lease)
-                .is_ok_and(|slot| slot.has_process_record.initialized())
+        let is_open = match pool.choose(lease) {
+            SessionChoice::Existing { index } => pool.slots[index].has_process_record.initialized(),
+            SessionChoice::New { .. } => false,
+        };
+        !pool.is_failing && !is_open
     }
 
     /// Locks the pool, and takes the lost sessions out of it: those that have ended, or whose heartbeats have not
@@ -220,12 +224,15 @@ impl SessionEngine {
         if self.closed.initialized() {
             return Err(StepError::not_sent("the keeper is closed"));
         }
-        // `Err` means that no slot fits, and has the timeout for a new one.
-        let found = match lease {
+        let choice = match lease {
             Some(lease) => pool.choose(lease),
-            None => pool.slots.first().ok_or(DEFAULT_LEASE),
+            None if pool.slots.is_empty() => SessionChoice::New { timeout: DEFAULT_LEASE },
+            None => SessionChoice::Existing { index: 0 },
         };
-        let slot = found.cloned().unwrap_or_else(|timeout| self.add_slot(pool, timeout));
+        let slot = match choice {
+            SessionChoice::Existing { index } => Arc::clone(&pool.slots[index]),
+            SessionChoice::New { timeout } => self.add_slot(pool, timeout),
+        };
         let mut known = lock(&slot.users);
         Ok(known.upgrade().unwrap_or_else(|| {
             let (slot, clock) = (Arc::clone(&slot), Arc::clone(&self.clock));
@@ -265,13 +272,17 @@ impl SessionEngine {
                 self.maintain(&slot, &*session).await;
             }
             Err(error) => {
-                // Remove the slot unconditionally, so that the next caller makes a new attempt.
-                self.retire_if(&slot, || true);
+                self.retire(&slot);
                 // The waiting callers get this error for their own steps, such as an acquire. Those steps were never
                 // sent, so the effect is `None`, even if the request for the session has reached the servers.
                 drop(slot.opened.set(Err(StepError::none(error.cause))));
             }
         }
+    }
+
+    /// Takes a slot out of the pool, so that the next caller opens a new session.
+    pub(super) fn retire(&self, slot: &SessionSlot) {
+        self.retire_if(slot, || true);
     }
 
     /// Takes a slot out of the pool if `is_due` returns true, and returns that result. Both happen under the pool's

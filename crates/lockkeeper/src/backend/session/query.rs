@@ -9,7 +9,7 @@ use super::snapshot::Role;
 use super::{SessionEngine, barrier, latch, record, semaphore};
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
-use crate::engine::{Operation, StepError};
+use crate::engine::{Freshness, Operation, StepError};
 
 impl SessionEngine {
     /// Performs operations that only read. They open no session, except on ZooKeeper, where every connection has one.
@@ -22,8 +22,10 @@ impl SessionEngine {
         operations: &[Operation],
     ) -> Result<Vec<DraftOutcome>, StepError> {
         let access = self.access().await?;
-        let may_lag = false; // The read must include every confirmed write.
-        let mut snapshot = access.look(std::slice::from_ref(name), may_lag).await?.remove(0);
+        let mut snapshot = access
+            .look(std::slice::from_ref(name), Freshness::Current)
+            .await?
+            .remove(0);
         let now = access.unix_time();
         if record::has_expired(&snapshot, now) {
             snapshot.record = None;

@@ -15,7 +15,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use super::snapshot::{Role, Snapshot, malformed};
-use super::store::{MAX_ENTRIES_PER_COMMIT, NameChange, Session};
+use super::store::{MAX_ENTRIES_PER_COMMIT, NameChange, RecordWrite, Session};
 use crate::base::kind::ObjectKind;
 use crate::engine::StepError;
 
@@ -123,9 +123,7 @@ pub(super) async fn purge(session: &dyn Session, mut snapshot: Snapshot) -> Resu
         let mut change = NameChange::based_on(&snapshot);
         let permits = snapshot.with_role(Role::Permit).take(MAX_ENTRIES_PER_COMMIT);
         change.remove = permits.cloned().collect();
-        // Delete the record, which is written as `Some(None)`, once no permit is left. A snapshot may list only some of
-        // the permits, and gives the number of the others in `older_permits`.
-        change.record = (change.remove.is_empty() && snapshot.older_permits == 0).then_some(None);
+        change.record = (change.remove.is_empty() && snapshot.older_permits == 0).then_some(RecordWrite::Delete);
         snapshot = session.commit_one(change).await?;
     }
     Ok(snapshot)

@@ -25,7 +25,7 @@ use super::draft::{DraftOutcome, RecordDraft};
 use super::permit_group::MergedReply;
 use super::record::{self, RecordFields};
 use super::snapshot::{Entry, Role, Snapshot, TokenBlock, malformed};
-use super::store::{MAX_ENTRIES_PER_COMMIT, NameChange, NewEntry};
+use super::store::{MAX_ENTRIES_PER_COMMIT, NameChange, NewEntry, RecordWrite};
 use crate::backend::recipes::semaphore::permits::OUT_OF_RANGE;
 use crate::backend::recipes::store::signed;
 use crate::base::kind::ObjectKind;
@@ -93,7 +93,7 @@ impl Contender {
             // The permits that are older than the caller's matter only by their number. This lets the store leave them
             // out of the snapshot's entries, and report their count in `snapshot.older_permits`.
             change.excerpt_for = Some(self.step.owner.clone());
-            let (is_applied, snapshots) = self.commit_for_permits(&change, free).await?;
+            let MergedReply { is_applied, snapshots } = self.commit_for_permits(&change, free).await?;
             must_declare &= !(is_applied && change.record.is_some());
             let (snapshot, may_be_stale) = (&snapshots[0], change.may_lag);
             change = NameChange::of(&snapshot.name);
@@ -181,7 +181,7 @@ impl Contender {
         self.give_up_for_now().await
     }
 
-    /// Commits a change. Returns whether it was applied, and a new snapshot.
+    /// Commits a change.
     ///
     /// The change shares a transaction with those of other local callers (`permit_group.rs`), unless it writes the
     /// record or adds an applicant.
@@ -189,18 +189,17 @@ impl Contender {
     /// `free` is how many permits the caller has seen available. A shared transaction adds no more permits than that.
     async fn commit_for_permits(&mut self, change: &NameChange, free: usize) -> Result<MergedReply, StepError> {
         if change.record.is_some() || change.add.iter().any(|entry| entry.role != Role::Permit) {
-            let (is_applied, snapshot) = self.commit(change).await?;
-            return Ok((is_applied, [snapshot].into()));
+            return self.commit(change).await.map(MergedReply::from);
         }
         let merged = self
             .engine
             .commit_merged(&self.session.session, change.clone(), free)
             .await;
         // As `commit` does, keep track of the entries that this owner id has, or may have after a failure.
-        let (is_applied, snapshots) = merged.inspect_err(|error| self.note_failure(change, error))?;
+        let reply = merged.inspect_err(|error| self.note_failure(change, error))?;
         self.engine.note_reply();
-        self.note_entries(&snapshots[0]);
-        Ok((is_applied, snapshots))
+        self.note_entries(&reply.snapshots[0]);
+        Ok(reply)
     }
 
     /// Tries to remove the held permits in a transaction that is shared with other local callers.
@@ -212,10 +211,9 @@ impl Contender {
         if self.entries.len() <= MAX_ENTRIES_PER_COMMIT {
             let mut change = NameChange::of(&self.step.target.name);
             change.remove.clone_from(&self.entries);
-            // The 0 is `free`, which limits only added permits. The `true` in the reply means that the change was
-            // applied.
-            match self.engine.commit_merged(&self.session.session, change, 0).await {
-                Ok((true, _)) => {
+            let free = 0;
+            match self.engine.commit_merged(&self.session.session, change, free).await {
+                Ok(reply) if reply.is_applied => {
                     self.engine.note_reply();
                     self.entries.clear();
                 }
@@ -259,7 +257,7 @@ fn declaration(snapshot: &Snapshot, stored: Option<&RecordFields>, total: i64) -
     let mut record = stored.cloned();
     let record = &*set_total(&mut record, total);
     NameChange {
-        record: (Some(record) != stored).then(|| Some(record.to_string())),
+        record: (Some(record) != stored).then(|| RecordWrite::Lasting(record.to_string())),
         ..NameChange::based_on(snapshot)
     }
 }

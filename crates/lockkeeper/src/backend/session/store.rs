@@ -24,7 +24,7 @@ use crate::base::clock::{Moment, unix_time};
 use crate::base::lease::DEFAULT_LEASE;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
-use crate::engine::{Cursor, Page, SessionProof, StepError};
+use crate::engine::{Cursor, Freshness, Page, SessionProof, StepError};
 
 /// The most entries that one transaction adds or removes. By default etcd allows 128 operations, including the reads.
 pub(in crate::backend) const MAX_ENTRIES_PER_COMMIT: usize = 100;
@@ -60,10 +60,9 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
 
     /// When a slow server last showed progress during a call that takes several round trips.
     ///
-    /// The services count this as a reply, so that they do not take a slow server for a silent one. `Moment::ZERO`
-    /// means never.
-    fn last_progress(&self) -> Moment {
-        Moment::ZERO
+    /// The services count this as a reply, so that they do not take a slow server for a silent one.
+    fn last_progress(&self) -> Option<Moment> {
+        None
     }
 
     /// Counts the requests of all sessions, except heartbeats and [`Session::entries`].
@@ -90,8 +89,7 @@ pub(crate) trait NameAccess: fmt::Debug + Send + Sync + 'static {
     /// Reads several names at once, for code that only observes them, for example to find out which mutexes are free.
     ///
     /// The entries may lack the same details as with [`read`](Self::read), but those of expired sessions are left out.
-    /// With [`may_lag`](NameChange::may_lag), the result may miss the latest writes of other clients.
-    fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>>;
+    fn look<'a>(&'a self, names: &'a [Name], freshness: Freshness) -> SessionFuture<'a, Vec<Snapshot>>;
 
     /// Waits for any change under a name since the snapshot `seen`, which must come from [`look`](Self::look).
     ///
@@ -152,7 +150,7 @@ pub(crate) trait Session: NameAccess {
 
     /// Commits one change, and returns the state of its name whether or not the change was applied.
     fn commit_one(&self, change: NameChange) -> SessionFuture<'_, Snapshot> {
-        Box::pin(async move { Ok(self.commit(&[change]).await?.snapshots.remove(0)) })
+        Box::pin(async move { Ok(self.commit(&[change]).await?.into_snapshot()) })
     }
 
     /// Makes sure that no failed or dropped [`commit`](Self::commit) of this session can take effect any more.
@@ -228,8 +226,7 @@ pub(crate) struct NameChange {
     /// - For a semaphore, the store may [count](Snapshot::older_permits) the permits that are older than those of the
     ///   owner id, instead of listing them.
     pub(crate) excerpt_for: Option<Owner>,
-    /// A condition: the record has this version. `Some(None)` requires that there is no record.
-    pub(crate) if_record: Option<Option<u64>>,
+    pub(crate) if_record: Option<ExpectedRecord>,
     pub(crate) add: Vec<NewEntry>,
     /// The entries to remove. It is also a condition that each of them still exists.
     pub(crate) remove: Vec<Entry>,
@@ -237,11 +234,8 @@ pub(crate) struct NameChange {
     /// keep the old key, and only assign it to the committing session.
     #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "only etcd keeps the keys"))]
     pub(crate) is_move: bool,
-    /// The new text of the record, where `Some(None)` deletes it. `None` leaves the record as it is. A change that sets
-    /// this must also set `if_record`.
-    pub(crate) record: Option<Option<String>>,
-    /// Whether the new record is deleted when this session ends. A later write of the record replaces this setting.
-    pub(crate) is_record_ephemeral: bool,
+    /// A change that sets this must also set `if_record`.
+    pub(crate) record: Option<RecordWrite>,
 }
 
 impl NameChange {
@@ -258,17 +252,16 @@ impl NameChange {
             remove: Vec::new(),
             is_move: false,
             record: None,
-            is_record_ephemeral: false,
         }
     }
 
     /// For each name, a change that only reads it.
     #[cfg(any(feature = "etcd", feature = "zookeeper"))]
-    pub(crate) fn reads(names: &[Name], may_lag: bool) -> Vec<Self> {
+    pub(crate) fn reads(names: &[Name], freshness: Freshness) -> Vec<Self> {
         names
             .iter()
             .map(|name| Self {
-                may_lag,
+                may_lag: freshness == Freshness::MayLag,
                 ..Self::of(name)
             })
             .collect()
@@ -284,11 +277,18 @@ impl NameChange {
 
     /// A change that reads the same name as this one, but has none of its writes and conditions.
     #[cfg(feature = "postgres")]
-    pub(in crate::backend) fn only_reading(&self, must_be_durable: bool) -> Self {
+    pub(in crate::backend) fn only_reading(&self) -> Self {
         Self {
-            must_be_durable: must_be_durable || self.must_be_durable,
+            must_be_durable: self.must_be_durable,
             excerpt_for: self.excerpt_for.clone(),
             ..Self::of(&self.name)
+        }
+    }
+
+    pub(in crate::backend) fn durable(self) -> Self {
+        Self {
+            must_be_durable: true,
+            ..self
         }
     }
 
@@ -330,8 +330,47 @@ impl NameChange {
     /// A change with the condition that the record is still the same as in `snapshot`: the start of a compare-and-set.
     pub(super) fn based_on(snapshot: &Snapshot) -> Self {
         Self {
-            if_record: Some(snapshot.record.as_ref().map(|record| record.version)),
+            if_record: Some(ExpectedRecord::at(
+                snapshot.record.as_ref().map(|record| record.version),
+            )),
             ..Self::of(&snapshot.name)
+        }
+    }
+}
+
+/// A condition on a name's record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ExpectedRecord {
+    Missing,
+    Version(u64),
+}
+
+impl ExpectedRecord {
+    pub(super) fn at(version: Option<u64>) -> Self {
+        version.map_or(Self::Missing, Self::Version)
+    }
+
+    pub(crate) const fn version(self) -> Option<u64> {
+        match self {
+            Self::Missing => None,
+            Self::Version(version) => Some(version),
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum RecordWrite {
+    Lasting(String),
+    /// The record is deleted when this session ends, unless a later write has replaced it.
+    Ephemeral(String),
+    Delete,
+}
+
+impl RecordWrite {
+    pub(crate) fn text(&self) -> Option<&str> {
+        match self {
+            Self::Lasting(text) | Self::Ephemeral(text) => Some(text),
+            Self::Delete => None,
         }
     }
 }
@@ -381,6 +420,13 @@ pub(crate) struct Committed {
     pub(crate) snapshots: Vec<Snapshot>,
 }
 
+impl Committed {
+    /// The snapshot of a transaction with a single change.
+    pub(super) fn into_snapshot(mut self) -> Snapshot {
+        self.snapshots.remove(0)
+    }
+}
+
 /// Why a watch ended.
 #[derive(Debug)]
 pub(crate) enum WatchEvent {
@@ -388,14 +434,11 @@ pub(crate) enum WatchEvent {
     ///
     /// For a waiter, this is the entry ahead of its own, so the waiter may have been granted the lock. For a holder, it
     /// is the holder's own entry, so the hold is lost.
-    ///
-    /// `revision` is the name's revision at the removal. A waiter that gets the lock computes its fencing tokens from
-    /// it, unless its entry already got tokens when it was added (`Entry::token`). That depends on the store:
-    ///
-    /// - On etcd, only a candidate of an election gets tokens when it is added. A mutex needs `revision`.
-    /// - On ZooKeeper and PostgreSQL, the entry of a mutex gets them then too. These stores therefore report 0.
     FirstRemoved {
-        revision: u64,
+        /// The name's revision at the removal, from which a waiter that gets the lock computes its fencing tokens.
+        ///
+        /// Only etcd reports it. On the other stores, the entry of a mutex gets its tokens when it is added.
+        revision: Option<u64>,
         /// Whether the store knows that no entry is left ahead of the last watched one, which is the waiter's own.
         none_ahead: bool,
     },

@@ -155,8 +155,8 @@ async fn sweep_around(session: &dyn Session, own: &Name, writes: usize) -> Resul
         .chunks(NAMES_PER_ROUND)
         .take(writes.saturating_mul(one_in))
     {
-        // `visit` counts the fruitless visits, so this means that the round has removed nothing.
-        if visit(session, round).await? == round.len() {
+        let fruitless = visit(session, round).await?;
+        if fruitless == round.len() {
             break;
         }
     }

@@ -22,20 +22,23 @@ const MAX_EXACT_SESSIONS: usize = 6;
 /// The factor between two coarse timeouts.
 const COARSE_STEP: u32 = 4;
 
-/// The timeout that a session has asked for, and the one that the servers have granted. While the session is still
-/// being opened, both are the requested timeout.
-pub(super) type SessionTimeouts = (Duration, Duration);
+#[derive(Clone, Copy)]
+pub(super) struct SessionTimeouts {
+    pub(super) asked: Duration,
+    pub(super) granted: Duration,
+}
+
+pub(super) enum SessionChoice {
+    Existing { index: usize },
+    New { timeout: Duration },
+}
 
 /// Rounds a lease up to whole seconds, because etcd has no finer timeouts. Similar leases thus share a session.
 pub(super) fn rounded(lease: Duration) -> Duration {
     Duration::from_secs(whole_milliseconds(lease).div_ceil(1_000))
 }
 
-/// Returns the index of the session that serves a lease. If none does, `Err` has the timeout of the session to open.
-pub(super) fn choose(
-    sessions: impl ExactSizeIterator<Item = SessionTimeouts>,
-    lease: Duration,
-) -> Result<usize, Duration> {
+pub(super) fn choose(sessions: impl ExactSizeIterator<Item = SessionTimeouts>, lease: Duration) -> SessionChoice {
     // Any timeout from `shortest` to `longest` will do. The two are equal until too many sessions are open.
     let shortest = rounded(lease).clamp(MIN_SESSION_TIMEOUT, MAX_LEASE);
     let mut longest = shortest;
@@ -47,8 +50,10 @@ pub(super) fn choose(
     }
     // The servers may clamp a timeout. If a session asked for 60 s and got 40 s, a new session that asks for 50 s would
     // get 40 s too. So a session suits every timeout between the requested and the granted one.
-    let suits = |(asked, granted): SessionTimeouts| asked.min(granted) <= longest && shortest <= asked.max(granted);
+    let suits = |SessionTimeouts { asked, granted }| asked.min(granted) <= longest && shortest <= asked.max(granted);
     let suitable = sessions.enumerate().filter(|(_, timeouts)| suits(*timeouts));
-    let best = suitable.min_by_key(|(_, (_, granted))| *granted);
-    best.map(|(index, _)| index).ok_or(longest)
+    match suitable.min_by_key(|(_, timeouts)| timeouts.granted) {
+        Some((index, _)) => SessionChoice::Existing { index },
+        None => SessionChoice::New { timeout: longest },
+    }
 }

@@ -1,5 +1,7 @@
 //! Parses the URLs of etcd and ZooKeeper into a `SessionConfig`. PostgreSQL has its own parser, in `postgres/config/`.
 
+#[cfg(feature = "zookeeper")]
+use super::config::CuratorElection;
 use super::config::SessionConfig;
 use super::path;
 use crate::connect::url::{ServerUrl, decode, invalid};
@@ -51,11 +53,9 @@ impl SessionConfig {
         Ok(Self {
             root: parse_root(url.path)?,
             #[cfg(feature = "zookeeper")]
-            // Curator, the Java client, has two recipes for elections: `LeaderLatch` and `LeaderSelector`. This chooses
-            // the one with which elections are shared.
-            uses_selector: match parameters.get("election") {
-                None | Some("latch") => false,
-                Some("selector") => true,
+            election: match parameters.get("election") {
+                None | Some("latch") => CuratorElection::LeaderLatch,
+                Some("selector") => CuratorElection::LeaderSelector,
                 Some(_) => return Err(invalid("election must be latch or selector")),
             },
             #[cfg(feature = "zookeeper")]
@@ -99,7 +99,8 @@ mod tests {
 
         let config = SessionConfig::from_url("zookeeper://a/?election=selector", &UrlSyntax::ZOOKEEPER).unwrap();
         assert_eq!((&*config.servers(), &*config.root), ("a:2181", ""));
-        assert!(config.uses_selector && config.options.tls.is_none() && config.options.login.user.is_none());
+        assert_eq!(config.election, CuratorElection::LeaderSelector);
+        assert!(config.options.tls.is_none() && config.options.login.user.is_none());
     }
 
     #[test]

@@ -43,6 +43,9 @@ use crate::engine::{SessionProof, StepError};
 /// all requests in flight, and without a limit a burst of calls could delay it for too long.
 const MAX_IN_FLIGHT: usize = 64;
 
+/// With this version, ZooKeeper's `check` only requires that the node exists.
+pub(super) const ANY_VERSION: i32 = -1;
+
 /// The driver's task, which owns the socket.
 type DriverTask = BoxFuture<'static, ()>;
 
@@ -126,8 +129,7 @@ pub(super) async fn start(
 /// The request is sent at once, even before the future is polled.
 pub(super) fn empty_write(client: &Client) -> impl Future<Output = DriverResult<()>> {
     let mut writer = client.new_multi_writer();
-    let any_version = -1;
-    let sent = writer.add_check_version("/", any_version).map(|()| writer.commit());
+    let sent = writer.add_check_version("/", ANY_VERSION).map(|()| writer.commit());
     async {
         match sent?.await {
             // The user may lack the permission to check `/`. That refusal serves just as well as a success. The leader

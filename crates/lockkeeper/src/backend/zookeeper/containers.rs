@@ -53,7 +53,7 @@ impl NodeTree {
                 && stat.num_children == 0
             {
                 // Later writes must create this parent again, and its own parent may become empty in turn.
-                self.set_known(path, false);
+                self.note_missing(path);
                 self.note_deletion(path);
                 // `None` accepts any version of the node. The server never deletes a node that has children.
                 writer.add_delete(path, None)?;

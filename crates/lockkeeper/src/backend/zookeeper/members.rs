@@ -1,9 +1,9 @@
 //! Finds a ZooKeeper member (server) that works, and opens or resumes a session there.
 //!
-//! A session calls `connect` when it opens, and again whenever its connection has failed. The members are first tested
-//! with a *probe*, which opens and closes a throwaway session with the shortest possible timeout (`probe.rs`). Only the
-//! first member to pass gets the request for the real session. A frozen member must not get that request, because it
-//! could process it much later, and take the session away from the member that serves it by then.
+//! A session connects when it opens, and again whenever its connection has failed. The members are first tested with a
+//! *probe*, which opens and closes a throwaway session with the shortest possible timeout (`probe.rs`). Only the first
+//! member to pass gets the request for the real session. A frozen member must not get that request, because it could
+//! process it much later, and take the session away from the member that serves it by then.
 //!
 //! The probe also estimates the *tick*, the servers' setting `tickTime`. The keeper needs it because its heartbeats
 //! must be at least one tick apart to prove that the session is alive.
@@ -82,19 +82,31 @@ impl ZooKeeperEnsemble {
         })
     }
 
+    pub(super) async fn open_session(
+        &self,
+        timeout: Duration,
+    ) -> Result<(ZooKeeperConnection, SessionIdentity), StepError> {
+        self.connect(timeout, None).await
+    }
+
+    pub(super) async fn resume_session(&self, session: &SessionIdentity) -> Result<ZooKeeperConnection, StepError> {
+        let (connection, _) = self.connect(session.proof.timeout, Some(session)).await?;
+        Ok(connection)
+    }
+
     /// Connects to a member, and resumes the given session or opens a new one.
     ///
     /// When this returns, the member has applied every earlier write of the session.
-    pub(super) async fn connect(
+    async fn connect(
         &self,
         session_timeout: Duration,
         resumed: Option<&SessionIdentity>,
     ) -> Result<(ZooKeeperConnection, SessionIdentity), StepError> {
         let options = &self.config.options;
         let old_timeout = resumed.map(|session| session.proof.timeout);
-        // A session that is being resumed may expire while the client waits for a silent member, so `longest_silence`
-        // caps each wait below. A new session has nothing to lose, and its cap is practically infinite.
-        let longest_silence = old_timeout.unwrap_or(Duration::MAX) / SILENCES_PER_TIMEOUT;
+        // A session that is being resumed may expire while the client waits for a silent member. A new session has
+        // nothing to lose.
+        let capped = |wait: Duration| old_timeout.map_or(wait, |old| wait.min(old / SILENCES_PER_TIMEOUT));
         // If a member was reached before, the servers may only have become slow, so the search gets more time.
         // `silence_timeout` is like `timeout`, but starts at twice the configured value.
         let search_timeout = if lock(&self.previous).is_some() {
@@ -102,7 +114,7 @@ impl ZooKeeperEnsemble {
         } else {
             self.pace.timeout(options.connect_timeout, session_timeout)
         };
-        let search_timeout = search_timeout.min(longest_silence);
+        let search_timeout = capped(search_timeout);
         let digest = self.digest().await?;
         let started = Instant::now();
         let found = self.find_member(search_timeout).await;
@@ -130,22 +142,22 @@ impl ZooKeeperEnsemble {
         };
         // Opening the real session takes two round trips where the probe needed one. So allow three times as long as
         // the search has taken, if that is more than the search's timeout.
-        let search_timeout = search_timeout.max(started.elapsed() * 3).min(longest_silence);
+        let search_timeout = capped(search_timeout.max(started.elapsed() * 3));
         let connected = timeout(search_timeout, starting).await;
         let connected = connected.map_err(|_| StepError::none(Cause::no_reply("session", address, search_timeout)))?;
         let (client, driver) = connected
             .map_err(|error| self.stream_error(address, &error))?
-            .and_then(|started| match resumed {
+            .and_then(|(client, driver)| match resumed {
                 // The member has accepted the request to resume, but the session is treated as expired in two cases:
                 //
                 // - It has another id. ClickHouse Keeper, a server that is compatible with ZooKeeper, silently replaces
                 //   an expired session with a new one.
                 // - Its timeout is shorter than before, because this member has other settings. The session could then
                 //   expire while its proof still counts on the old timeout.
-                Some(old) if started.0.session_id() != old.info.id() || started.0.session_timeout() < wanted => {
+                Some(old) if client.session_id() != old.info.id() || client.session_timeout() < wanted => {
                     Err(DriverError::SessionExpired)
                 }
-                _ => Ok(started),
+                _ => Ok((client, driver)),
             })
             .map_err(|error| {
                 if let (DriverError::SessionExpired, Some(session)) = (&error, resumed) {

@@ -47,8 +47,8 @@ impl Ensemble for ZooKeeperEnsemble {
         None
     }
 
-    fn last_progress(&self) -> Moment {
-        self.progress.get()
+    fn last_progress(&self) -> Option<Moment> {
+        Some(self.progress.get())
     }
 
     fn round_trips(&self) -> u64 {
@@ -60,8 +60,7 @@ impl ZooKeeperEnsemble {
     /// Reads a node by its absolute path, in a session of its own. The doctor uses this to read the configuration of
     /// the servers. Returns `None` if connecting succeeds but the read fails.
     pub(crate) async fn read_node(&self, path: &str) -> Result<Option<Vec<u8>>, crate::engine::StepError> {
-        // `None`: there is no session to resume.
-        let (connection, _) = self.connect(crate::base::lease::DEFAULT_LEASE, None).await?;
+        let (connection, _) = self.open_session(crate::base::lease::DEFAULT_LEASE).await?;
         let node = connection.run(async |client| client.get_data(path).await).await;
         drop(connection.end_session().await);
         Ok(node.ok().map(|(data, _)| data))

@@ -15,6 +15,7 @@
 //! other has the *applicants*, the callers that wait for permits. In place of a role, the name of an applicant has the
 //! number of permits that it wants.
 
+use crate::backend::session::config::CuratorElection;
 use crate::backend::session::path::{escape, unescape};
 use crate::backend::session::snapshot::{Entry, Role};
 use crate::backend::session::store::NewEntry;
@@ -73,16 +74,13 @@ pub(super) const fn folder_of(role: Role) -> Option<&'static str> {
 ///
 /// It normally ends with the label, and the server appends the number. If the entry must take a given position, as a
 /// writer takes that of the reader in an upgrade, the name already includes that number.
-///
-/// Curator has two kinds of election, with different labels. A candidate gets that of `LeaderSelector` if
-/// `uses_selector` is set, and otherwise that of `LeaderLatch`.
-pub(super) fn name_of(entry: &NewEntry, serial: &str, uses_selector: bool) -> String {
+pub(super) fn name_of(entry: &NewEntry, serial: &str, election: CuratorElection) -> String {
     let word = match entry.role {
         Role::Applicant(permits) => permits.to_string(),
         role => role.word().to_owned(),
     };
     let label = match FOREIGN_LABELS.iter().find(|(_, role)| *role == entry.role) {
-        Some((_, Role::Candidate)) if uses_selector => LOCK_LABEL,
+        Some((_, Role::Candidate)) if election == CuratorElection::LeaderSelector => LOCK_LABEL,
         known => known.map_or(LOCK_LABEL, |(label, _)| label),
     };
     let number = entry.position.map(|position| format!("{position:010}"));
@@ -93,7 +91,7 @@ pub(super) fn name_of(entry: &NewEntry, serial: &str, uses_selector: bool) -> St
 /// Parses the name of the node `child` under the path `parent`. Returns `None` if that node is no entry.
 ///
 /// `folder` is set if `parent` is a folder of a semaphore, and `None` if it is the object's own node.
-pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, uses_selector: bool) -> Option<Entry> {
+pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, election: CuratorElection) -> Option<Entry> {
     let stem = child.trim_end_matches(|character: char| character.is_ascii_digit());
     let digits = &child[stem.len()..];
     // The server pads the number to ten characters. One may be a minus sign, so there are at least nine digits.
@@ -110,7 +108,7 @@ pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, uses_select
         // applicant, which wants one permit, and for the candidate of a `LeaderSelector`.
         let role = match label_role {
             Role::Mutex if folder.is_some() => Role::Applicant(1),
-            Role::Mutex if uses_selector => Role::Candidate,
+            Role::Mutex if election == CuratorElection::LeaderSelector => Role::Candidate,
             role => role,
         };
         (Owner::from_text(child), role)
@@ -150,8 +148,7 @@ fn strip_label(stem: &str) -> Option<(&str, Role)> {
 /// Parses the owner id and the role from the part before the label. Returns `None` for a node of another library.
 fn parse_own(head: &str) -> Option<(Owner, Role)> {
     let mut parts = head.strip_prefix("_c_")?.strip_suffix('-')?.rsplitn(3, '~');
-    // The parts come from the right: the role, the serial (which is skipped), and the owner id.
-    let (word, owner) = (parts.next()?, parts.nth(1)?);
+    let (word, _serial, owner) = (parts.next()?, parts.next()?, parts.next()?);
     let role = Role::from_word(word).or_else(|| word.parse().ok().map(Role::Applicant))?;
     // Skip the decoding if nothing is escaped, as in all generated ids. This is a hot path, because a long queue is
     // parsed for each of its waiters.
@@ -165,24 +162,21 @@ fn parse_own(head: &str) -> Option<(Owner, Role)> {
 
 #[cfg(test)]
 mod tests {
+    use super::CuratorElection::{LeaderLatch, LeaderSelector};
     use super::*;
     use crate::backend::session::snapshot::ROLE_WORDS;
 
     #[test]
     fn every_role_is_read_back_with_either_kind_of_election() {
         let roles = ROLE_WORDS.iter().map(|row| row.1).chain([Role::Applicant(12)]);
-        for (role, uses_selector) in roles.flat_map(|role| [(role, false), (role, true)]) {
+        for (role, writer, reader) in
+            roles.flat_map(|role| [(role, LeaderLatch, LeaderSelector), (role, LeaderSelector, LeaderLatch)])
+        {
             let new = NewEntry {
                 position: Some(7),
                 ..NewEntry::new(&Owner::from_text("a-b:1~/lock-"), role)
             };
-            let found = parse(
-                "/a",
-                folder_of(role),
-                &name_of(&new, "3", uses_selector),
-                !uses_selector,
-            )
-            .unwrap();
+            let found = parse("/a", folder_of(role), &name_of(&new, "3", writer), reader).unwrap();
             assert_eq!(
                 (found.owner, found.role, found.position, found.is_foreign),
                 (new.owner, role, 7, false)
@@ -203,7 +197,7 @@ mod tests {
             (None, "block-1", None),
             (None, RECORD, None),
         ] {
-            let found = parse("/a", folder, child, false).filter(|entry| entry.is_foreign);
+            let found = parse("/a", folder, child, LeaderLatch).filter(|entry| entry.is_foreign);
             assert_eq!(found.map(|entry| (entry.role, entry.position)), expected, "{child}");
         }
     }

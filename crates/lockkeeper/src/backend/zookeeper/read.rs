@@ -140,13 +140,13 @@ impl NodeTree {
             && let Some(stat) = client.check_stat(&path).await?
             && let Some((entries, now)) = self.mirrored(client, (&path, &stat), excerpt_for).await?
         {
-            self.set_known(&path, true);
+            self.note_existing(&path);
             (snapshot.entries, snapshot.revision) = (entries, now.pzxid.cast_unsigned());
             return Ok(snapshot);
         }
         if !self.has_folders(&path) {
             let found = if_present(client.get_children(&path).await)?;
-            self.set_known(&path, found.is_some());
+            self.note_read(&path, found.as_ref());
             let Some((children, stat)) = found else {
                 return Ok(snapshot);
             };
@@ -179,7 +179,7 @@ impl NodeTree {
             }
         }
         for (path, found) in paths.iter().zip(nodes) {
-            self.set_known(path, found.is_some());
+            self.note_read(path, found.as_ref());
             let Some(NodeContents { data, stat, children }) = found else {
                 continue;
             };

@@ -28,7 +28,7 @@ use crate::base::lease::whole_milliseconds;
 use crate::base::lock;
 use crate::base::name::Name;
 use crate::base::task;
-use crate::engine::{Cursor, Page, SessionProof, StepError};
+use crate::engine::{Cursor, Freshness, Page, SessionProof, StepError};
 use crate::error::Effect;
 
 pub(super) struct ZooKeeperSession {
@@ -47,8 +47,7 @@ pub(super) struct ZooKeeperSession {
 
 impl ZooKeeperSession {
     pub(super) async fn open(ensemble: Arc<ZooKeeperEnsemble>, timeout: Duration) -> Result<Arc<Self>, StepError> {
-        // `None`: there is no session to resume.
-        let (connection, identity) = ensemble.connect(timeout, None).await?;
+        let (connection, identity) = ensemble.open_session(timeout).await?;
         let closed = Arc::clone(&connection.closed);
         let tree = connection
             .run(async |client| NodeTree::open(&client, &ensemble, closed).await)
@@ -104,11 +103,7 @@ impl ZooKeeperSession {
                 _ if self.proof().is_gone() => return Err(StepError::not_sent("the session has expired")),
                 _ => {}
             }
-            let (connection, _) = (self
-                .ensemble
-                .connect(self.proof().timeout, Some(&self.identity))
-                .boxed()
-                .await)
+            let connection = (self.ensemble.resume_session(&self.identity).boxed().await)
                 .map_err(|error| StepError::none(error.cause))
                 .inspect_err(|error| *last_failure = Some((error.clone(), Instant::now())))?;
             // A *mirror* is a local copy of a node's long list of children, which a watch keeps current. A watch
@@ -138,8 +133,8 @@ impl NameAccess for ZooKeeperSession {
             .boxed()
     }
 
-    fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>> {
-        Box::pin(async move { Ok(self.commit(&NameChange::reads(names, may_lag)).await?.snapshots) })
+    fn look<'a>(&'a self, names: &'a [Name], freshness: Freshness) -> SessionFuture<'a, Vec<Snapshot>> {
+        Box::pin(async move { Ok(self.commit(&NameChange::reads(names, freshness)).await?.snapshots) })
     }
 
     fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {

@@ -25,16 +25,17 @@ use crate::base::lock;
 /// they read a transaction, which gives the 2 MiB above. This limit does not rely on that extra room.
 const MAX_SESSION_BYTES: usize = 1_000_000;
 
-/// What must have happened since the last recount before a full session makes another one.
-///
-/// Either this much time has passed, or this many bytes were added. Otherwise every rejected write would list all nodes
-/// again.
-const RECOUNT_AFTER: (Duration, usize) = (Duration::from_secs(1), MAX_SESSION_BYTES / 8);
+/// A full session makes another recount only after this time, or after `RECOUNT_AFTER_BYTES` were added. Otherwise
+/// every rejected write would list all nodes again.
+const RECOUNT_AFTER_TIME: Duration = Duration::from_secs(1);
+const RECOUNT_AFTER_BYTES: usize = MAX_SESSION_BYTES / 8;
 
-/// The bytes that a path takes in the closing transaction: a length field, the path, and the ten digits that the server
-/// will append if the node `is_sequential`.
-pub(super) const fn path_bytes(path: &str, is_sequential: bool) -> usize {
-    4 + path.len() + if is_sequential { 10 } else { 0 }
+/// The length of the number that the server appends to the path of a sequential node.
+pub(super) const SEQUENCE_DIGITS: usize = 10;
+
+/// The bytes that a path and its length field take in the closing transaction.
+pub(super) const fn path_bytes(path: &str) -> usize {
+    size_of::<u32>() + path.len()
 }
 
 /// Counts the bytes of one session's paths.
@@ -74,7 +75,9 @@ impl SessionSize {
             return Ok(epoch);
         }
         let mut last_recount = self.last_recount.lock().await;
-        if last_recount.is_none_or(|at| at.elapsed() >= RECOUNT_AFTER.0) || lock(&self.count).added >= RECOUNT_AFTER.1 {
+        if last_recount.is_none_or(|at| at.elapsed() >= RECOUNT_AFTER_TIME)
+            || lock(&self.count).added >= RECOUNT_AFTER_BYTES
+        {
             self.recount(client).await?;
             *last_recount = Some(Instant::now());
         }
@@ -125,9 +128,8 @@ impl SessionSize {
         }
         let paths = client.list_ephemerals("/").await?;
         let mut count = lock(&self.count);
-        // The reply lacks the nodes of requests that were sent after the recount started, so add those. The listed
-        // paths already have their sequence numbers, hence `false`.
-        count.bytes = count.added + paths.iter().map(|path| path_bytes(path, false)).sum::<usize>();
+        // The reply lacks the nodes of requests that were sent after the recount started, so add those.
+        count.bytes = count.added + paths.iter().map(|path| path_bytes(path)).sum::<usize>();
         Ok(paths)
     }
 }

@@ -21,6 +21,7 @@ use super::members::ZooKeeperEnsemble;
 use super::mirror::ChildMirrors;
 use super::node::{self, serial_of};
 use super::size::SessionSize;
+use crate::backend::session::config::CuratorElection;
 use crate::backend::session::path::escape;
 use crate::backend::session::snapshot::Entry;
 use crate::base::lock;
@@ -33,9 +34,7 @@ const MAX_KNOWN_PATHS: usize = 16_384;
 pub(super) struct NodeTree {
     /// The URL's path, without a trailing slash. It may be empty.
     pub(super) root: String,
-    /// Which election of Curator, the Java client, Lockkeeper's candidates can join: `LeaderSelector` if this is set,
-    /// and otherwise `LeaderLatch`.
-    pub(super) uses_selector: bool,
+    pub(super) election: CuratorElection,
     /// The total length of the paths of the session's nodes. It is limited, because the servers end a session with one
     /// transaction that lists all these paths, and crash if that is too large.
     pub(super) size: SessionSize,
@@ -78,7 +77,7 @@ impl NodeTree {
         }
         Ok(Self {
             root: config.root.clone(),
-            uses_selector: config.uses_selector,
+            election: config.election,
             size: SessionSize::default(),
             mirrors: ChildMirrors::new(closed),
             emptied: Mutex::default(),
@@ -102,7 +101,7 @@ impl NodeTree {
 
     /// Parses a child of a name's node, or of one of its folders. Returns `None` if it is no entry.
     pub(super) fn entry(&self, parent: &str, child: &str) -> Option<Entry> {
-        node::parse(parent, self.folder_in(parent), child, self.uses_selector)
+        node::parse(parent, self.folder_in(parent), child, self.election)
     }
 
     pub(super) fn options(&self, mode: CreateMode) -> CreateOptions<'_> {
@@ -128,11 +127,20 @@ impl NodeTree {
         lock(&self.known_paths).contains(path)
     }
 
-    pub(super) fn set_known(&self, path: &str, exists: bool) {
+    pub(super) fn note_read<T>(&self, path: &str, found: Option<&T>) {
+        match found {
+            Some(_) => self.note_existing(path),
+            None => self.note_missing(path),
+        }
+    }
+
+    pub(super) fn note_missing(&self, path: &str) {
+        lock(&self.known_paths).remove(path);
+    }
+
+    pub(super) fn note_existing(&self, path: &str) {
         let mut known = lock(&self.known_paths);
-        if !exists {
-            known.remove(path);
-        } else if !known.contains(path) {
+        if !known.contains(path) {
             if known.len() == MAX_KNOWN_PATHS {
                 known.clear();
             }

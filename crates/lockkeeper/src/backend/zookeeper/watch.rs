@@ -88,9 +88,7 @@ impl ZooKeeperConnection {
         let others_exist = states[1..].iter().all(|state| *state == NodeWatch::Present);
         Ok(match states[0] {
             NodeWatch::Ended(Ok(EventType::NodeDeleted)) if others_exist => WatchEvent::FirstRemoved {
-                // Other stores compute the new holder's fencing tokens from this revision. On ZooKeeper, an entry gets
-                // its tokens when it is added, so the value is not used.
-                revision: 0,
+                revision: None,
                 // This watch cannot tell whether further entries are ahead of the waiter's, so it promises nothing.
                 none_ahead: false,
             },

@@ -18,15 +18,15 @@ use zookeeper_client::{
     Client, CreateMode, Error as DriverError, MultiWriteError, MultiWriteResult, MultiWriter, Stat,
 };
 
-use super::connection::empty_write;
+use super::connection::{ANY_VERSION, empty_write};
 use super::containers::CONTAINER_SIGNATURE;
 use super::error::{DriverResult, if_present};
 use super::node::{self, RECORD, VERSION_NODE_PREFIX, parent_of};
 use super::read::read_nodes;
-use super::size::path_bytes;
+use super::size::{SEQUENCE_DIGITS, path_bytes};
 use super::tree::NodeTree;
 use crate::backend::session::snapshot::{Entry, Role, Snapshot, TokenBlock};
-use crate::backend::session::store::{Committed, NameChange};
+use crate::backend::session::store::{Committed, ExpectedRecord, NameChange, RecordWrite};
 use crate::base::random::HashMap;
 use crate::error::Effect;
 
@@ -48,9 +48,6 @@ enum NodeWrite<'a> {
     Check,
     Delete,
 }
-
-/// With this version, ZooKeeper's `check` only requires that the node exists.
-const ANY_VERSION: i32 = -1;
 
 const NEW_PARENT: NodeWrite<'_> = NodeWrite::Create(CreateMode::Container, CONTAINER_SIGNATURE);
 
@@ -74,7 +71,7 @@ impl NodeTree {
             let mut committed = self.read(client, changes).await?;
             committed.is_applied = changes.iter().zip(&committed.snapshots).all(|(change, snapshot)| {
                 let found = snapshot.record.as_ref().map(|record| record.version);
-                change.if_record.is_none_or(|expected| expected == found)
+                change.if_record.is_none_or(|expected| expected.version() == found)
             });
             return Ok(committed);
         }
@@ -104,7 +101,7 @@ impl NodeTree {
                     let removed = changes.iter().flat_map(|change| &change.remove);
                     self.size
                         .subtract(epoch, removed.map(|entry| self.counted_bytes(entry)).sum());
-                    return self.committed(client, listed?, &results).await;
+                    return self.committed(client, listed?, Some(&results)).await;
                 }
                 Err(MultiWriteError::OperationFailed { index, source }) => (index, source),
                 Err(MultiWriteError::RequestFailed { source }) => return Err(source),
@@ -128,7 +125,7 @@ impl NodeTree {
                 // An entry or the name's record was not as expected. So a condition has failed, and the commit ends as
                 // not applied.
                 (_, DriverError::NoNode | DriverError::NodeExists | DriverError::BadVersion) => {
-                    return self.committed(client, snapshots, &[]).await;
+                    return self.committed(client, snapshots, None).await;
                 }
                 (_, error) => return Err(error),
             }
@@ -145,7 +142,7 @@ impl NodeTree {
         let caught_up = (!may_lag).then(|| empty_write(client));
         let snapshots = self.list_all(client, changes).await?;
         OptionFuture::from(caught_up).await.transpose()?;
-        self.committed(client, snapshots, &[]).await
+        self.committed(client, snapshots, None).await
     }
 
     async fn list_all<'a>(&self, client: &Client, changes: &'a [NameChange]) -> DriverResult<Vec<Snapshot>> {
@@ -154,16 +151,14 @@ impl NodeTree {
     }
 
     /// Builds the result of a commit, and adds the tokens of the new entries to the snapshots.
-    ///
-    /// `results` is empty if no transaction was applied.
     async fn committed(
         &self,
         client: &Client,
         mut snapshots: Vec<Snapshot>,
-        results: &[MultiWriteResult],
+        applied: Option<&[MultiWriteResult]>,
     ) -> DriverResult<Committed> {
         let mut tokens = HashMap::default();
-        for result in results {
+        for result in applied.unwrap_or_default() {
             if let MultiWriteResult::Create { path, stat } = result {
                 tokens.insert(path.as_str(), token_of(stat));
             }
@@ -177,7 +172,7 @@ impl NodeTree {
             // to find out when a mark expires, and the caller that has written a mark ignores the snapshot.
             snapshot
                 .entries
-                .retain(|entry| entry.role != Role::Mark || results.is_empty());
+                .retain(|entry| entry.role != Role::Mark || applied.is_none());
             for entry in &mut snapshot.entries {
                 entry.token = tokens.get(entry.key.as_str()).copied().flatten();
             }
@@ -187,7 +182,7 @@ impl NodeTree {
                 .retain(|entry| entry.token.is_some() || !lacks_token(&entry.key));
         }
         Ok(Committed {
-            is_applied: !results.is_empty(),
+            is_applied: applied.is_some(),
             snapshots,
         })
     }
@@ -200,9 +195,6 @@ impl NodeTree {
     ///
     /// 1. This function reads the record, compares the version, and finds the version node.
     /// 2. The transaction deletes or checks that node, and so fails if another client has written since the read.
-    ///
-    /// `change.if_record` is `None` for no comparison, and `Some(None)` if the record must be missing. `change.record`
-    /// is `None` for no write, and `Some(None)` for a deletion.
     async fn plan_record<'a>(
         &self,
         client: &Client,
@@ -214,8 +206,8 @@ impl NodeTree {
         };
         let parent = self.path_of(&change.name);
         let path = format!("{parent}/{RECORD}");
-        let text = change.record.as_ref().and_then(Option::as_deref);
-        if let Some(expected) = expected {
+        let text = change.record.as_ref().and_then(RecordWrite::text);
+        if let ExpectedRecord::Version(expected) = expected {
             self.count_round_trip();
             // Read the record's version, and list its siblings to find the version node.
             let found = read_nodes(client, &[parent.clone(), path.clone()], |_| true).await?;
@@ -223,7 +215,7 @@ impl NodeTree {
                 [Some(node), Some(record)] if record.stat.mzxid.cast_unsigned() == expected => &node.children,
                 _ => return Ok(false),
             };
-            self.set_known(&parent, true);
+            self.note_existing(&parent);
             let write = if change.record.is_some() {
                 NodeWrite::Delete
             } else {
@@ -243,7 +235,7 @@ impl NodeTree {
             }
         }
         if let Some(text) = text {
-            let mode = if change.is_record_ephemeral {
+            let mode = if matches!(change.record, Some(RecordWrite::Ephemeral(_))) {
                 CreateMode::Ephemeral
             } else {
                 CreateMode::Persistent
@@ -275,7 +267,7 @@ impl NodeTree {
                 Some(_) => CreateMode::Ephemeral,
                 None => CreateMode::EphemeralSequential,
             };
-            let child = node::name_of(entry, &self.next_serial(), self.uses_selector);
+            let child = node::name_of(entry, &self.next_serial(), self.election);
             let text = entry.text.as_deref().unwrap_or_default();
             writes.push((format!("{parent}/{child}"), NodeWrite::Create(mode, text)));
         }
@@ -336,15 +328,15 @@ impl NodeTree {
     /// nodes' paths. Entries of other sessions do not count. Nor does a job's mark, which belongs to none.
     fn counted_bytes(&self, entry: &Entry) -> usize {
         let is_counted = self.has_added(entry) && entry.role != Role::Mark;
-        if is_counted { path_bytes(&entry.key, false) } else { 0 }
+        if is_counted { path_bytes(&entry.key) } else { 0 }
     }
 }
 
 /// What a transaction adds to the [size](super::size) of its session.
 fn ephemeral_bytes(writes: &NodeWrites<'_>) -> usize {
     let bytes = |(path, write): &(String, NodeWrite<'_>)| match write {
-        NodeWrite::Create(CreateMode::Ephemeral, _) => path_bytes(path, false),
-        NodeWrite::Create(CreateMode::EphemeralSequential, _) => path_bytes(path, true),
+        NodeWrite::Create(CreateMode::Ephemeral, _) => path_bytes(path),
+        NodeWrite::Create(CreateMode::EphemeralSequential, _) => path_bytes(path) + SEQUENCE_DIGITS,
         _ => 0,
     };
     writes.iter().map(bytes).sum()

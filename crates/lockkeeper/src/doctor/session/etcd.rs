@@ -19,7 +19,8 @@ pub(super) async fn survey(config: &SessionConfig, index: usize) -> Result<Membe
     let Some(replies) = member::query(config, index).await? else {
         return Ok(facts.without_leader());
     };
-    (facts.cluster_id, facts.voters) = replies.cluster.unzip();
+    facts.cluster_id = replies.cluster_id;
+    facts.voters = replies.voters;
     let out = &mut facts.findings;
     match replies.status {
         Ok(status) => {

@@ -47,7 +47,7 @@ pub(super) fn call_of(changes: &[NameChange]) -> Call {
             details.push(format!("{verb} {}", word_of(role)));
             call.owners.push(owner.as_str().to_owned());
         }
-        let record = change.record.as_ref().map(|text| text.as_deref().unwrap_or("deleted"));
+        let record = change.record.as_ref().map(|write| write.text().unwrap_or("deleted"));
         details.extend(record.map(|text| format!("record {text}")));
         details.extend(change.is_move.then(|| "move".to_owned()));
         details.extend(change.must_be_durable.then(|| "durable".to_owned()));

@@ -24,7 +24,7 @@ use crate::base::lease::DEFAULT_LEASE;
 use crate::base::lock;
 use crate::base::name::Name;
 use crate::base::timeouts::ReplyPace;
-use crate::engine::{Cursor, Page, SessionProof, StepError};
+use crate::engine::{Cursor, Freshness, Page, SessionProof, StepError};
 use crate::simulation::{Call, CallKind, Link};
 
 /// One keeper's client of the server. It opens sessions, and sends the requests that need no session.
@@ -141,8 +141,8 @@ impl Ensemble for ModelClient {
 }
 
 impl NameAccess for ModelClient {
-    fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>> {
-        let reads = NameChange::reads(names, may_lag);
+    fn look<'a>(&'a self, names: &'a [Name], freshness: Freshness) -> SessionFuture<'a, Vec<Snapshot>> {
+        let reads = NameChange::reads(names, freshness);
         self.call(call_of(&reads), move |state| {
             Ok(reads
                 .iter()
@@ -235,8 +235,8 @@ impl ModelSession {
 }
 
 impl NameAccess for ModelSession {
-    fn look<'a>(&'a self, names: &'a [Name], may_lag: bool) -> SessionFuture<'a, Vec<Snapshot>> {
-        Box::pin(async move { Ok(self.commit(&NameChange::reads(names, may_lag)).await?.snapshots) })
+    fn look<'a>(&'a self, names: &'a [Name], freshness: Freshness) -> SessionFuture<'a, Vec<Snapshot>> {
+        Box::pin(async move { Ok(self.commit(&NameChange::reads(names, freshness)).await?.snapshots) })
     }
 
     fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {

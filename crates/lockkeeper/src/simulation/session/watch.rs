@@ -89,9 +89,9 @@ impl ServerState {
         let is_first = watched.entries.len() == 2 && first.is_some_and(|it| it.value.entry.position == own.position);
         let is_exclusive = matches!(own.role, Role::Mutex | Role::Candidate);
         let (revision, none_ahead) = match self.freedoms.removal_report {
-            RemovalReport::Full => (revision, is_first && is_exclusive),
-            RemovalReport::Bare => (0, false),
-            RemovalReport::OnlyGrants if is_first && is_exclusive => (0, true),
+            RemovalReport::Full => (Some(revision), is_first && is_exclusive),
+            RemovalReport::Bare => (None, false),
+            RemovalReport::OnlyGrants if is_first && is_exclusive => (None, true),
             RemovalReport::OnlyGrants => return Some(WatchEvent::Changed),
         };
         Some(WatchEvent::FirstRemoved { revision, none_ahead })

@@ -6,7 +6,7 @@ use super::flavour::{EmptyCheck, EntryMove};
 use super::history::{LATEST, StoredEntry, Versioned};
 use super::server::{ServerState, WakerKey};
 use crate::backend::session::snapshot::{Entry, ObjectRecord};
-use crate::backend::session::store::{Committed, NameChange, NewEntry};
+use crate::backend::session::store::{Committed, NameChange, NewEntry, RecordWrite};
 
 /// Why the server did not run a commit.
 pub(super) enum Rejection {
@@ -63,7 +63,7 @@ impl ServerState {
             EmptyCheck::EntriesOrRecord => has_entries || version.is_some(),
         };
         !(change.if_empty && is_occupied)
-            && change.if_record.is_none_or(|expected| expected == version)
+            && change.if_record.is_none_or(|expected| expected.version() == version)
             && change.remove.iter().all(|entry| self.exists(entry))
     }
 
@@ -93,8 +93,10 @@ impl ServerState {
                 let position = if distinct { self.last_id + 1 } else { first_id };
                 self.add(name, Some(session), new, position.cast_signed(), None);
             }
-            if let Some(text) = change.record.clone() {
-                let (history, session) = (self.history_mut(name), change.is_record_ephemeral.then_some(session));
+            if let Some(write) = &change.record {
+                let text = write.text().map(str::to_owned);
+                let is_ephemeral = matches!(write, RecordWrite::Ephemeral(_));
+                let (history, session) = (self.history_mut(name), is_ephemeral.then_some(session));
                 history.delete_record(revision);
                 let version = revision;
                 let record = text.map(|text| Versioned::new(ObjectRecord { text, version }, session, revision));

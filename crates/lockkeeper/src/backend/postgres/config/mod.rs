@@ -46,11 +46,10 @@ impl PostgresConfig {
         };
         url.check_path()?;
         let get = |name| setting(parameters, name, None);
-        // The TLS settings are `None` for the moment, and are filled in below.
         let mut options = ConnectOptions::new(login, parameters, None)?;
+        let (ssl_mode, tls) = encryption(parameters)?;
+        options.tls = tls;
         let mut driver = tokio_postgres::Config::new();
-        let ssl_mode;
-        (ssl_mode, options.tls) = encryption(parameters)?;
         driver.ssl_mode(ssl_mode);
         driver.channel_binding(match get("channel_binding").as_deref() {
             None | Some("prefer") => ChannelBinding::Prefer,

@@ -32,49 +32,65 @@ const LIBPQ_PARAMETERS: [(&str, &str); 14] = [
     ("channel_binding", "PGCHANNELBINDING"),
 ];
 
-/// The settings of libpq that choose or verify the server in a way that a keeper does not support.
+/// A setting of libpq that chooses or verifies the server in a way that a keeper does not support.
 ///
-/// Ignoring one could connect to the wrong server, or skip a check. Each row has the parameter, its environment
-/// variable, the values that are harmless and so accepted, and advice for the error message.
-const REJECTED_PARAMETERS: [(&str, &str, &[&str], &str); 8] = [
-    (
-        "service",
-        "PGSERVICE",
-        &[],
-        "write the service's host, port, database and user into the URL",
-    ),
-    (
-        "sslsni",
-        "PGSSLSNI",
-        &["1"],
-        "write the server's IP address as the host",
-    ),
-    (
-        "gssencmode",
-        "PGGSSENCMODE",
-        &["disable", "prefer"],
-        "use sslmode=verify-full in place of GSSAPI",
-    ),
-    ("requiressl", "PGREQUIRESSL", &["0"], "use sslmode=verify-full"),
-    ("require_auth", "PGREQUIREAUTH", &[], "use channel_binding=require"),
-    (
-        "requirepeer",
-        "PGREQUIREPEER",
-        &[],
-        "let only the server write to the socket's folder",
-    ),
-    (
-        "sslcrl",
-        "PGSSLCRL",
-        &[],
-        "trust only the server's own certificate with sslrootcert",
-    ),
-    (
-        "sslcrldir",
-        "PGSSLCRLDIR",
-        &[],
-        "trust only the server's own certificate with sslrootcert",
-    ),
+/// Ignoring one could connect to the wrong server, or skip a check.
+struct RejectedParameter {
+    name: &'static str,
+    variable: &'static str,
+    harmless_values: &'static [&'static str],
+    advice: &'static str,
+}
+
+const REJECTED_PARAMETERS: [RejectedParameter; 8] = [
+    RejectedParameter {
+        name: "service",
+        variable: "PGSERVICE",
+        harmless_values: &[],
+        advice: "write the service's host, port, database and user into the URL",
+    },
+    RejectedParameter {
+        name: "sslsni",
+        variable: "PGSSLSNI",
+        harmless_values: &["1"],
+        advice: "write the server's IP address as the host",
+    },
+    RejectedParameter {
+        name: "gssencmode",
+        variable: "PGGSSENCMODE",
+        harmless_values: &["disable", "prefer"],
+        advice: "use sslmode=verify-full in place of GSSAPI",
+    },
+    RejectedParameter {
+        name: "requiressl",
+        variable: "PGREQUIRESSL",
+        harmless_values: &["0"],
+        advice: "use sslmode=verify-full",
+    },
+    RejectedParameter {
+        name: "require_auth",
+        variable: "PGREQUIREAUTH",
+        harmless_values: &[],
+        advice: "use channel_binding=require",
+    },
+    RejectedParameter {
+        name: "requirepeer",
+        variable: "PGREQUIREPEER",
+        harmless_values: &[],
+        advice: "let only the server write to the socket's folder",
+    },
+    RejectedParameter {
+        name: "sslcrl",
+        variable: "PGSSLCRL",
+        harmless_values: &[],
+        advice: "trust only the server's own certificate with sslrootcert",
+    },
+    RejectedParameter {
+        name: "sslcrldir",
+        variable: "PGSSLCRLDIR",
+        harmless_values: &[],
+        advice: "trust only the server's own certificate with sslrootcert",
+    },
 ];
 
 /// The parameters that are accepted and ignored, because they concern only the application's own connections.
@@ -154,7 +170,7 @@ pub(super) fn normalized(url: &str) -> Result<String, Error> {
 /// Parses a [normalized] URL, and rejects the parameters that a keeper does not support.
 pub(super) fn parse(url: &str) -> Result<ServerUrl<'_>, Error> {
     let libpq = LIBPQ_PARAMETERS.map(|(name, _)| name);
-    let rejected = REJECTED_PARAMETERS.map(|(name, ..)| name);
+    let rejected = REJECTED_PARAMETERS.map(|rejected| rejected.name);
     // `parse_shared` fails on a name that is in neither list, and its error lists only the first as known. The second
     // includes the unsupported parameters, so that `check_supported` can reject them with specific advice.
     let url = ServerUrl::parse_shared(
@@ -167,7 +183,10 @@ pub(super) fn parse(url: &str) -> Result<ServerUrl<'_>, Error> {
 
 /// Fails if one of `REJECTED_PARAMETERS` has a value that is not harmless, in the URL or in the environment.
 fn check_supported(parameters: &UrlParameters) -> Result<(), Error> {
-    for (name, variable, harmless, advice) in REJECTED_PARAMETERS {
+    for rejected in REJECTED_PARAMETERS {
+        let RejectedParameter {
+            name, variable, advice, ..
+        } = rejected;
         let (source, value) = match parameters.get(name) {
             Some(value) => (format!("the parameter {name}"), value.into()),
             None => (
@@ -175,7 +194,7 @@ fn check_supported(parameters: &UrlParameters) -> Result<(), Error> {
                 env::var_os(variable).unwrap_or_default(),
             ),
         };
-        if !value.is_empty() && !harmless.iter().any(|harmless| value == *harmless) {
+        if !value.is_empty() && !rejected.harmless_values.iter().any(|harmless| value == *harmless) {
             return Err(invalid(format!(
                 "{source} chooses or verifies the server in a way that is not supported; {advice}, and then unset it"
             )));

@@ -21,7 +21,8 @@ use super::procedure::ProcedureCall;
 use super::rows::{APPLICANT, RowKey, SnapshotRow, escape};
 use super::schema::SchemaUse;
 use crate::backend::session::snapshot::Role;
-use crate::backend::session::store::{MAX_ENTRIES_PER_COMMIT, NameChange};
+use crate::backend::session::store::{MAX_ENTRIES_PER_COMMIT, NameChange, RecordWrite};
+use crate::base::name::Name;
 use crate::base::random::HashMap;
 use crate::engine::StepError;
 
@@ -30,6 +31,9 @@ use crate::engine::StepError;
 /// For each name, the server reserves a block of up to 1,024 fencing tokens. It divides them among the calls that add
 /// entries under that name, and this limit leaves at least 16 for each.
 const MAX_CALLS: usize = 64;
+
+/// See `no_record` in `constants.sql`.
+const NO_RECORD: u64 = 0;
 
 /// The argument of the SQL function `transact`: one call, or the merged calls of a batch.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -76,7 +80,7 @@ struct CallRow<T> {
 enum ConditionRow {
     /// The name has no entries. `if_empty` is always true, and identifies this condition in the JSON.
     Empty { name: String, if_empty: bool },
-    /// The name's record has this version, where 0 stands for no record.
+    /// The name's record has this version.
     Record { name: String, version: u64 },
     /// The entry exists.
     Exists(RowKey),
@@ -129,6 +133,15 @@ pub(super) struct TransactReply {
     pub(super) snapshots: Vec<SnapshotRow>,
 }
 
+/// The result of the SQL function `transact`, which sends it as a JSON array.
+#[derive(Deserialize)]
+struct BatchResult {
+    /// The indices of the calls whose conditions failed, counted from 0.
+    skipped_calls: Vec<usize>,
+    /// The indices of the removals that found their entry, counted from 1.
+    removed: Vec<usize>,
+}
+
 /// The reply of a procedure that has also read names: its own result, and the snapshots from after its changes.
 #[derive(Deserialize)]
 struct TransactRows<T> {
@@ -156,16 +169,27 @@ const fn first_call<T>(row: T) -> CallRow<T> {
 impl TransactRequest {
     /// Removes entries without a condition.
     pub(super) fn removing(session: Option<i64>, keys: &[RowKey]) -> Self {
-        // An empty request. It adds no entries, so the closure that numbers them is never called.
-        let mut request = Self::of(session, &[], || 0);
+        let mut request = Self {
+            session,
+            ..Self::default()
+        };
         keys.iter().for_each(|key| request.remove(key.clone()));
         request
     }
 
+    /// Reads all entries of a name, without a session.
+    pub(super) fn reading(name: &Name) -> Self {
+        let name = escape(name.as_str());
+        Self {
+            reads: vec![ReadRow { name, owners: None }],
+            ..Self::default()
+        }
+    }
+
     /// A request that makes all changes or none, and reads their names. `next_id` numbers the new entries.
-    pub(super) fn of(session: Option<i64>, changes: &[NameChange], next_id: impl Fn() -> i64) -> Self {
+    pub(super) fn of(session: i64, changes: &[NameChange], next_id: impl Fn() -> i64) -> Self {
         let mut request = Self {
-            session,
+            session: Some(session),
             ..Self::default()
         };
         changes.iter().for_each(|change| request.add(change, &next_id));
@@ -184,9 +208,9 @@ impl TransactRequest {
             let if_empty = true;
             self.conditions.push(first_call(ConditionRow::Empty { name, if_empty }));
         }
-        if let Some(version) = change.if_record {
+        if let Some(expected) = change.if_record {
             let name = name();
-            let version = version.unwrap_or(0);
+            let version = expected.version().unwrap_or(NO_RECORD);
             self.conditions.push(first_call(ConditionRow::Record { name, version }));
         }
         for key in change.remove.iter().map(RowKey::of) {
@@ -209,13 +233,13 @@ impl TransactRequest {
                 position: entry.position,
             }));
         }
-        if let Some(text) = &change.record {
+        if let Some(write) = &change.record {
             // Other clients act on a new record as soon as they see it, so no crash may undo it.
             self.is_durable = true;
             self.records.push(first_call(RecordRow {
                 name: name(),
-                text: text.as_deref().map(escape),
-                is_ephemeral: change.is_record_ephemeral,
+                text: write.text().map(escape),
+                is_ephemeral: matches!(write, RecordWrite::Ephemeral(_)),
             }));
         }
         let owners = change.excerpt_for.as_ref();
@@ -349,25 +373,23 @@ impl TransactBatch {
 
     /// Splits the procedure's reply into one reply for each call.
     pub(super) fn decode(self, reply: &str) -> Result<Vec<TransactReply>, StepError> {
-        // The reply of `transact` has two lists of indices:
-        //
-        // - the calls whose conditions failed, counted from 0;
-        // - the removals that found their entry, counted from 1.
-        //
-        // The typed procedure for removals has no conditions, and replies with only the second list.
-        let ((unapplied_calls, removed), snapshots): ((Vec<usize>, Vec<usize>), _) = match self.typed {
+        let (BatchResult { skipped_calls, removed }, snapshots) = match self.typed {
             Some(TypedProcedure::Add) => {
                 let (numbers, snapshots): (Vec<_>, _) = parse(reply)?;
                 return typed::added(self.request, &numbers, snapshots);
             }
-            Some(TypedProcedure::Remove) => ((Vec::new(), parse(reply)?.0), Vec::new()),
+            Some(TypedProcedure::Remove) => {
+                let (removed, snapshots) = parse(reply)?;
+                let skipped_calls = Vec::new();
+                (BatchResult { skipped_calls, removed }, snapshots)
+            }
             None => parse(reply)?,
         };
         if snapshots.len() != self.request.reads.len() {
             return Err(malformed_reply("a snapshot is missing"));
         }
         let reply = |(call, reads): (_, &Vec<usize>)| TransactReply {
-            is_applied: !unapplied_calls.contains(&call),
+            is_applied: !skipped_calls.contains(&call),
             // This is counted below.
             removed: 0,
             snapshots: reads.iter().map(|&read| snapshots[read].clone()).collect(),
@@ -383,7 +405,6 @@ impl TransactBatch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::name::Name;
     use crate::base::owner::Owner;
 
     /// The snapshot of a semaphore lists all of its waiters.
@@ -392,7 +413,7 @@ mod tests {
         let (mut batch, name) = (TransactBatch::default(), Name::new("pool").unwrap());
         for owner in ["one", "two"] {
             let read = NameChange::for_owner(&name, &Owner::from_text(owner));
-            batch.push(TransactRequest::of(Some(1), &[read], || 0));
+            batch.push(TransactRequest::of(1, &[read], || 0));
         }
         assert_eq!(batch.reads, [[0], [0]]);
         assert_eq!(batch.request.reads[0].owners.as_deref().unwrap(), ["one", "two"]);

@@ -80,14 +80,30 @@ impl TypedProcedure {
     }
 }
 
+/// What `add_v1` has done for one call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Addition {
+    /// The name was empty, so the server sends no snapshot. It has reserved these fencing tokens.
+    Alone {
+        first: u64,
+        count: u64,
+    },
+    Queued,
+    Skipped,
+}
+
+impl Addition {
+    const fn decode(numbers: &[u64]) -> Option<Self> {
+        match *numbers {
+            [0, 0] => Some(Self::Skipped),
+            [0, _] => Some(Self::Queued),
+            [first, count] => Some(Self::Alone { first, count }),
+            _ => None,
+        }
+    }
+}
+
 /// Decodes the reply of `add_v1`, which has two `numbers` for each call.
-///
-/// Their meaning depends on whether the name had entries before:
-///
-/// - If it had none, they are the first reserved fencing token and the number of tokens. The server sends no snapshot,
-///   because the name has only the new entry. The snapshot is built here.
-/// - Otherwise the first number is 0, and the second is nonzero if the entry was added. The next item of `snapshots`
-///   has the name's state.
 pub(super) fn added(
     request: TransactRequest,
     numbers: &[u64],
@@ -96,11 +112,10 @@ pub(super) fn added(
     let session = request.session.unwrap_or_default();
     let mut snapshots = snapshots.into_iter();
     let reply = |CallRow { call, row }| {
-        let first = *numbers.get(2 * call)?;
-        let count = *numbers.get(2 * call + 1)?;
-        let snapshot = match first {
-            0 => snapshots.next()?,
-            _ => SnapshotRow {
+        let addition = Addition::decode(numbers.chunks(2).nth(call)?)?;
+        let snapshot = match addition {
+            Addition::Queued | Addition::Skipped => snapshots.next()?,
+            Addition::Alone { first, count } => SnapshotRow {
                 // The server takes three things from one counter: fencing tokens, positions in the queue, and the
                 // *revision* that dates a snapshot. The first reserved token is also the entry's position, and the last
                 // one is the revision.
@@ -110,7 +125,7 @@ pub(super) fn added(
             },
         };
         Some(TransactReply {
-            is_applied: count > 0,
+            is_applied: addition != Addition::Skipped,
             removed: 0,
             snapshots: vec![snapshot],
         })

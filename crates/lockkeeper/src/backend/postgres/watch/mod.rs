@@ -22,15 +22,17 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use self::table::{
-    EntryNumbers, InterruptedWatch, PolledKey, PolledName, PolledWatch, QUIET_INTERVAL, WatchKey, WatchTable,
+    ChangeNotice, InterruptedWatch, PollSchedule, PolledKey, PolledName, PolledWatch, QUIET_INTERVAL, WatchKey,
+    WatchTable,
 };
 use super::calls::CallQueue;
-use super::rows::RowKey;
+use super::rows::{EntryNumbers, RowKey};
 use crate::backend::session::reply_of;
 use crate::backend::session::snapshot::{Entry, Role, SHORT_QUEUE, Snapshot};
 use crate::backend::session::store::WatchEvent;
@@ -57,19 +59,25 @@ const MIN_WATCH: Duration = Duration::from_millis(50);
 const WATCH_PER_APPLICANT: Duration = Duration::from_millis(100);
 
 /// The event for a waiter whose entry has become the holder of a mutex or an election.
-///
-/// It says that the entry ahead was removed, and that no other is left ahead. Other stores compute the fencing tokens
-/// from `revision`. Here it is 0, because an entry gets its tokens when it is added.
 const GRANTED: WatchEvent = WatchEvent::FirstRemoved {
-    revision: 0,
+    revision: None,
     none_ahead: true,
 };
 
-/// The reply to a poll, in two parts:
-///
-/// - For each polled name: its revision, and the entry that holds it if it is a mutex or an election.
-/// - The polled entries that are gone, as indices into the request's list, counted from 1.
-type PollReply = (Vec<(Option<u64>, Option<EntryNumbers>)>, HashSet<usize>);
+/// The reply of the SQL function `poll`, which sends it and its parts as JSON arrays.
+#[derive(Debug, Deserialize)]
+struct PollReply {
+    names: Vec<PolledState>,
+    /// The polled entries that are gone, as indices into the request's list, counted from 1.
+    gone: HashSet<usize>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+struct PolledState {
+    revision: Option<u64>,
+    /// Only a mutex or an election has one.
+    holder: Option<EntryNumbers>,
+}
 
 /// All watches of one keeper.
 #[derive(Debug)]
@@ -84,21 +92,18 @@ pub(super) struct PolledWatches {
 }
 
 /// Removes a watch when its future ends or is dropped.
-///
-/// The two keys locate the watch in the table:
-///
-/// - The `PolledKey` selects a group of watches that are polled together. All waiters and observers of a name are in
-///   the group `(name, 0)`. Each holder is alone in a group `(name, n)`, where `n` is its watch's unique number.
-/// - The `WatchKey` selects the watch in that group. It is the queue position of the watch's own entry, or 0 for an
-///   observer, and the watch's unique number.
-struct WatchRegistration<'a>(&'a PolledWatches, PolledKey, WatchKey);
+struct WatchRegistration<'a> {
+    watches: &'a PolledWatches,
+    key: PolledKey,
+    watch: WatchKey,
+}
 
 impl Drop for WatchRegistration<'_> {
     fn drop(&mut self) {
-        let Self(watches, key, watch) = self;
+        let Self { watches, key, watch } = self;
         watches.change_waiters(key, usize::saturating_sub);
         let table = &mut *lock(&watches.table);
-        table.observers -= u32::from(watch.0 == 0);
+        table.observers -= u32::from(watch.position.is_none());
         let Some(name) = table.names.get_mut(key) else { return };
         // The watch is still in the table only if it was dropped without an event, as after a timeout. The waiter will
         // then start a new one, so save when the queue last moved (see `watch`).
@@ -112,7 +117,7 @@ impl Drop for WatchRegistration<'_> {
             }
             table
                 .interrupted
-                .insert(key.0.clone(), InterruptedWatch { ahead, holder, moved });
+                .insert(key.name().to_owned(), InterruptedWatch { ahead, holder, moved });
         }
         if name.watches.is_empty() {
             table.unschedule(key);
@@ -147,20 +152,24 @@ impl PolledWatches {
             _ => false,
         };
         let (event, ended) = oneshot::channel();
-        let position = entries.last().map_or(0, |own| own.position);
+        let position = entries.last().map(|own| own.position);
         let registration = {
             let mut table = lock(&self.table);
             table.last_number += 1;
-            table.observers += u32::from(position == 0);
+            table.observers += u32::from(position.is_none());
             let number = table.last_number;
-            let key = (name, if is_waiting { 0 } else { number });
+            let key = if is_waiting {
+                PolledKey::Waiters(name)
+            } else {
+                PolledKey::Holder { name, number }
+            };
             let ahead = entries.first().map(RowKey::numbers_of);
             // A new watch normally counts as a move of the queue, which speeds up the polls. But a waiter also restarts
             // its watch after each timeout (see `watch_timeout`). If the same entry is still ahead of it then, nothing
             // has moved, so keep the old time of the last move.
             let earlier = table
                 .interrupted
-                .remove(&key.0)
+                .remove(key.name())
                 .filter(|earlier| earlier.ahead == ahead);
             let (holder, moved) = earlier.map_or((None, Instant::now()), |earlier| (earlier.holder, earlier.moved));
             let polled = table.names.entry(key.clone()).or_insert_with(|| PolledName {
@@ -175,30 +184,33 @@ impl PolledWatches {
                 is_waiting,
                 event,
             };
-            polled.watches.insert((position, number), watch);
+            polled.watches.insert(WatchKey { position, number }, watch);
             polled.moved = moved;
             // A notification of a later revision may have arrived before this watch started. Then poll at once.
             let is_overtaken = is_waiting
                 && table
                     .messages
                     .iter()
-                    .any(|(later, name)| *later > revision && *name == key.0);
+                    .any(|notice| notice.revision > revision && notice.name == key.name());
             let pause = if is_overtaken {
                 Duration::ZERO
             } else {
                 table.interval(&key)
             };
             self.poll_within(&mut table, &key, pause);
-            WatchRegistration(&self, key, (position, number))
+            WatchRegistration {
+                watches: &self,
+                key,
+                watch: WatchKey { position, number },
+            }
         };
-        self.change_waiters(&registration.1, usize::saturating_add);
+        self.change_waiters(&registration.key, usize::saturating_add);
         reply_of(ended).await
     }
 
-    /// Raises or lowers the count of waiters and observers by one. A holder's key has a number above 0, and is not
-    /// counted.
+    /// Raises or lowers the count of waiters and observers by one.
     fn change_waiters(&self, key: &PolledKey, change: fn(usize, usize) -> usize) {
-        if key.1 == 0 {
+        if key.schedule() == PollSchedule::Waiters {
             self.waiters.send_modify(|count| *count = change(*count, 1));
         }
     }
@@ -209,16 +221,16 @@ impl PolledWatches {
         }
     }
 
-    /// Handles a notification, which has a revision, a space, and the name that has changed. It makes the name's
-    /// waiters and observers, which share the number 0, due for a poll.
+    /// Handles a notification, which has a revision, a space, and the name that has changed.
     pub(super) fn deliver(&self, message: &str) {
         let (revision, name) = message.split_once(' ').unwrap_or_default();
         let mut table = lock(&self.table);
         table.messages.truncate(KEPT_MESSAGES - 1);
-        table
-            .messages
-            .push_front((revision.parse().unwrap_or(0), name.to_owned()));
-        self.poll_within(&mut table, &(name.to_owned(), 0), Duration::ZERO);
+        table.messages.push_front(ChangeNotice {
+            revision: revision.parse().unwrap_or(0),
+            name: name.to_owned(),
+        });
+        self.poll_within(&mut table, &PolledKey::Waiters(name.to_owned()), Duration::ZERO);
     }
 
     /// Reports that this keeper has changed a name. Without notifications, local waiters thus still notice the change
@@ -226,7 +238,7 @@ impl PolledWatches {
     pub(super) fn after_own_change(&self, name: &str) {
         let mut table = lock(&self.table);
         if !table.is_listening && !table.names.is_empty() {
-            self.poll_within(&mut table, &(name.to_owned(), 0), Duration::ZERO);
+            self.poll_within(&mut table, &PolledKey::Waiters(name.to_owned()), Duration::ZERO);
         }
     }
 
@@ -235,7 +247,13 @@ impl PolledWatches {
     pub(super) fn set_listening(&self, is_listening: bool) {
         let mut table = lock(&self.table);
         if std::mem::replace(&mut table.is_listening, is_listening) != is_listening {
-            for key in Vec::from_iter(table.names.keys().filter(|key| key.1 == 0).cloned()) {
+            for key in Vec::from_iter(
+                table
+                    .names
+                    .keys()
+                    .filter(|key| key.schedule() == PollSchedule::Waiters)
+                    .cloned(),
+            ) {
                 self.poll_within(&mut table, &key, Duration::ZERO);
             }
         }
@@ -254,7 +272,7 @@ impl PolledWatches {
                 }
                 continue;
             }
-            let names = Vec::from_iter(keys.iter().map(|key| &key.0));
+            let names = Vec::from_iter(keys.iter().map(PolledKey::name));
             // The server finds the keepers to notify through their entries, but an observer has none. So for names with
             // observers, the poll also asks the server to notify this keeper's channel of the next release.
             let observed = lock(&self.table).observed(&keys);
@@ -276,16 +294,13 @@ impl PolledWatches {
         let mut entries = Vec::new();
         let table = &mut *lock(&self.table);
         let now = Instant::now();
-        // Each of three passes takes groups from one schedule, until the poll has `rows` names and entries:
-        //
-        // 1. Holders (schedule 1) fill up to a quarter of the poll. So even very many waiters cannot keep a holder from
-        //    learning of a loss.
-        // 2. Waiters and observers (schedule 0) fill the rest.
-        // 3. Further holders take any room that is left.
-        //
-        // The first group must be due. The others may be taken up to half of their interval early.
-        for (schedule, rows) in [(1, ROWS_PER_POLL / 4), (0, ROWS_PER_POLL), (1, ROWS_PER_POLL)] {
-            while let Some((due, key)) = table.schedules[schedule].first().cloned()
+        // Holders get the first quarter of the poll, so even very many waiters cannot keep one from learning of a loss.
+        for (schedule, rows) in [
+            (PollSchedule::Holders, ROWS_PER_POLL / 4),
+            (PollSchedule::Waiters, ROWS_PER_POLL),
+            (PollSchedule::Holders, ROWS_PER_POLL),
+        ] {
+            while let Some((due, key)) = table.schedule(schedule).first().cloned()
                 && keys.len() + entries.len() < rows
                 && due
                     <= now
@@ -309,13 +324,13 @@ impl PolledWatches {
     /// A watch may have started after the poll was sent. The older reply can then end it needlessly, which only costs a
     /// read. It cannot grant wrongly, because an entry that was the holder stays the holder until it is removed.
     fn apply(&self, keys: &[PolledKey], entries: &[RowKey], reply: &Result<PollReply, StepError>) {
-        let is_gone = |number| reply.as_ref().is_ok_and(|(_, gone)| gone.contains(&number));
+        let is_gone = |number| reply.as_ref().is_ok_and(|reply| reply.gone.contains(&number));
         let gone = entries.iter().zip(1..).filter(|(_, number)| is_gone(*number));
         let gone: HashSet<_> = gone.map(|(entry, _)| entry.numbers()).collect();
         let mut table = lock(&self.table);
         for (index, key) in keys.iter().enumerate() {
-            let found = reply.as_ref().ok().and_then(|(names, ..)| names.get(index));
-            let (revision, holder) = found.copied().unwrap_or_default();
+            let found = reply.as_ref().ok().and_then(|reply| reply.names.get(index));
+            let PolledState { revision, holder } = found.copied().unwrap_or_default();
             let has_ended = table.end_watches(key, |watch| match reply {
                 Err(error) => Some(Err(StepError::none(error.cause.clone()))),
                 Ok(_) if watch.own_entry().is_some_and(|own| Some(own.numbers()) == holder) => Some(Ok(GRANTED)),
@@ -338,8 +353,7 @@ impl PolledWatches {
     }
 }
 
-/// The timeout of a watch: the time until the first of the watched entries' sessions may have expired. It is
-/// `Duration::MAX`, for no timeout, if no entry has a known expiry.
+/// The timeout of a watch: the time until the first of the watched entries' sessions may have expired.
 ///
 /// PostgreSQL does not expire sessions by itself. So the waiter must wake up then, and its next read expires the
 /// session if it is overdue.
@@ -347,12 +361,13 @@ impl PolledWatches {
 /// For a semaphore, that read returns all waiters, which is expensive. So waiters far from the head of the queue get a
 /// longer timeout. An expired session is still found in time, because keepers also look for those with their
 /// heartbeats.
-pub(super) fn watch_timeout(seen: &Snapshot, entries: &[Entry]) -> Duration {
+pub(super) fn watch_timeout(seen: &Snapshot, entries: &[Entry]) -> Option<Duration> {
     let awaited = if entries.is_empty() { &seen.entries } else { entries };
     let time_left = awaited.iter().filter_map(|entry| entry.time_left).min();
-    let position = entries.first().map_or(0, |ahead| ahead.position);
-    let is_ahead = |entry: &&Entry| matches!(entry.role, Role::Applicant(_)) && entry.position < position;
+    let is_ahead = |entry: &&Entry| {
+        matches!(entry.role, Role::Applicant(_)) && entries.first().is_some_and(|ahead| entry.position < ahead.position)
+    };
     let far_ahead = seen.entries.iter().filter(is_ahead).skip(SHORT_QUEUE);
     let shortest = MIN_WATCH + far_ahead.map(|_| WATCH_PER_APPLICANT).sum::<Duration>();
-    time_left.map_or(Duration::MAX, |left| left.max(shortest))
+    time_left.map(|left| left.max(shortest))
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::backend::postgres::rows::RowKey;
+use crate::backend::postgres::rows::{EntryNumbers, RowKey};
 use crate::backend::session::ReplySender;
 use crate::backend::session::store::WatchEvent;
 use crate::base::random::HashMap;
@@ -45,46 +45,76 @@ const INTERVAL_PER_OBSERVER: Duration = Duration::from_micros(500);
 /// Only the first this many waiters of a name are polled. The others cannot get the lock before them.
 const POLLED_PER_NAME: usize = 64;
 
-/// The session and the id of an entry.
-pub(super) type EntryNumbers = (i64, i64);
+/// Identifies a group of watches that are polled together. The names are escaped.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum PolledKey {
+    /// All waiters and observers of a name.
+    Waiters(String),
+    /// The watch of one holder.
+    Holder { name: String, number: u64 },
+}
 
-/// Identifies a group of watches that are polled together: a name in its stored, percent-encoded form, and a number.
-///
-/// - `(name, 0)` is the group of all waiters and observers of the name.
-/// - `(name, n)` with `n > 0` is one holder's watch, whose unique number is `n`. It is scheduled by itself.
-pub(super) type PolledKey = (String, u64);
+impl PolledKey {
+    pub(super) fn name(&self) -> &str {
+        match self {
+            Self::Waiters(name) | Self::Holder { name, .. } => name,
+        }
+    }
 
-/// Orders the watches of a name: the queue position of the watch's own entry (0 for an observer), and its unique
-/// number.
-///
-/// Entries have positions of at least 1. So the range `..(1, 0)` selects the observers, and `(1, 0)..` all other
-/// watches.
-pub(super) type WatchKey = (i64, u64);
+    pub(super) const fn schedule(&self) -> PollSchedule {
+        match self {
+            Self::Waiters(_) => PollSchedule::Waiters,
+            Self::Holder { .. } => PollSchedule::Holders,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PollSchedule {
+    Waiters,
+    Holders,
+}
+
+/// Orders the watches of a name: first the observers, and then the others as they are queued.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct WatchKey {
+    /// The position of the watch's own entry.
+    pub(super) position: Option<i64>,
+    pub(super) number: u64,
+}
+
+impl WatchKey {
+    const AFTER_OBSERVERS: Self = Self {
+        position: Some(i64::MIN),
+        number: 0,
+    };
+}
+
+/// What a notification has reported.
+#[derive(Debug)]
+pub(super) struct ChangeNotice {
+    pub(super) revision: u64,
+    pub(super) name: String,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct WatchTable {
-    /// The unique number that the latest watch got. The first gets 1.
+    /// The unique number that the latest watch got.
     pub(super) last_number: u64,
     /// Whether notifications arrive.
     pub(super) is_listening: bool,
     /// The number of observers, over all names.
     pub(super) observers: u32,
     pub(super) names: HashMap<PolledKey, PolledName>,
-    /// The groups in the order in which they are due. Index 0 has the waiters and observers, and index 1 the holders.
-    ///
-    /// Holders are separate because each poll reserves a share for them. Otherwise very many waiters could keep a
-    /// holder from learning of a loss.
-    pub(super) schedules: [BTreeSet<(Instant, PolledKey)>; 2],
+    waiter_schedule: BTreeSet<(Instant, PolledKey)>,
+    holder_schedule: BTreeSet<(Instant, PolledKey)>,
     /// For each name, the state of the latest waiter's watch that was dropped without an event.
     ///
     /// A waiter's watch times out now and then, and the waiter starts a new one. A new watch normally counts as a move
     /// of the queue, which speeds up the polls. If the same entry is still ahead, it resumes this state instead.
     pub(super) interrupted: HashMap<String, InterruptedWatch>,
-    /// The recent notifications, each as the revision and the name that it reported.
-    ///
-    /// A change may be notified after a caller has read the name, but before its watch starts. So a new watch looks
-    /// here, and polls at once if it finds a later revision than the one that was read.
-    pub(super) messages: VecDeque<(u64, String)>,
+    /// The latest `KEPT_MESSAGES` notifications.
+    pub(super) messages: VecDeque<ChangeNotice>,
 }
 
 /// The watches under one `PolledKey`, and the timing of their polls.
@@ -120,9 +150,17 @@ pub(super) struct PolledWatch {
 }
 
 impl WatchTable {
+    /// The groups of one schedule, in the order in which they are due.
+    pub(super) const fn schedule(&mut self, schedule: PollSchedule) -> &mut BTreeSet<(Instant, PolledKey)> {
+        match schedule {
+            PollSchedule::Waiters => &mut self.waiter_schedule,
+            PollSchedule::Holders => &mut self.holder_schedule,
+        }
+    }
+
     pub(super) fn unschedule(&mut self, key: &PolledKey) {
         if let Some(due) = self.names.get_mut(key).and_then(|name| name.due.take()) {
-            self.schedules[usize::from(key.1 > 0)].remove(&(due, key.clone()));
+            self.schedule(key.schedule()).remove(&(due, key.clone()));
         }
     }
 
@@ -144,12 +182,12 @@ impl WatchTable {
             .get_mut(key)
             .into_iter()
             .for_each(|name| name.due = Some(due));
-        self.schedules[usize::from(key.1 > 0)].insert((due, key.clone()));
+        self.schedule(key.schedule()).insert((due, key.clone()));
         self.next_due() == Some(due)
     }
 
     pub(super) fn next_due(&self) -> Option<Instant> {
-        self.schedules
+        [&self.waiter_schedule, &self.holder_schedule]
             .iter()
             .filter_map(|schedule| Some(schedule.first()?.0))
             .min()
@@ -160,11 +198,10 @@ impl WatchTable {
     /// It is an eighth of the time since the queue has moved, so 50 ms if the holder changed 400 ms ago. The constants
     /// at the top of this file bound it.
     pub(super) fn interval(&self, key: &PolledKey) -> Duration {
-        // A key with a number above 0 is a holder's.
-        let Some(name) = self.names.get(key).filter(|_| key.1 == 0) else {
+        let (PolledKey::Waiters(_), Some(name)) = (key, self.names.get(key)) else {
             return QUIET_INTERVAL;
         };
-        let is_only_observed = name.watches.range((1, 0)..).next().is_none();
+        let is_only_observed = name.with_entries().next().is_none();
         let least = INTERVAL_PER_OBSERVER * if is_only_observed { self.observers } else { 0 };
         let ahead = name.watches.values().next().and_then(|watch| watch.entries.first());
         // Whether the first watch is that of the next waiter. `None` if that is unknown, because no poll has reported a
@@ -185,9 +222,9 @@ impl WatchTable {
     /// poll registers the keeper's notification channel on the first entry of the queue. The removal of that entry then
     /// notifies this keeper.
     pub(super) fn observed<'a>(&self, keys: &'a [PolledKey]) -> Vec<&'a str> {
-        let is_observed = |name: &PolledName| self.is_listening && name.watches.range(..(1, 0)).next().is_some();
+        let is_observed = |name: &PolledName| self.is_listening && name.observers().next().is_some();
         let observed = keys.iter().filter(|key| self.names.get(*key).is_some_and(is_observed));
-        observed.map(|key| &*key.0).collect()
+        observed.map(PolledKey::name).collect()
     }
 
     /// Calls `event` for each watch that a poll covers (`first_watches`). If it returns a result, the watch ends with
@@ -211,11 +248,17 @@ impl WatchTable {
 }
 
 impl PolledName {
-    /// The watches that a poll covers: all observers, which have position 0, and the first `POLLED_PER_NAME` of the
-    /// others.
+    fn observers(&self) -> impl Iterator<Item = (&WatchKey, &PolledWatch)> {
+        self.watches.range(..WatchKey::AFTER_OBSERVERS)
+    }
+
+    fn with_entries(&self) -> impl Iterator<Item = (&WatchKey, &PolledWatch)> {
+        self.watches.range(WatchKey::AFTER_OBSERVERS..)
+    }
+
+    /// The watches that a poll covers.
     pub(super) fn first_watches(&self) -> impl Iterator<Item = (&WatchKey, &PolledWatch)> {
-        let with_entries = self.watches.range((1, 0)..).take(POLLED_PER_NAME);
-        self.watches.range(..(1, 0)).chain(with_entries)
+        self.observers().chain(self.with_entries().take(POLLED_PER_NAME))
     }
 }
 

@@ -25,20 +25,20 @@ async fn a_notification_that_overtakes_its_watch_starts_a_poll() {
     watches.deliver("1 seen");
     let mut waiters = ["newer", "seen"].map(|name| Box::pin(waiter(&watches, name, 2)));
     assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
-    assert_eq!(watches.take_due().0, [("newer".to_owned(), 0)]);
+    assert_eq!(watches.take_due().0, [PolledKey::Waiters("newer".to_owned())]);
 }
 
 #[test(paused)]
 async fn only_the_next_waiter_of_a_quiet_queue_polls_often_and_only_without_notifications() {
     for (is_listening, holder, expected_ms) in [(true, 1, 1_000), (false, 1, 100), (false, 9, 1_000)] {
-        let (watches, keys) = (Arc::new(PolledWatches::new(7)), [("a".to_owned(), 0)]);
+        let (watches, keys) = (Arc::new(PolledWatches::new(7)), [PolledKey::Waiters("a".to_owned())]);
         watches.set_listening(is_listening);
         let mut watch = Box::pin(waiter(&watches, "a", 2));
         assert!((&mut watch).now_or_never().is_none());
         watches.apply(
             &keys,
             &[],
-            &Ok((vec![(Some(1), Some((7, holder)))], HashSet::default())),
+            &Ok(serde_json::from_value(json!([[[1, [7, holder]]], []])).unwrap()),
         );
         sleep(Duration::from_secs(25)).await;
         // The session ahead may have expired, so the waiter reads and watches again.
@@ -56,7 +56,7 @@ async fn a_holder_is_polled_however_many_callers_wait() {
     assert!((&mut holder).now_or_never().is_none());
     assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
     sleep(QUIET_INTERVAL).await;
-    assert!(watches.take_due().0.iter().any(|(name, _)| name == "held"));
+    assert!(watches.take_due().0.iter().any(|key| key.name() == "held"));
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn the_waiters_of_a_semaphore_read_it_less_often_the_further_back_they_are() {
     let applicant = |id| json!([id, id, "owner", "applicant", id, null, null, "1", 3_000, null]);
     let row = json!([1, null, Vec::from_iter((1..=500).map(applicant)), 0]);
     let seen = (serde_json::from_value::<SnapshotRow>(row).unwrap()).into_snapshot(&Name::new("a").unwrap());
-    let timeouts = Vec::from_iter(seen.entries.windows(2).map(|pair| watch_timeout(&seen, pair)));
+    let timeouts = Vec::from_iter(seen.entries.windows(2).map(|pair| watch_timeout(&seen, pair).unwrap()));
     assert_eq!(timeouts[..SHORT_QUEUE], [Duration::from_secs(3); SHORT_QUEUE]);
     let reads_per_second: f64 = timeouts.iter().map(|timeout| timeout.as_secs_f64().recip()).sum();
     assert!(reads_per_second < 50.0, "{reads_per_second}");

@@ -12,7 +12,7 @@ use std::slice::from_ref;
 
 use super::{Contender, Standing};
 use crate::backend::session::snapshot::{Entry, Snapshot};
-use crate::backend::session::store::NameChange;
+use crate::backend::session::store::{Committed, NameChange};
 use crate::base::owner::Owner;
 use crate::engine::StepError;
 use crate::error::Effect;
@@ -30,8 +30,7 @@ impl Contender {
             // 1. An earlier request has removed an entry, and the read shows it as gone.
             // 2. The contender drops the entry from its list.
             // 3. The server crashes, which undoes the removal. The entry is back, but the contender has forgotten it.
-            let must_be_durable = true;
-            let snapshot = self.read(must_be_durable).await?;
+            let snapshot = self.read(self.reading().durable()).await?;
             self.entries = self.own_entries(&snapshot);
             self.is_unresolved = false;
         }
@@ -56,16 +55,13 @@ impl Contender {
         Ok(removed == entries.len())
     }
 
-    /// Commits a change, and updates `entries` from its snapshot. Returns whether it was applied, and the snapshot.
-    pub(in crate::backend::session) async fn commit(
-        &mut self,
-        change: &NameChange,
-    ) -> Result<(bool, Snapshot), StepError> {
+    /// Commits a change, and updates `entries` from its snapshot.
+    pub(in crate::backend::session) async fn commit(&mut self, change: &NameChange) -> Result<Committed, StepError> {
         let committed = self.commit_in_session(change).await;
-        let (is_applied, snapshot) = committed.inspect_err(|error| self.note_failure(change, error))?;
+        let committed = committed.inspect_err(|error| self.note_failure(change, error))?;
         self.engine.note_reply();
-        self.note_entries(&snapshot);
-        Ok((is_applied, snapshot))
+        self.note_entries(&committed.snapshots[0]);
+        Ok(committed)
     }
 
     /// Handles a failed commit. If the commit may have added entries, the contender becomes unresolved and idle.
@@ -89,16 +85,13 @@ impl Contender {
         self.entries = found;
     }
 
-    /// Reads the name. Of a long queue, the snapshot may have only the entries that matter to this owner id.
-    ///
-    /// With `must_be_durable`, no crash or failover can undo what the read returns.
-    pub(super) async fn read(&mut self, must_be_durable: bool) -> Result<Snapshot, StepError> {
-        // A read is the commit of a change that writes nothing, because every commit returns a snapshot of the name.
-        let read = NameChange {
-            must_be_durable,
-            ..NameChange::for_owner(&self.step.target.name, &self.step.owner)
-        };
-        Ok(self.commit_in_session(&read).await?.1)
+    /// The change that only reads the entries that matter to this owner id.
+    pub(super) fn reading(&self) -> NameChange {
+        NameChange::for_owner(&self.step.target.name, &self.step.owner)
+    }
+
+    pub(super) async fn read(&mut self, read: NameChange) -> Result<Snapshot, StepError> {
+        Ok(self.commit_in_session(&read).await?.into_snapshot())
     }
 
     /// Commits a change, and disguises the owner id's entries from earlier sessions in the resulting snapshot.
@@ -109,15 +102,14 @@ impl Contender {
     ///
     /// So in the snapshot, that entry gets its key as a made-up owner id. The contender then waits for it like for any
     /// other caller's entry.
-    async fn commit_in_session(&mut self, change: &NameChange) -> Result<(bool, Snapshot), StepError> {
+    async fn commit_in_session(&mut self, change: &NameChange) -> Result<Committed, StepError> {
         let mut committed = self.session.commit(from_ref(change)).await?;
-        let mut snapshot = committed.snapshots.remove(0);
-        for entry in &mut snapshot.entries {
+        for entry in &mut committed.snapshots[0].entries {
             if entry.belongs_to(&self.step.owner) && !self.is_in_session(entry) {
                 entry.owner = Owner::from_text(&entry.key);
             }
         }
-        Ok((committed.is_applied, snapshot))
+        Ok(committed)
     }
 
     pub(super) fn own_entries(&self, snapshot: &Snapshot) -> Vec<Entry> {

@@ -148,14 +148,13 @@ pub(super) struct Contender {
     /// The retry then gets the busy result from memory. If it asked the servers again, it could time out in the same
     /// way.
     has_unread_busy: bool,
-    /// When the contender will remove its entries, or `Moment::MAX` if no removal is planned.
+    /// When the contender will remove its entries.
     ///
     /// For a holder, this is the end of its lease. A renewal raises only `lease_end`, so `serve` checks that value
     /// again before it removes anything.
-    expires: Moment,
+    expires: Option<Moment>,
     lease_end: Arc<LeaseEnd>,
-    /// When a holder that has no watch will read its entries, and start to watch them. It starts as `Moment::MAX`,
-    /// which means never.
+    /// When a holder that has no watch will read its entries, and start to watch them.
     next_check: Moment,
     /// Tells the guard of the current hold that its entries are gone.
     removal: Arc<RemovalNotice>,
@@ -211,12 +210,12 @@ impl Contender {
             entries: Vec::new(),
             watch: None,
             standing: Standing::Idle,
-            confirmed: Moment::from_nanos(0),
+            confirmed: engine.now(),
             is_unresolved: false,
             has_unread_busy: false,
-            expires: Moment::MAX,
+            expires: None,
             lease_end: Arc::clone(lease_end),
-            next_check: Moment::MAX,
+            next_check: engine.now(),
             removal: Arc::default(),
         }
     }
@@ -227,7 +226,7 @@ impl Contender {
         let engine = Arc::clone(&self.engine);
         let mut session_lost = pin!(engine.session_lost.notified());
         loop {
-            let left = self.expires.since(self.engine.now());
+            let left = self.expires.map(|expires| expires.since(self.engine.now()));
             let until_check = self.next_check.since(self.engine.now());
             let is_unwatched = self.watch.is_none() && matches!(self.standing, Standing::Holding(_));
             let watched = async {
@@ -246,11 +245,11 @@ impl Contender {
                 event = watched => self.changed(event).await,
                 // Some session of the keeper was lost. The check below finds out whether it is this one.
                 () = &mut session_lost => session_lost.set(engine.session_lost.notified()),
-                () = sleep(left), if self.expires < Moment::MAX => {
+                () = sleep(left.unwrap_or_default()), if left.is_some() => {
                     // A renewal may have postponed the expiry. If not, remove the entries, and retry after a failure.
-                    self.expires = self.lease_end.expire(self.engine.now()).unwrap_or(self.expires);
-                    if self.expires <= self.engine.now() && self.leave().await.is_err() {
-                        self.expires = self.engine.now().plus(backoff.next());
+                    self.expires = self.lease_end.expire(self.engine.now()).or(self.expires);
+                    if self.expires.is_some_and(|expires| expires <= self.engine.now()) && self.leave().await.is_err() {
+                        self.expires = Some(self.engine.now().plus(backoff.next()));
                     }
                 }
                 // A holder starts its watch. `_slot` counts against `MAX_HOLDER_CHECKS` until the read is done.
@@ -274,8 +273,8 @@ impl Contender {
             // After its watch has failed, a waiting contender does nothing until the next step. That step may never
             // come, because the caller's future may never be polled again, and the entry would then block the queue. So
             // remove the entry if no step comes within one session timeout.
-            if self.watch.is_none() && self.expires == Moment::MAX {
-                self.expires = self.engine.now().plus(self.session.proof().timeout);
+            if self.watch.is_none() && self.expires.is_none() {
+                self.expires = Some(self.engine.now().plus(self.session.proof().timeout));
             }
         }
     }
@@ -323,8 +322,9 @@ impl Contender {
             Standing::Waiting { busy, .. } => Acquired::Busy(*busy),
             Standing::Holding(tokens) => {
                 let since = self.engine.now();
-                self.expires = since.plus(Duration::from_millis(self.step.lease));
-                self.lease_end.raise(self.expires);
+                let expires = since.plus(Duration::from_millis(self.step.lease));
+                self.expires = Some(expires);
+                self.lease_end.raise(expires);
                 Acquired::InSession {
                     first_token: tokens.first,
                     // Never report more tokens than the step has asked for, because each token allows one more local
@@ -400,13 +400,13 @@ impl Contender {
         self.expires = match standing {
             Standing::Idle => {
                 self.watch = None;
-                self.confirmed
+                Some(self.confirmed)
             }
-            Standing::Waiting { .. } => Moment::MAX,
-            Standing::Holding(_) => self.confirmed.plus(Duration::from_millis(self.step.lease)),
+            Standing::Waiting { .. } => None,
+            Standing::Holding(_) => Some(self.confirmed.plus(Duration::from_millis(self.step.lease))),
         };
         self.lease_end
-            .set(matches!(standing, Standing::Holding(_)).then_some(self.expires));
+            .set(self.expires.filter(|_| matches!(standing, Standing::Holding(_))));
         self.standing = standing;
     }
 
@@ -422,20 +422,19 @@ impl Contender {
             }
             return;
         };
-        match event {
-            // The entry ahead is gone and no other is ahead, so the lock is granted. Some stores assign the fencing
-            // tokens when they add an entry (`fixed`). On the others, the tokens come from `revision`, the store's
-            // count of changes at the removal.
+        let granted = match event {
             Ok(WatchEvent::FirstRemoved { revision, none_ahead }) if is_next || none_ahead => {
                 let fixed = self.entries.first().and_then(|entry| entry.token);
-                self.set_standing(Standing::Holding(
-                    fixed.unwrap_or_else(|| self.session.tokens_at(revision)),
-                ));
+                fixed.or_else(|| revision.map(|revision| self.session.tokens_at(revision)))
             }
+            _ => None,
+        };
+        match granted {
+            Some(tokens) => self.set_standing(Standing::Holding(tokens)),
             // Something else has changed, so read the queue again. An error can be dropped. The waiter is woken below,
             // and its retry reports the error if that persists.
-            Ok(_) => drop(self.contend().await),
-            Err(_) => sleep(MIN_POLL_PAUSE).await,
+            None if event.is_ok() => drop(self.contend().await),
+            None => sleep(MIN_POLL_PAUSE).await,
         }
         self.wake_waiter();
     }
@@ -457,8 +456,7 @@ impl Contender {
 
     /// Returns whether all entries of the hold still exist, and starts to watch them.
     async fn check_entries(&mut self) -> Result<bool, StepError> {
-        let must_be_durable = false;
-        let mut snapshot = self.read(must_be_durable).await?;
+        let mut snapshot = self.read(self.reading()).await?;
         // Tell the services that the store has replied. In a burst, acquires wait behind the reads of many new holders.
         // If those reads did not count as replies, the store would look silent, and the acquires would time out.
         //
@@ -468,8 +466,7 @@ impl Contender {
         if self.own_entries(&snapshot).len() < self.entries.len() {
             // Confirm the loss with a durable read, one whose result no failover can undo. After a PostgreSQL failover,
             // the old primary still serves plain reads, although it lacks the newest entries.
-            let must_be_durable = true;
-            snapshot = self.read(must_be_durable).await?;
+            snapshot = self.read(self.reading().durable()).await?;
         }
         let own = self.own_entries(&snapshot);
         let found = own.len();

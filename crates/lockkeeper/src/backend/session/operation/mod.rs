@@ -32,7 +32,7 @@ use super::draft::{DraftOutcome, LocalWaiters, RecordDraft};
 use super::pool::SessionUse;
 use super::query::apply;
 use super::snapshot::{Entry, Role, Snapshot};
-use super::store::{NameChange, NewEntry, Session, SessionFuture};
+use super::store::{NameChange, NewEntry, RecordWrite, Session, SessionFuture};
 use super::{SessionEngine, barrier, record, reply_of};
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
@@ -55,10 +55,26 @@ type QueuedOperation = (Operation, ReplySender<Outcome>);
 pub(super) type RecordWriters = HashMap<(Name, ObjectKind), mpsc::UnboundedSender<QueuedOperation>>;
 
 /// The result of an operation, kept in case the caller retries it.
+struct KeptResult {
+    result: Result<Outcome, StepError>,
+    /// The operation's `requests`, which the caller keeps for as long as it may retry.
+    caller: Weak<InFlightRequests>,
+}
+
+/// A record that this task has stored as *ephemeral*.
 ///
-/// The weak reference points to the operation's `requests`, which the caller keeps for as long as it may retry. Once
-/// that value is gone, the result is dropped.
-type KeptResult = (Result<Outcome, StepError>, Weak<InFlightRequests>);
+/// The servers delete such a record when its session ends, so this value keeps the session open. Only a barrier
+/// without participants is stored that way, because no caller depends on its record.
+struct EphemeralRecord {
+    version: u64,
+    _session: SessionUse,
+}
+
+enum WorkResult {
+    Done,
+    /// Another process has changed the record first. The operations are still queued.
+    Conflict,
+}
 
 struct RecordWriter {
     engine: Arc<SessionEngine>,
@@ -76,11 +92,7 @@ struct RecordWriter {
     waiters: LocalWaiters,
     /// The entries that this task has added and that may still exist, by owner id. Each keeps its session open.
     entries: HashMap<Owner, SessionUse>,
-    /// The version of the record that this task has stored as *ephemeral*, if any, and the session that stored it.
-    ///
-    /// The servers delete an ephemeral record when its session ends, so this field keeps the session open. Only a
-    /// barrier without participants is stored that way, because no caller depends on its record.
-    ephemeral: Option<(u64, SessionUse)>,
+    ephemeral: Option<EphemeralRecord>,
     /// The last write, if its reply was lost. Before the next write, `resolve` (`receipt.rs`) must find out whether it
     /// took effect.
     unanswered: Option<UnansweredWrite>,
@@ -89,8 +101,8 @@ struct RecordWriter {
     /// The servers do not expire records. So a task that has written one keeps running until the record's TTL ends, and
     /// then deletes it. A task that has only read the record does not.
     has_written: bool,
-    /// When to read the name even without an operation, to delete an expired record. `Moment::MAX` means never.
-    next_check: Moment,
+    /// When to read the name even without an operation, to delete an expired record.
+    next_check: Option<Moment>,
 }
 
 impl SessionEngine {
@@ -125,7 +137,7 @@ impl RecordWriter {
             ephemeral: None,
             unanswered: None,
             has_written: false,
-            next_check: Moment::MAX,
+            next_check: None,
         }
     }
 
@@ -142,16 +154,15 @@ impl RecordWriter {
             pause = CLEAN_UP_INTERVAL;
             self.forget_callers();
             self.answer_retries();
-            if self.next_check <= self.engine.now() && self.engine.open_sessions().is_empty() {
+            if self.is_check_due() && self.engine.open_sessions().is_empty() {
                 // The check for an expired record is due, but this keeper has no open session, and the check is not
                 // worth opening one. Some keeper's later sweep will delete the record.
-                self.next_check = Moment::MAX;
+                self.next_check = None;
             }
             if !self.queue.is_empty() || self.has_clean_up() {
                 match self.work().await {
-                    Ok(true) => backoff.reset(),
-                    // Another process changed the record first. The operations are still queued.
-                    Ok(false) => sleep(backoff.next()).await,
+                    Ok(WorkResult::Done) => backoff.reset(),
+                    Ok(WorkResult::Conflict) => sleep(backoff.next()).await,
                     Err(error) => self.fail(&error),
                 }
             } else if self.results.is_empty() && self.waiters.seats.is_empty() && !self.waiters.is_watched {
@@ -162,8 +173,8 @@ impl RecordWriter {
                 // `operate` sends to this task while it holds the same lock. So no operation can arrive between
                 // `is_empty` and the removal, and get lost.
                 let mut writers = lock(&self.engine.record_writers);
-                if self.next_check < Moment::MAX {
-                    pause = self.next_check.since(self.engine.now());
+                if let Some(next_check) = self.next_check {
+                    pause = next_check.since(self.engine.now());
                 } else if operations.is_empty() {
                     writers.remove(&(self.name.clone(), self.kind));
                     return;
@@ -174,7 +185,7 @@ impl RecordWriter {
 
     /// Drops what was kept for callers that have gone.
     fn forget_callers(&mut self) {
-        self.results.retain(|_, (_, caller)| caller.strong_count() > 0);
+        self.results.retain(|_, kept| kept.caller.strong_count() > 0);
         self.waiters.seats.retain(|_, seat| seat.caller.strong_count() > 0);
         // A caller that waits for a latch subscribes to the name's signals. All such callers of this keeper share one
         // entry, which is unneeded once the last of them has gone.
@@ -199,15 +210,19 @@ impl RecordWriter {
             // still exists.
             let is_retried_query = operation.action.is_query() && Arc::strong_count(&operation.requests) > 1;
             match self.results.get(&operation.idempotency_key) {
-                Some((result, _)) => drop(reply.send(result.clone())),
+                Some(kept) => drop(reply.send(kept.result.clone())),
                 None if reply.is_closed() && !is_arrival && !is_retried_query => {}
                 None => self.queue.push((operation, reply)),
             }
         }
     }
 
+    fn is_check_due(&self) -> bool {
+        self.next_check.is_some_and(|check| check <= self.engine.now())
+    }
+
     fn has_clean_up(&self) -> bool {
-        let is_due = self.unanswered.is_some() || self.next_check <= self.engine.now();
+        let is_due = self.unanswered.is_some() || self.is_check_due();
         is_due || !self.unneeded_entries().is_empty()
     }
 
@@ -232,12 +247,12 @@ impl RecordWriter {
         }
         // After a lasting error, such as a missing permission, stop trying to delete the expired record.
         if !error.is_transient() {
-            self.next_check = Moment::MAX;
+            self.next_check = None;
         }
     }
 
-    /// Performs the queued operations. Returns false if another process changed the record first.
-    async fn work(&mut self) -> Result<bool, StepError> {
+    /// Performs the queued operations.
+    async fn work(&mut self) -> Result<WorkResult, StepError> {
         if !self.has_clean_up()
             && self
                 .queue
@@ -247,7 +262,7 @@ impl RecordWriter {
             let operations = self.next_batch();
             let outcomes = self.engine.query(&self.name, self.kind, &operations).await?;
             self.reply(outcomes);
-            return Ok(true);
+            return Ok(WorkResult::Done);
         }
         self.resolve().await?;
         // Choose the session for the write. If no operation is queued, this is only a clean-up. That adds no entry, so
@@ -265,7 +280,7 @@ impl RecordWriter {
         self.answer_retries();
         let operations = self.next_batch();
         let Some((outcomes, snapshot)) = self.write(&session, snapshot, operations).await? else {
-            return Ok(false);
+            return Ok(WorkResult::Conflict);
         };
         // The write may have ended some waits, as when a latch opens. Two things are then left to do:
         //
@@ -280,10 +295,10 @@ impl RecordWriter {
         };
         // If that clean-up fails or meets a conflict, the outcomes are still valid. Only the clean-up is retried.
         if !matches!(cleaned.await, Ok(Some(_))) {
-            self.next_check = self.engine.now();
+            self.next_check = Some(self.engine.now());
         }
         self.reply(outcomes);
-        Ok(true)
+        Ok(WorkResult::Done)
     }
 
     /// Whether an action needs no write. Awaiting a latch needs one if the caller will really wait, because it adds an
@@ -357,7 +372,7 @@ impl RecordWriter {
             self.has_written = true;
             self.entries
                 .extend(draft.joining.into_iter().map(|owner| (owner, session.clone())));
-            let is_ephemeral = change.is_record_ephemeral;
+            let is_ephemeral = matches!(change.record, Some(RecordWrite::Ephemeral(_)));
             // The same transaction adds a receipt: a small entry whose existence proves that the write took effect, in
             // case the reply is lost. Receipts have no role of their own. They share `Role::Process` with process
             // records, because neither holds or awaits a lock.
@@ -392,23 +407,26 @@ impl RecordWriter {
             }
             snapshot = committed.snapshots.swap_remove(0);
             let record = snapshot.record.as_ref().filter(|_| is_ephemeral);
-            self.ephemeral = record.map(|record| (record.version, session.clone()));
+            self.ephemeral = record.map(|record| EphemeralRecord {
+                version: record.version,
+                _session: session.clone(),
+            });
         }
         let version = snapshot.record.as_ref().map(|record| record.version);
         // If the record has been rewritten or deleted since, it does not depend on this keeper's session any more.
-        self.ephemeral.take_if(|(own, _)| Some(*own) != version);
+        self.ephemeral.take_if(|own| Some(own.version) != version);
         self.waiters = waiters;
         for (operation, outcome) in operations.iter().zip(&outcomes) {
             self.keep(operation, outcome.clone());
         }
-        self.next_check = match record::time_left(&snapshot, session.unix_time()).filter(|_| self.has_written) {
+        let time_left = record::time_left(&snapshot, session.unix_time()).filter(|_| self.has_written);
+        self.next_check = time_left.map(|left| match left {
             // The TTL has run out, but the record stays while any waiter has an entry, because that waiter has yet to
             // read how its wait ended. The last waiter normally deletes it. Check again later, in case that waiter's
             // process crashes.
-            Some(Duration::ZERO) => self.engine.now().plus(DEFAULT_LEASE),
-            Some(left) => self.engine.now().plus(left),
-            None => Moment::MAX,
-        };
+            Duration::ZERO => self.engine.now().plus(DEFAULT_LEASE),
+            left => self.engine.now().plus(left),
+        });
         Ok(Some((outcomes, snapshot)))
     }
 
@@ -426,7 +444,8 @@ impl RecordWriter {
 
     fn keep_for_retry(&mut self, operation: &Operation, result: Result<Outcome, StepError>) {
         let caller = Arc::downgrade(&operation.requests);
-        self.results.insert(operation.idempotency_key.clone(), (result, caller));
+        self.results
+            .insert(operation.idempotency_key.clone(), KeptResult { result, caller });
     }
 
     /// Removes the entries that no local caller needs, and an expired record. Returns the state after that.

@@ -68,10 +68,7 @@ impl RecordWriter {
             // The write may still be on its way, and could add the receipt after the read below. `settle` makes the
             // servers refuse it from here on. The read must be durable, so that no failover can undo what it shows.
             session.settle().await?;
-            let read = NameChange {
-                must_be_durable: true,
-                ..NameChange::of(&receipt_name(receipt))
-            };
+            let read = NameChange::of(&receipt_name(receipt)).durable();
             if let Some(receipt) = session.commit_one(read).await?.entry_of(receipt) {
                 self.engine.discard(session, receipt);
                 is_applied = true;

@@ -9,7 +9,9 @@ use futures_util::future::poll_immediate;
 
 use super::subject::{HOUR, Subject};
 use crate::backend::session::snapshot::{Entry, Role, SHORT_QUEUE, Snapshot, TokenBlock};
-use crate::backend::session::store::{NameAccess, NameChange, NewEntry, Session, WatchEvent};
+use crate::backend::session::store::{
+    ExpectedRecord, NameAccess, NameChange, NewEntry, RecordWrite, Session, WatchEvent,
+};
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::Cursor;
@@ -242,7 +244,7 @@ async fn a_watch_reports_only_what_happened(one: &Arc<dyn Session>, other: &dyn 
         let (_, event) = watch(&[&queue[2], &own], &queue[2]).await;
         assert!(!matches!(event, WatchEvent::FirstRemoved { none_ahead: true, .. }));
         if let (seen, WatchEvent::FirstRemoved { revision, .. }) = watch(&[&queue[0], &own], &queue[0]).await {
-            assert!(revision > seen.revision || (revision == 0 && own.token.is_some()));
+            assert!(revision.map_or(own.token.is_some(), |revision| revision > seen.revision));
         }
         let last = add(&**one, &name, "last", Role::Mutex).await;
         assert!(matches!(watch(&[&own, &last], &last).await.1, WatchEvent::Changed));
@@ -331,11 +333,14 @@ async fn a_session_takes_its_entries_along(subject: &Subject, other: &dyn Sessio
     let (session, job) = (subject.open().await, name("job"));
     let run = add(&*session, &job, "a", Role::Mutex).await;
     session.add_mark(&name("mark"), 7, HOUR).await.unwrap();
-    for (text, is_record_ephemeral) in [("lasting", false), ("ephemeral", true)] {
+    let latch = || "latch count=1".to_owned();
+    for (text, write) in [
+        ("lasting", RecordWrite::Lasting(latch())),
+        ("ephemeral", RecordWrite::Ephemeral(latch())),
+    ] {
         let change = NameChange {
-            if_record: Some(None),
-            record: Some(Some("latch count=1".to_owned())),
-            is_record_ephemeral,
+            if_record: Some(ExpectedRecord::Missing),
+            record: Some(write),
             ..NameChange::of(&name(text))
         };
         assert!(session.commit_one(change).await.unwrap().record.is_some());

@@ -8,7 +8,7 @@ use fastrand::Rng;
 use super::promises::name;
 use super::subject::{HOUR, Subject};
 use crate::backend::session::snapshot::{Entry, MAX_TIMED_ENTRIES, Role, Snapshot};
-use crate::backend::session::store::{NameChange, NewEntry, Session, WatchEvent};
+use crate::backend::session::store::{ExpectedRecord, NameChange, NewEntry, RecordWrite, Session, WatchEvent};
 use crate::base::owner::Owner;
 
 pub(super) const SEED: u64 = 1;
@@ -120,13 +120,14 @@ impl Walk<'_> {
             let SeenName { latest, versions, .. } = &self.names[index];
             let current = latest.as_ref().and_then(|seen| Some(seen.record.as_ref()?.version));
             let stale = versions.iter().copied().rfind(|version| Some(*version) != current);
-            change.if_record = Some(if is_stale { stale } else { current });
+            change.if_record = Some(ExpectedRecord::at(if is_stale { stale } else { current }));
+            let text = format!("{text} number={}", self.random.u8(..));
             change.record = match self.random.u8(..5) {
                 0 => None,
-                1 => Some(None).filter(|_| change.if_record != Some(None)),
-                _ => Some(Some(format!("{text} number={}", self.random.u8(..)))),
+                1 => (change.if_record != Some(ExpectedRecord::Missing)).then_some(RecordWrite::Delete),
+                2 => Some(RecordWrite::Ephemeral(text)),
+                _ => Some(RecordWrite::Lasting(text)),
             };
-            change.is_record_ephemeral = self.one_in(3);
         }
         change
     }
@@ -138,7 +139,7 @@ impl Walk<'_> {
             let seen = &self.names[index];
             let version = seen.latest.as_ref().and_then(|it| Some(it.record.as_ref()?.version));
             let exists = |entry: &Entry| seen.entries.iter().any(|known| known.key == entry.key);
-            change.remove.iter().all(exists) && change.if_record.is_none_or(|expected| expected == version)
+            change.remove.iter().all(exists) && change.if_record.is_none_or(|expected| expected.version() == version)
         };
         let are_met = changes.iter().zip(&indices).all(is_met);
         let committed = self.session().commit(&changes).await.unwrap();
@@ -259,7 +260,7 @@ impl Walk<'_> {
         self.sessions[1 - self.caller].remove(removed).await.unwrap();
         let labels = Vec::from_iter(removed.iter().map(label));
         let event = match Arc::clone(&session).watch(&snapshot, watched).await.unwrap() {
-            WatchEvent::FirstRemoved { revision, none_ahead } => Some((revision > snapshot.revision, none_ahead)),
+            WatchEvent::FirstRemoved { revision, none_ahead } => Some((revision > Some(snapshot.revision), none_ahead)),
             WatchEvent::Changed => None,
         };
         format!("watched the removal of {labels:?}: {event:?}{}", self.read(index).await)
