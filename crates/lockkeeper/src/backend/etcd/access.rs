@@ -45,7 +45,6 @@ impl NameAccess for EtcdClient {
     }
 
     fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
-        // `watch` takes the entries whose changes end the wait. An empty list means any change of the name.
         self.watch(seen, Vec::new())
     }
 
@@ -65,7 +64,6 @@ impl NameAccess for EtcdClient {
                     Err(error) if removed > 0 => return Err(StepError::possible(error.cause)),
                     result => usize::try_from(result?).unwrap_or(0),
                 };
-                // These entries are gone, so their slots can be used for new entries.
                 for entry in chunk {
                     self.slots.free(StoredKey::of(entry));
                 }
@@ -102,7 +100,6 @@ impl EtcdClient {
     ///
     /// The removal may be sent in one transaction with the concurrent requests of other callers (`group.rs`).
     async fn remove_one(&self, entry: &Entry) -> Result<i64, StepError> {
-        // `transact` must be told which names the request concerns. It identifies a name by the prefix of its keys.
         let (prefix, _) = self.root.split(entry.key.as_bytes()).unwrap_or_default();
         match self.transact(&[prefix], removal(entry)).await {
             Ok(response) => Ok(response.succeeded.into()),

@@ -1,8 +1,7 @@
 //! The etcd client: sends requests to one member of the cluster, and switches to another if that member fails.
 //!
-//! A *member* is one etcd server. A slow reply may mean that the whole cluster is overloaded, and then switching would
-//! not help. It may also mean that this member is frozen or cut off from the others. To tell the two apart, the client
-//! runs a *search*:
+//! A slow reply may mean that the whole cluster is overloaded, and then switching would not help. It may also mean that
+//! this member is frozen or cut off from the others. To tell the two apart, the client runs a *search*:
 //!
 //! 1. It sends the current member a *probe*: a small read that succeeds only if the member can reach a majority.
 //! 2. If the probe fails or is slow too, the client also opens new connections.
@@ -10,7 +9,7 @@
 //!
 //! A connection that the client gives up is *retired*, which fails all its requests and watches.
 //!
-//! A *session* is one of Lockkeeper's, with its session timeout. All sessions of a keeper share one client.
+//! All sessions of a keeper share one client.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -53,8 +52,7 @@ pub(super) struct EtcdClient {
     pub(super) grouping: Mutex<Grouping<QueuedWrite>>,
     /// The running watches.
     pub(super) feeds: Arc<Feeds>,
-    /// The keys for new entries, and which of them are in use. The client reuses a few keys under each name, because
-    /// deleted keys slow down etcd's reads (`slots.rs`).
+    /// The keys for new entries, and which of them are in use.
     pub(super) slots: SlotTable,
     timeouts: Mutex<TimeoutRange>,
     /// How long recent requests took. On a slow cluster, the reply timeout grows with this time.

@@ -70,7 +70,6 @@ impl MemberConnection {
             retirement: SetOnce::new(),
         };
         if needs_login {
-            // `None`: there is no rejected token to replace.
             connection.log_in(None).await?;
         }
         connection.probe().await?;

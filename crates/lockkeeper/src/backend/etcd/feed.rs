@@ -1,13 +1,12 @@
 //! The watch stream of an etcd client, which keeps one [mirror](super::mirror) current for each watched name.
 //!
-//! A mirror is a local copy of a name's keys. The local waiters and holders of that name are its *subscribers*, and
-//! wait on it for changes. A *feed* is one etcd watch together with its mirror. All feeds of a client share one gRPC
-//! stream, which runs while there are any. If the stream breaks, all mirrors *end*: every wait on them fails. The next
-//! subscriber then starts a new stream.
+//! The local waiters and holders of a name are its mirror's *subscribers*, and wait on it for changes. A *feed* is one
+//! etcd watch together with its mirror. All feeds of a client share one gRPC stream, which runs while there are any. If
+//! the stream breaks, all mirrors *end*: every wait on them fails. The next subscriber then starts a new stream.
 //!
-//! The usual way to fill a mirror would be to read the keys, and then to watch from the revision (etcd's counter of
-//! writes) of that read. But etcd serves a watch that starts in the past only every 100 ms. So the order is reversed:
-//! the watch starts at the present, and the keys are read once the server has confirmed the watch.
+//! The usual way to fill a mirror would be to read the keys, and then to watch from the revision of that read. But etcd
+//! serves a watch that starts in the past only every 100 ms. So the order is reversed: the watch starts at the present,
+//! and the keys are read once the server has confirmed the watch.
 
 use std::convert::Infallible;
 use std::mem;
@@ -70,7 +69,6 @@ impl Feeds {
         if let Ok(connection) = client.connection().await {
             tokio::select! {
                 Err(status) = self.receive(&client, &connection, requests) => tracing::debug!(%status, "the watch stream ended"),
-                // The client has stopped using the connection that carries this stream.
                 _ = connection.retired() => {}
                 () = self.keep_up(&client) => {}
             }
@@ -110,7 +108,6 @@ impl Feeds {
                 return;
             }
             let is_silent = !mem::take(&mut lock(&self.0).has_responded);
-            // `search` probes the current member, and switches to another if that one does not respond.
             if is_silent && (has_stalled || client.search().await.is_err()) {
                 return;
             }

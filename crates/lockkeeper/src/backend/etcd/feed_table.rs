@@ -1,7 +1,5 @@
 //! The table of the watches that an etcd client has on its [watch stream](super::feed), one gRPC stream for all of
 //! them.
-//!
-//! This file has only the data. The code that uses it is in `feed.rs`.
 
 use std::sync::{Arc, Mutex};
 
@@ -12,7 +10,7 @@ use super::mirror::KeyMirror;
 use crate::base::random::HashMap;
 use crate::engine::StepError;
 
-/// The watch of one name, with the *mirror* that it keeps current: a local copy of the name's keys.
+/// The watch of one name, with the mirror that it keeps current.
 ///
 /// Dropping the feed ends the mirror, which fails all waits on it.
 #[derive(Debug)]

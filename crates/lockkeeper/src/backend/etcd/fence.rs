@@ -3,9 +3,9 @@
 //! A frozen member of the cluster may pass on a transaction long after the client has given up on it. That transaction
 //! could add an entry that no task knows of.
 //!
-//! So each session has a *fence key*. The client remembers the *revision* (etcd's counter of writes) at which that key
-//! was last written. Each transaction of the session has the condition that the key has not been written since. To
-//! invalidate all earlier transactions, the client simply writes the key.
+//! So each session has a *fence key*. The client remembers the revision at which that key was last written. Each
+//! transaction of the session has the condition that the key has not been written since. To invalidate all earlier
+//! transactions, the client simply writes the key.
 //!
 //! For example, a transaction requires "not written after revision 7", and goes unanswered. The client then writes the
 //! key at revision 20. If the transaction arrives later, its condition fails, and it writes nothing.
@@ -31,8 +31,8 @@ const MAX_SENDS: usize = 4;
 #[derive(Debug)]
 pub(super) struct SessionFence {
     key: String,
-    /// The id of the etcd lease that stands for the session: etcd deletes the keys that are attached to it when it
-    /// expires. The session takes a new lease whenever the cluster has elected a new leader (`lease.rs` says why).
+    /// The id of the etcd lease that stands for the session. The session takes a new lease whenever the cluster has
+    /// elected a new leader (`lease.rs` says why).
     lease: AtomicI64,
     /// The revision at which the fence key was last known to be written.
     written: AtomicI64,
@@ -93,8 +93,7 @@ impl SessionFence {
     ///
     /// If the transaction fails because the fence key has been written in the meantime, it is sent again.
     ///
-    /// `prefixes` are the key prefixes of all names that the transaction touches. The client combines concurrent
-    /// transactions into one request, and needs them to keep two for the same name apart (`group.rs`).
+    /// `prefixes` are the key prefixes of all names that the transaction touches.
     pub(super) async fn transact(
         &self,
         client: &EtcdClient,
@@ -139,7 +138,6 @@ impl SessionFence {
     /// case.
     pub(super) async fn invalidate(&self, client: &EtcdClient) -> Result<(), StepError> {
         let written = self.written.load(Ordering::Relaxed);
-        // Also read the key, to learn its new revision. There are no further conditions or reads.
         let writes = [RequestOp::put(self.key.clone(), "", self.lease()), self.read()];
         self.learn(&mut client.write(self.request(written, &[], &writes, &[])).await?);
         Ok(())

@@ -1,15 +1,11 @@
 //! Sends the writes of concurrent callers as one etcd transaction: a [group](crate::backend::session::grouping).
 //!
-//! A *sender* is a task with one request in flight. While all senders are occupied, writes wait, and the next free
-//! sender takes several of them as a group.
-//!
 //! A write must have the same result in a group as it has alone:
 //!
 //! - Each write is a nested transaction with its own conditions, so it succeeds or fails by itself. One of them is its
 //!   [fence](super::fence), a condition that the session can make false to stop a delayed write.
-//! - A group has at most one write for each name. etcd numbers its transactions with *revisions*, so all writes of a
-//!   group get the same one. Revisions serve as queue positions and fencing tokens, and two entries of one name would
-//!   then be tied.
+//! - A group has at most one write for each name. All writes of a group get the same revision. Revisions serve as queue
+//!   positions and fencing tokens, and two entries of one name would then be tied.
 //! - If the server refuses a whole group, each write is sent again alone.
 
 use std::sync::Arc;
@@ -134,7 +130,6 @@ impl EtcdClient {
     /// alone.
     async fn send_group(&self, writes: Vec<QueuedWrite>) -> Vec<QueuedWrite> {
         let requests = writes.iter().map(|write| write.request.clone()).collect();
-        // Older servers check no permissions inside nested transactions, unless the request is built this way.
         match self.write(TxnRequest::authorised(requests)).await {
             Ok(whole) => {
                 for (write, response) in writes.into_iter().zip(whole.responses) {

@@ -1,11 +1,10 @@
 //! The format of Lockkeeper's keys on etcd: builds the keys and values of new entries, and parses those that are read.
 //!
-//! In this file, a *lease* is an etcd lease, which implements a session, and a *revision* is a value of etcd's counter
-//! of writes. *Go's client* is etcd's official Go client, whose `concurrency` package shares these locks.
+//! *Go's client* is etcd's official Go client, whose `concurrency` package shares these locks.
 //!
 //! The entries and the record of a name lie under the name's *prefix* `NAME/`. If the URL has a path, that path and a
 //! slash come first. For example, with the URL `etcd://host/locks`, a holder of the mutex `order` has a key such as
-//! `/locks/order/9f3c-0`. The terms in this table are explained below it.
+//! `/locks/order/9f3c-0`.
 //!
 //! | what | key | value | attached to the lease of |
 //! |---|---|---|---|
@@ -15,10 +14,7 @@
 //! | the name's record | `NAME/lockkeeper_record` | its text | none; the session for a vacant barrier |
 //! | a session's fence (`fence.rs`) | `lockkeeper_session:LEASE` | empty | the session |
 //!
-//! - A *process* is a keeper's process record, and its text is the host, pid and program.
-//! - The text of a candidate is what the observers of its election see.
-//! - A barrier is *vacant* if it has no participants and is not broken. No caller needs its record then.
-//! - A session writes its *fence* key to stop its unanswered transactions from taking effect.
+//! The text of a candidate is what the observers of its election see.
 //!
 //! The *description* of an entry is `LEASE-NUMBER-ROLE-OWNER`. No two entries have the same description.
 //!
@@ -30,8 +26,7 @@
 //! - `OWNER` is the owner id.
 //!
 //! A key that ends with `KEEPER-SLOT` is a *slot*. `KEEPER` is a random id of the keeper, and `SLOT` is a small number.
-//! The keeper [reuses these keys](super::slots) for later entries, because each deleted key slows down etcd's reads
-//! until a compaction. Two details follow:
+//! The keeper [reuses these keys](super::slots) for later entries. Two details follow:
 //!
 //! - The engine needs a different [`Entry::key`] for each entry. So for an entry in a slot, that field is `KEY=VALUE`,
 //!   where the value is the unique description.

@@ -1,8 +1,7 @@
 //! Renews the etcd lease of a session, and decides which replies prove that the session is alive.
 //!
-//! In this file, a *lease* is etcd's object of that name, and not the lease of a lock. It has a timeout, which each
-//! *keep-alive* request restarts. When it expires or is revoked, etcd deletes the keys that are attached to it. A
-//! *term* is Raft's number for the reign of one etcd leader.
+//! A lease has a timeout, which each *keep-alive* request restarts. When it expires or is revoked, etcd deletes the
+//! keys that are attached to it. A *term* is Raft's number for the reign of one etcd leader.
 //!
 //! A holder's deadline depends on the proof that its session is alive. A successful keep-alive is not enough for that,
 //! for two reasons.
@@ -47,9 +46,6 @@ const MAX_TTL_SECONDS: u64 = 9_000_000_000;
 pub(super) struct SessionLease {
     pub(super) proof: Arc<SessionProof>,
     /// Sends the session's transactions, and stores the id of the current lease.
-    ///
-    /// It adds a condition to each transaction. After `fence.invalidate`, that condition fails for all transactions
-    /// that were sent before, so a delayed one can no longer take effect.
     pub(super) fence: SessionFence,
     clock: Arc<dyn Clock>,
     /// Locked during a renewal.
@@ -85,7 +81,6 @@ impl SessionLease {
         let origin = &mut *self.origin.lock().await;
         let connection = client.connection().await?;
         let (request, sent) = (KeepAliveRequest { id: self.fence.lease() }, Moment::of(&*self.clock));
-        // `probe` is the read that needs a majority, and returns the term. `supervise` applies the timeouts.
         let both = try_join(connection.call(&request), connection.probe());
         let (lease, term) = client.supervise(&connection, both.boxed()).await?;
         if lease.header.raft_term != term {
@@ -163,7 +158,6 @@ impl SessionLease {
         client.write(TxnRequest::of(vec![check])).await.map(drop)
     }
 
-    /// Marks the session as gone and fails, unless `is_alive`.
     fn require_alive(&self, is_alive: bool) -> Result<(), StepError> {
         if is_alive {
             return Ok(());

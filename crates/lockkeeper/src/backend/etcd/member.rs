@@ -1,5 +1,4 @@
-//! Asks one etcd member for its status and for the list of members. A *member* is one server of the cluster. Only the
-//! doctor (`doctor/`), which checks a deployment, uses this module.
+//! Asks one etcd member for its status and for the list of members. Only the doctor (`doctor/`) uses this module.
 
 use std::sync::Arc;
 
@@ -22,7 +21,6 @@ pub(crate) struct MemberReplies {
 
 /// Queries the member at an index in the URL. Returns `None` if it has no leader.
 pub(crate) async fn query(config: &SessionConfig, member: usize) -> Result<Option<MemberReplies>, StepError> {
-    // `None`: there is no auth token to reuse, so the connection logs in.
     let open = |address| MemberConnection::open(Arc::new(config.clone()), address, None).boxed();
     // Search only this one member, whose host name may have several addresses.
     let connection = match HostSearch::of(&config.members[member..=member]).run(open).await {

@@ -8,8 +8,8 @@
 //!
 //! - A *lease* is what Lockkeeper calls a session. It has an id and a TTL in seconds. When it expires or is revoked,
 //!   etcd deletes the keys that are attached to it.
-//! - A *revision* is etcd's counter of writes. A key's `create_revision` is the one at which it was created, and its
-//!   `mod_revision` the one at which it was last written.
+//! - A key's `create_revision` is the revision at which it was created, and its `mod_revision` the one at which it was
+//!   last written.
 //! - A *range* is the keys from `key` up to, but not including, `range_end`. With an empty `range_end`, it is `key`
 //!   alone.
 

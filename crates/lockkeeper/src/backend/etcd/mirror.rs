@@ -7,8 +7,6 @@
 //! - It saves reading a long queue from the server. A request then fetches only a *census*: the number of the name's
 //!   keys, and the revision at which they were counted. The caller waits until the mirror agrees with that census, and
 //!   reads the keys from the mirror.
-//!
-//! A *revision* is a value of etcd's counter of writes, which all keys share.
 
 use std::mem::take;
 use std::sync::Mutex;
@@ -168,9 +166,6 @@ impl KeyMirror {
     }
 
     /// Returns the revision and the keys, once they agree with the census and include this client's own writes.
-    ///
-    /// With `excerpt_for`, the result may be an *excerpt*: only the few entries that decide whether this owner id holds
-    /// the lock, and what it waits for.
     pub(super) async fn read(
         &self,
         census: KeyCensus,

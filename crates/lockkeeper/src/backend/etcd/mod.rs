@@ -72,7 +72,6 @@ impl EtcdCluster {
 
 impl Ensemble for EtcdCluster {
     fn open(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>> {
-        // Let both clients adapt their own timeouts to that of the new session.
         self.client.serve_session(timeout);
         self.heartbeat_client.serve_session(timeout);
         Box::pin(async move { Ok(Arc::new(EtcdSession::open(&self, timeout).await?) as _) })

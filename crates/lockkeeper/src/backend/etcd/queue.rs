@@ -2,16 +2,9 @@
 //!
 //! Each waiter for a name has a key under that name's prefix. If each of a thousand waiters read all those keys, the
 //! traffic would grow with the square of the queue's length. So a transaction reads only the first few keys of each
-//! name, and the number of keys. If the name has more keys, they are taken from its [mirror](super::mirror), a local
-//! copy that a watch keeps current.
+//! name, and the number of keys. If the name has more keys, they are taken from its [mirror](super::mirror).
 //!
-//! The mirror may be behind the server. So the reader first waits until the mirror agrees with a *census*, which has:
-//!
-//! - the number of keys that the server has reported;
-//! - the *revision*, etcd's counter of writes, at which the server counted them;
-//! - if known, the revision of the name's latest write.
-//!
-//! A `NameChange` is the part of a transaction that concerns one name. It may also be a mere read.
+//! The mirror may be behind the server. So the reader first waits until it agrees with a [`KeyCensus`].
 
 use std::sync::Arc;
 
@@ -35,8 +28,6 @@ impl EtcdClient {
         self.feeds.subscribe(&this, &self.root.prefix(name))
     }
 
-    /// Waits until one of the `entries` changes after the snapshot `seen`. Without entries, any change of the name
-    /// counts.
     pub(super) fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
         let (name, revision) = (seen.name.clone(), seen.revision.cast_signed());
         Box::pin(async move { self.mirror(&name).watch(revision, &entries).await })
@@ -161,7 +152,6 @@ impl EtcdClient {
                 changed: found.kvs.first().map(|newest| newest.mod_revision),
             };
         }
-        // With `excerpt_for`, the mirror may return only the entries that matter to that owner id.
         mirror.read(census, change.excerpt_for.as_ref(), timeout).await
     }
 }

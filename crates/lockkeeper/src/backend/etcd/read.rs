@@ -3,12 +3,9 @@
 //! These reads fetch every key of a name, page by page. They have two uses:
 //!
 //! - Calls that only look at a name and need no session, such as an inspection.
-//! - Loading a *mirror*, the local copy of a name's keys that a watch keeps current (`feed.rs`).
+//! - Loading a mirror (`feed.rs`).
 //!
 //! Acquires use the cheaper reads in `queue.rs`.
-//!
-//! In this file, a *lease* is etcd's own: the object with a TTL that implements a session. Each entry's key is attached
-//! to one, and is deleted when it expires.
 
 use std::time::Duration;
 
@@ -74,8 +71,7 @@ impl EtcdClient {
         Ok(found.into_snapshot(name, revision))
     }
 
-    /// Reads all keys under a prefix in pages. Returns them with the revision (etcd's counter of writes) at which they
-    /// were all read.
+    /// Reads all keys under a prefix in pages. Returns them with the revision at which they were all read.
     pub(super) async fn read_keys(&self, prefix: &str) -> Result<(i64, Vec<KeyValue>), StepError> {
         let mut request = RangeRequest::prefix(prefix);
         let mut keys = Vec::new();

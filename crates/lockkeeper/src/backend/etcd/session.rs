@@ -1,18 +1,4 @@
 //! A session on etcd: implements the trait `Session`, and turns the engine's changes into etcd transactions.
-//!
-//! This file relies on three others:
-//!
-//! - `lease.rs`: A session is an etcd *lease*, and etcd deletes the keys attached to a lease when it expires. After a
-//!   leader election, the session moves its keys to a new lease, because the former leader might revoke the old one.
-//! - `fence.rs`: A transaction that got no reply could still run much later. So the session's *fence* adds a condition
-//!   to each transaction that writes, and `settle` makes that condition false for all that were sent before.
-//! - `slots.rs`: etcd keeps deleted keys in its index, so a new key for each entry would make a name ever slower to
-//!   read. Most entries therefore use a *slot*, one of a few keys that the keeper reuses. A table in memory tracks
-//!   which slots are in use.
-//!
-//! Each entry has a unique *description*, which consists of its session, a number, its role and its owner id. An entry
-//! in a slot stores the description as its value. An entry that needs its value for something else, such as an
-//! election's candidate, has the description in its key.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,7 +27,6 @@ use crate::error::Effect;
 #[derive(Debug)]
 pub(super) struct EtcdSession {
     pub(super) client: Arc<EtcdClient>,
-    /// Has its own connection, so that no other request can delay a heartbeat or make it fail.
     heartbeat_client: Arc<EtcdClient>,
     /// The id of the session's first lease. It identifies the session in descriptions, even after that lease has been
     /// replaced.
@@ -90,9 +75,9 @@ impl EtcdSession {
             return client.read_names(changes, conditions).await;
         }
         let has_conditions = !conditions.is_empty();
-        // An entry's position in the queue is its key's *create revision*: etcd's counter of writes when the key was
-        // created. Overwriting a key keeps that revision, so a new entry would inherit the old one's position. Each new
-        // entry therefore requires that its slot's key does not exist.
+        // An entry's position in the queue is its key's create revision. Overwriting a key keeps that revision, so a
+        // new entry would inherit the old one's position. Each new entry therefore requires that its slot's key does
+        // not exist.
         conditions.extend(
             in_slots
                 .iter()
@@ -144,9 +129,8 @@ impl EtcdSession {
         let TransactionPlan { writes, in_slots, .. } = plan;
         let removed = change.remove.iter().map(|entry| StoredKey::of(entry).key);
         if change.is_move {
-            // When a waiter's turn comes, a *move* brings its entries from the short session in which it has waited
-            // into this one. The move keeps the keys, and only attaches them to this session's lease. With new keys,
-            // etcd's Go client would take the deletion of the old key for a release, and the new key for a new waiter.
+            // A move keeps the keys, and only attaches them to this session's lease. With new keys, etcd's Go client
+            // would take the deletion of the old key for a release, and the new key for a new waiter.
             return writes.extend(removed.map(|key| RequestOp::change_lease(key.to_owned(), self.id)));
         }
         writes.extend(removed.clone().map(RequestOp::delete));
@@ -187,7 +171,6 @@ impl Drop for EtcdSession {
     }
 }
 
-/// The parts of a transaction.
 #[derive(Default)]
 struct TransactionPlan {
     conditions: Vec<Compare>,
@@ -226,7 +209,6 @@ impl NameAccess for EtcdSession {
     }
 
     fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
-        // Without entries to watch, any change of the name counts.
         self.watch(seen, Vec::new())
     }
 
@@ -255,7 +237,7 @@ impl Session for EtcdSession {
     fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>> {
         Box::pin(async {
             // Ask for the lease's TTL, because that reply also lists the keys attached to the lease. Then read their
-            // values. `supervise` awaits a request under the client's timeouts.
+            // values.
             let (client, id) = (&self.client, self.lease.fence.lease());
             let (connection, request) = (client.connection().await?, TimeToLiveRequest { id, keys: true });
             let found = client.supervise(&connection, connection.call(&request).boxed()).await?;

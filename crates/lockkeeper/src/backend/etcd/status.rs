@@ -1,8 +1,7 @@
 //! Converts etcd's gRPC errors into `StepError`s.
 //!
 //! Each error says whether the request may have had an effect, and its message tells the operator what to do. etcd uses
-//! one status code for many errors, so most of them are recognized by their text. A *member* is one server of the
-//! cluster.
+//! one status code for many errors, so most of them are recognized by their text.
 
 use std::error::Error;
 use std::iter::successors;
@@ -17,8 +16,8 @@ const NO_LEADER: &str = "no leader";
 
 /// Whether logging in again may help.
 ///
-/// A login yields an *auth token*, which later requests carry. These errors mean that the token has expired, was issued
-/// before a change of the users or permissions, or is missing.
+/// These errors mean that the auth token has expired, was issued before a change of the users or permissions, or is
+/// missing.
 pub(super) fn needs_login(status: &Status) -> bool {
     let texts = [
         "invalid auth token",
@@ -30,8 +29,6 @@ pub(super) fn needs_login(status: &Status) -> bool {
 }
 
 /// Whether the server does not know the etcd lease that the request names.
-///
-/// An *etcd lease* is how etcd stores a session, so this usually means that the session has expired.
 pub(super) fn is_lease_gone(error: &StepError) -> bool {
     matches!(&error.cause, Cause::Refused(_, text) if text.contains(LEASE_NOT_FOUND))
 }

@@ -1,4 +1,4 @@
-//! Opens the HTTP/2 channel to an etcd member, which is one server of the cluster.
+//! Opens the HTTP/2 channel to an etcd member.
 //!
 //! The gRPC library, tonic, would normally connect by itself. Lockkeeper instead opens the TCP or TLS stream with the
 //! code that all stores share (`connect/`), and lets tonic run on that stream.
@@ -61,7 +61,6 @@ pub(super) async fn open(address: &HostAddress, tls: Option<&TlsSettings>) -> Re
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => " (if this port has no TLS, use etcd://)",
             _ => "",
         };
-        // `tls.cause` recognizes the failures of TLS itself, such as a rejected certificate.
         let cause = tls.and_then(|tls| tls.cause(&member, &error));
         StepError::none(cause.unwrap_or_else(|| Cause::Unreachable(format!("{member}: {error}{advice}"))))
     })?;

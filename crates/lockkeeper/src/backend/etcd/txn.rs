@@ -2,9 +2,6 @@
 //!
 //! An etcd transaction has three lists: the conditions (`compare`), the operations to run if they all hold (`success`),
 //! and those to run otherwise (`failure`). An operation is a read, a write, a deletion, or a nested transaction.
-//!
-//! A *revision* is etcd's counter of writes. Each key has a *create revision*, at which it was created, and a *mod
-//! revision*, at which it was last written.
 
 use super::messages::{
     Compare, DeleteRequest, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse,

@@ -350,8 +350,6 @@ impl ApiClient {
             cause: Cause::Unreachable(detail),
             effect,
         };
-        // A denial (401 or 403) is normally lasting. But a server that is starting denies everything for a while, so
-        // the denial then gets the transient `NotReady`, and is retried.
         let is_lasting = self.now() >= self.may_be_starting_until.get();
         let denial = if is_lasting {
             Refusal::Permission

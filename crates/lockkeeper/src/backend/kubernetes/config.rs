@@ -66,7 +66,6 @@ impl KubernetesConfig {
 
     /// Parses `kubernetes://[:TOKEN@][HOST:PORT][/NAMESPACE]` or `kubernetes+http://HOST:PORT/NAMESPACE`.
     pub(crate) fn from_url_in(url: &str, pod: Option<PodEnvironment>) -> Result<Self, Error> {
-        // The list is empty because Kubernetes has no URL parameters of its own, only those that all stores accept.
         let url = ServerUrl::parse(url, &[])?;
         url.check_path()?;
         let is_encrypted = url.scheme != PROXY_SCHEME;

@@ -69,8 +69,7 @@ pub(crate) struct KubernetesEngine {
     keeper: Handle,
     /// How long the first connection and its reply may take.
     connect_timeout: Duration,
-    /// A counter that gives each target a different *renewal group*. The services renew the holds of one group in one
-    /// batch, so different groups prevent batching. `support` explains why.
+    /// Gives each target a different renewal group (see `support`).
     next_renewal_group: AtomicU16,
 }
 
@@ -197,8 +196,6 @@ impl Engine for KubernetesEngine {
 impl LeaseClient {
     async fn perform(&self, step: &Step, options: RequestOptions) -> Result<Reply, StepError> {
         validate_step(step).map_err(|error| StepError::none(Cause::Invalid(error.into())))?;
-        // An overloaded server can ask the client to pause, and the client then pauses one class of requests. Renewals
-        // and releases have a class of their own, so that a pause of other requests does not delay them.
         let of_leader = options.of(ApiTraffic::Leader);
         Ok(match step {
             Step::Acquire(acquire) => Reply::Acquired(self.acquire(acquire, options).await?),

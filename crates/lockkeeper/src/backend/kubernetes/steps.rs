@@ -1,4 +1,4 @@
-//! The steps of an election on Kubernetes. A *term* is one hold of the election, and its number is the fencing token.
+//! The steps of an election on Kubernetes.
 //!
 //! A step changes the Lease by writing it back on the condition that its version is still the one last seen. If
 //! another write came first, the server reports a *conflict*.
@@ -38,8 +38,6 @@ impl LeaseClient {
                 // and the term cannot have begun before that.
                 return Ok(Acquired::granted(term.get(), token_count));
             }
-            // Zero means that the Lease is free or has expired. `None` means that it is held and states no duration, so
-            // only a release can free it.
             let busy_for = observed.busy_for(self.api.now());
             if busy_for != Some(Duration::ZERO) {
                 return Ok(Acquired::Busy(Busy::until(busy_for.map(whole_milliseconds))));
@@ -52,7 +50,6 @@ impl LeaseClient {
             match self.write(name, &grant, options).await {
                 Ok(Some(_)) => {
                     request.answered();
-                    // The term's number is the version that the grant has replaced.
                     return Ok(Acquired::granted(lease.version, token_count));
                 }
                 // A conflict. The next round reads the Lease again.

@@ -1,7 +1,6 @@
 //! Watches the Lease of an election while callers in this process wait for its leader to change.
 //!
-//! Such a waiter is either a *candidate*, which wants to become the leader, or an *observer*, which only wants to know
-//! who leads. The watch wakes the waiters when the holder changes.
+//! The watch wakes the waiters when the holder changes.
 //!
 //! The watch also notes each of the leader's renewals, without waking anybody. A candidate may take over once a whole
 //! lease has passed since this process *saw* the last renewal. With a watch, the process sees each renewal at once. So

@@ -9,7 +9,6 @@
 //! - A [*group*](crate::backend::session::grouping) is the calls that are sent together. A *batch* is the transactions
 //!   of a group, which are encoded as the arguments of one procedure.
 //! - A *request* sends one group to the server. Except for a copy, it is one SQL *statement* that runs a procedure.
-//! - A *flush* is a commit's wait for the disk and the synchronous standby.
 //!
 //! The transactions that arrive while a request is in flight form the next group, and so share one flush.
 //!
@@ -55,8 +54,7 @@ enum QueuedCall {
     Step(ProcedureCall, ReplySender<String>),
     /// A transaction on entries and records. Several can share a request.
     Transact(TransactRequest, ReplySender<TransactReply>),
-    /// A read of all tables with `COPY` (`copy.rs`). A login with special rights inspects locks in this way if it
-    /// cannot trust the schema's procedures. Several callers can share one copy.
+    /// A read of all tables with `COPY` (`copy.rs`). Several callers can share one copy.
     Copy(ReplySender<Arc<TableCopy>>),
 }
 
@@ -271,9 +269,7 @@ impl CallQueue {
         if call.is_counted {
             search.round_trips.fetch_add(1, Ordering::Relaxed);
         }
-        // `admit` checks that the schema has a suitable version, and that this login may run its code. If the call
-        // opens a session, `admit` first installs or upgrades the schema. If any of that fails, the call itself is
-        // never sent, so the error has no effect.
+        // If this fails, the call itself is never sent, so the error has no effect.
         let admitted = admit(connection, &mut pooled.schema, call.purpose, timeout).await;
         admitted.map_err(|error| StepError::none(error.cause))?;
         let reply = within(timeout, &connection.server, call.run(connection, self.flush_lock)).await?;
@@ -282,8 +278,6 @@ impl CallQueue {
             // that the keeper's other calls use.
             let confirmed = time::timeout(timeout, search.confirm(connection)).await;
             confirmed.map_err(|_| StepError::no_answer(&connection.server, timeout))?;
-            // This connection is known to reach the real primary. The pool therefore keeps it for later heartbeats,
-            // even if a new connection makes the keeper's other calls switch to an old primary (`primary.rs`).
             pooled.has_confirmed = true;
         }
         Ok(reply)

@@ -37,15 +37,12 @@ use crate::engine::{Cursor, Freshness, Page, StepError};
 pub(super) const ROWS_PER_PAGE: usize = 1_000;
 
 /// How often a login that reads with `COPY` polls a watched name, and how long a listing may reuse one copy.
-///
-/// Some logins cannot safely run the schema's procedures, or lack the right. Their reads fail with the internal error
-/// `MUST_COPY`. The client then fetches all rows of all tables with `COPY`, and reads from that *copy* (`copy.rs`).
 const COPY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct PostgresDatabase {
     pub(super) pool: Arc<ConnectionPool>,
-    /// The queue for calls such as acquires, whose commit may be *flushed*: it waits for the disk and the standby.
+    /// The queue for calls such as acquires, whose commit may be flushed.
     ///
     /// Each queue sends one request at a time. There are three, so that quick calls do not wait behind slow ones.
     pub(super) flushed: CallQueue,
@@ -201,8 +198,7 @@ impl PostgresDatabase {
         Arc::clone(lock(&self.expiring).entry(session).or_insert_with(start))
     }
 
-    /// Returns up to `limit` names in the range `from..to`, in order. All are *escaped*: percent-encoded, as they are
-    /// stored.
+    /// Returns up to `limit` names in the range `from..to`, in order. All are escaped.
     ///
     /// A name appears once for each of its entries, and once for its record, so the caller can count a name's rows. The
     /// exception is a login that must read with `COPY`, for which each name appears only once. That cannot happen if a
@@ -259,8 +255,6 @@ impl PostgresDatabase {
             });
             tasks
         });
-        // The watch ends when a watched entry's session may have expired. The caller then reads the name again, and
-        // thereby expires that session.
         let timeout = watch_timeout(seen, &entries);
         let watch = Arc::clone(&self.watches).watch(escape(seen.name.as_str()), seen.revision, entries);
         let Some(timeout) = timeout else { return watch.boxed() };

@@ -1,5 +1,4 @@
-//! The requests that the doctor (`doctor/session/postgres/`) sends to PostgreSQL, to check the servers' setup. The
-//! doctor is the feature that reports unsafe or broken settings to an operator.
+//! The requests that the doctor (`doctor/session/postgres/`) sends to PostgreSQL, to check the servers' setup.
 
 use std::sync::Arc;
 
@@ -26,7 +25,6 @@ impl PostgresServers {
     /// schema's versions and who can change its code.
     pub(crate) async fn query(&self, host: &(String, u16), sql: &str) -> Result<String, StepError> {
         let (options, name) = (&self.config().session.options, &self.config().schema);
-        // `Standby` is the least that can be required of a server, so a primary is accepted too.
         let connection = self.connect(std::slice::from_ref(host), ServerMode::Standby).await?;
         let sql = sql
             .replace("$1", &format!("'{name}'::text"))
@@ -77,7 +75,6 @@ impl PostgresServers {
 
     /// Whether `LISTEN` succeeds but no notification arrives, as happens through a pooler.
     pub(crate) async fn drops_notifications(&self) -> bool {
-        // `open_listener` sends itself a test notification, and returns `Ok(None)` if that does not arrive.
         matches!(open_listener(&self.database.pool, Arc::new(|_| {})).await, Ok(None))
     }
 }

@@ -10,8 +10,7 @@
 //! - The queues take connections from `pool.rs`, which finds the primary with `primary.rs`.
 //! - Watches are implemented by polling (`watch/`), which notifications speed up (`listen.rs`).
 //!
-//! A commit is *flushed* if it waits for the disk, and for the synchronous standby if there is one. A *deposed* primary
-//! is one that still runs although its standby has been promoted. It still serves reads, but cannot finish a flush.
+//! A commit is *flushed* if it waits for the disk, and for the synchronous standby if there is one.
 
 mod calls;
 mod config;

@@ -7,10 +7,8 @@
 //! When one connection fails, the idle ones become *suspect*, because connections usually fail together. A call then
 //! prefers a new connection, and uses a suspect one only if connecting is slow or fails.
 //!
-//! After a failover, connections to the old primary may still work, and the keeper should not mix the replies of two
-//! servers. So it treats one server as *current*: the one that has most recently accepted a new connection or confirmed
-//! a heartbeat (`primary.rs`). Ordinary calls use only connections to that server. Heartbeats may also use another
-//! server (see `PooledConnection::has_confirmed`).
+//! Ordinary calls use only connections to the *current* server (`primary.rs`). Heartbeats may also use another server
+//! (see `PooledConnection::has_confirmed`).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -325,7 +323,6 @@ impl ConnectionPool {
     /// Adds the listener. It can serve ordinary calls too, so it replaces the idle connections to the same server.
     pub(super) fn put_listener(self: &Arc<Self>, connection: PostgresConnection) {
         let mut state = lock(&self.state);
-        // `started` is the server's start time, which identifies the server even behind a proxy.
         state
             .idle
             .retain(|_, idle| idle.connection.started != connection.started);

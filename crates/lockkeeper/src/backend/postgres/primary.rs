@@ -2,8 +2,8 @@
 //! in this folder).
 //!
 //! After a failover, the old primary may keep running, so two servers claim to be the primary. The old one still
-//! accepts connections and serves reads. But it has lost its synchronous standby, so it cannot finish a *flush*: a
-//! commit that waits for the disk and that standby. A failed flush is the only sign by which a client can recognise it.
+//! accepts connections and serves reads. But it has lost its synchronous standby, so it cannot finish a flush. A failed
+//! flush is the only sign by which a client can recognise it.
 //!
 //! The old primary's data is out of date, so a keeper should not mix the replies of the two. It therefore treats one
 //! server as *current*: the one that has most recently accepted a new connection or flushed a heartbeat. Ordinary calls
@@ -12,10 +12,8 @@
 //! The old primary can become current again, simply by accepting a new connection. Two rules limit the harm:
 //!
 //! - If a flush fails on the current server, the next search for the primary tries that server last.
-//! - The pool keeps a connection on which a heartbeat has succeeded, even if its server is not current. Without this
-//!   rule, heartbeats would go to the old primary too. They are flushed, so they would fail there, and the session
-//!   would expire. On the kept connection they still reach the real primary, and their next success makes that server
-//!   current again.
+//! - The pool keeps a connection on which a heartbeat has succeeded, even if its server is not current
+//!   (`PooledConnection::has_confirmed`).
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
@@ -89,8 +87,6 @@ impl PrimarySearch {
     }
 
     /// Connects to the first host that responds and allows at least `mode`.
-    ///
-    /// From least to most, the modes are standby, read-only and writable. So `ReadOnly` accepts a writable server too.
     pub(super) async fn open(
         &self,
         search: HostSearch<'_>,

@@ -1,7 +1,7 @@
 //! Builds and runs one `CALL` of a stored procedure.
 //!
-//! The procedures are in `postgres/v1/procedures.sql`. `perform_v1` is the general one, and takes the name of a *step*,
-//! such as `heartbeat` or `list`, and a JSON request. `add_v1` and `remove_v1` are faster special cases (see
+//! The procedures are in `sql/v1/procedures.sql`. `perform_v1` is the general one, and takes the name of a *step*, such
+//! as `heartbeat` or `list`, and a JSON request. `add_v1` and `remove_v1` are faster special cases (see
 //! `transaction/typed.rs`). All reply with JSON.
 
 use tokio_postgres::types::{ToSql, Type};
@@ -20,8 +20,6 @@ pub(super) struct ProcedureCall {
     /// The arguments from the session's id on. `run` adds `flush_lock` before them. After them it adds `NULL` for the
     /// `INOUT` parameter in which the procedure returns its reply.
     arguments: Vec<(Box<dyn ToSql + Send + Sync>, Type)>,
-    /// Decides how the schema is checked before the call. Opening a session installs a missing schema. A read without a
-    /// session (`Look`) is declined if this login must not run the schema's code.
     pub(super) purpose: SchemaUse,
     /// Whether the call counts as a round trip in the keeper's statistics.
     pub(super) is_counted: bool,
@@ -58,10 +56,6 @@ impl ProcedureCall {
     }
 
     /// Calls the procedure, and returns its JSON reply.
-    ///
-    /// `flush_lock` is the key of an advisory lock that the procedure takes, or `None` if the call never waits for a
-    /// flush. If an earlier call with that key is still stuck waiting for the standby, this call fails at once instead
-    /// of tying up another connection.
     pub(super) async fn run(
         &self,
         connection: &PostgresConnection,
@@ -79,8 +73,6 @@ impl ProcedureCall {
             connection.config.quoted_schema, self.procedure
         );
         let reply = connection.call(&statement, &values).await?;
-        // Two JSON strings stand for errors. `gone` means that the session has expired. `settled` means that the commit
-        // came too late, because the keeper had told the server to refuse its earlier commits.
         match reply.as_deref() {
             Some("\"gone\"") => Err(session_gone()),
             Some("\"settled\"") => Err(SETTLED),

@@ -7,8 +7,7 @@
 //! the schema's code, the result therefore depends on the login:
 //!
 //! - A superuser's login runs none of that code, and so cannot lock.
-//! - Any other login may lock. If it has special rights that could be abused, the doctor (the check of a deployment's
-//!   settings) warns of that.
+//! - Any other login may lock. If it has special rights that could be abused, the doctor warns of that.
 
 use std::time::Duration;
 

@@ -17,8 +17,6 @@
 //! session has therefore forgotten. To detect it, the session numbers its heartbeats, and its row stores the latest
 //! number. If the row has a lower number than the server has already confirmed, the database has gone back in time. The
 //! engine then lists the session's entries, and removes those that no caller owns.
-//!
-//! Calls through `database.flushed` are *flushed*: the server replies only once no crash can undo them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -140,7 +138,7 @@ impl PostgresSession {
             }
         }
         // If an unflushed snapshot grants a write lock, read again with a flush. A writer's fencing token is the
-        // *revision*, the name's counter of changes, in the snapshot that shows its grant. Without the flush:
+        // revision in the snapshot that shows its grant. Without the flush:
         //
         // 1. A removal raises the revision, but is not on the disk yet.
         // 2. Writer A sees its grant, and takes that revision as its token.
@@ -162,9 +160,8 @@ impl PostgresSession {
             let generation = self.generation.load(Ordering::Relaxed);
             request.generation = (!request.is_read()).then_some(generation);
             match (self.checked(self.database.queue_for(&request).transact(request))).await {
-                // `SETTLED` means that the server has refused the request for its old generation. Another task of this
-                // session has called `settle` to stop a commit of its own, and that has hit this request too. The
-                // request has changed nothing, so send it again in the new generation.
+                // Another task of this session has called `settle` to stop a commit of its own, and that has hit this
+                // request too. The request has changed nothing, so send it again in the new generation.
                 Err(error) if error == SETTLED && generation < self.generation.load(Ordering::Relaxed) => {}
                 reply => break reply?,
             }
@@ -172,7 +169,6 @@ impl PostgresSession {
         for change in changes.iter().filter(|_| reply.is_applied) {
             self.note_removal(&change.remove);
             if change.record.is_some() {
-                // If this keeper gets no notifications from the server, make its waiters for this name poll at once.
                 self.database.watches.after_own_change(&escape(change.name.as_str()));
             }
         }

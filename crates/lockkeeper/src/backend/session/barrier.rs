@@ -1,5 +1,4 @@
-//! The barrier on a store with sessions. This module applies operations to a *draft*, a copy of the barrier's state in
-//! memory. Its caller, the *record writer* task (`operation/`), then stores the draft with a compare-and-set.
+//! The barrier on a store with sessions. Its operations are applied to a [draft](super::draft).
 //!
 //! The name's record stores the barrier's current round and its number of arrivals. There is also one entry for each
 //! waiting participant. The owner id of such an entry ends with `:<round>`.
@@ -14,16 +13,10 @@
 //! This file uses these terms:
 //!
 //! - A barrier is *vacant* if it is not broken and has no participants.
-//! - If the barrier has an action, the last participant to arrive is *acting*: it runs the action, and then opens the
-//!   round.
 //! - A participant sends all its operations with the same idempotency key, which therefore serves as its id.
-//! - A *seat* is a participant's round and arrival index. `draft.waiters.seats` has the seats of this keeper's own
-//!   participants, by their ids. It exists only in memory.
+//! - `draft.waiters.seats` has the seats of this keeper's own participants, by their ids. It exists only in memory.
 //! - An arrival is *in doubt* if the keeper cannot find out whether it was stored, because both the reply and the
 //!   session were lost. Its `LocalSeat` then has `entry: None`.
-//!
-//! An outcome of `Ok(None)` means that the operation has no result yet. The record writer stores the draft, makes a new
-//! one, and applies the operation again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -236,7 +229,6 @@ impl CurrentRound {
         seat: BarrierSeat,
     ) -> ParticipantState {
         let is_acting = self.barrier.acting.as_deref() == Some(participant.as_str());
-        // If the participant's round has already opened or broken, report that. Otherwise apply the action.
         self.barrier.end_of(seat).unwrap_or_else(|| match action {
             BarrierAction::Leave { .. } => {
                 self.break_round();

@@ -1,12 +1,6 @@
 //! A working copy of the state of a semaphore, a latch or a barrier, to which operations are applied in memory.
 //!
-//! Each keeper has one task for each such object that it uses, the *record writer* (`operation/`). That task performs
-//! the keeper's operations in batches:
-//!
-//! 1. It reads a snapshot of the name, and makes a *draft* from it.
-//! 2. It applies the operations to the draft.
-//! 3. It stores the result with one compare-and-set. If another process has changed the name's record (the object's
-//!    stored state) in the meantime, it discards the draft and starts again.
+//! The [record writer](super::operation) makes such a *draft* from a snapshot, and stores it with a compare-and-set.
 //!
 //! A *participant's entry* is an entry with `Role::Participant`. Each participant of a barrier has one. A latch uses
 //! the same role, with one entry for all of a keeper's waiters.
@@ -67,7 +61,7 @@ pub(super) struct SeenLatchEnd {
     pub(super) after: u64,
 }
 
-/// A local participant that has arrived at a barrier. Its *seat* is its round and its arrival index.
+/// A local participant that has arrived at a barrier.
 #[derive(Clone)]
 pub(super) struct LocalSeat {
     pub(super) seat: BarrierSeat,

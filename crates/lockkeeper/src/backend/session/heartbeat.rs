@@ -3,8 +3,7 @@
 //! The session pool (`pool.rs`) keeps each session in a *slot*, and runs `maintain` for it. To *retire* a session is to
 //! take it out of the pool, so that new callers get another one.
 //!
-//! A session's *proof* (`SessionProof`) says until when the servers are certain to keep the session, and successful
-//! heartbeats extend it. A session is *lost* when its proof runs out, or when the servers report that it has ended.
+//! A session is *lost* when its `SessionProof` runs out, or when the servers report that it has ended.
 
 use tokio::time::{sleep, timeout};
 
@@ -49,8 +48,6 @@ impl SessionEngine {
                 self.lost_sessions.send_modify(|count| *count += 1);
                 self.session_lost.notify_waiters();
             }
-            // A server that is restored from a backup may bring back entries that this session has removed. This branch
-            // regularly looks for such entries, and removes them again. It never returns.
             never = self.undo_restores(session) => match never {},
         }
         // Close even a lost session. "Lost" may only mean that this client cannot be sure of it, while the servers
@@ -72,9 +69,9 @@ impl SessionEngine {
         let first_sweep = self.now().plus(FIRST_SWEEP_DELAY);
         while !self.retire_if(slot, is_idle) {
             sleep(slot.closes_in(self.now())).await;
-            // A sweep, which deletes the expired records of names, needs a session. So offer one just before an idle
-            // session closes. A session in constant use never gets there, so after `FIRST_SWEEP_DELAY`, offer one in
-            // every pass of this loop. The call does nothing unless a sweep is due.
+            // A sweep needs a session. So offer one just before an idle session closes. A session in constant use never
+            // gets there, so after `FIRST_SWEEP_DELAY`, offer one in every pass of this loop. The call does nothing
+            // unless a sweep is due.
             if (is_idle() || first_sweep <= self.now()) && self.is_alive(session) {
                 self.sweep_in_background(session).await;
             }

@@ -5,8 +5,7 @@
 //! ZooKeeper, where every connection has one.
 //!
 //! This file also writes and reads the *process record*, from which an inspection learns a holder's host, pid and
-//! program. It is stored as an entry, so that it ends with its session. It is not the *name's record*, which is the
-//! stored state of a semaphore, a latch or a barrier.
+//! program. It is stored as an entry, so that it ends with its session.
 
 use std::sync::Arc;
 

@@ -1,5 +1,4 @@
-//! The latch on a store with sessions. This module applies operations to a *draft*, a copy of the latch's state in
-//! memory. Its caller, the *record writer* task (`operation/`), then stores the draft with a compare-and-set.
+//! The latch on a store with sessions. Its operations are applied to a [draft](super::draft).
 //!
 //! A latch is *closed* while its count is above 0, and opens when the count reaches 0. The count is in the name's
 //! record. Each process that has waiters also stores one entry, which shows the other processes that the record is

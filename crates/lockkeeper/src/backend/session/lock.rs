@@ -1,9 +1,8 @@
 //! How a contender acquires a mutex, a read-write lock or the leadership of an election.
 //!
-//! The contender is the task that owns the entries of one owner id, and its `Standing` says whether it holds or waits.
-//! It adds an entry to the name's queue, and reads the queue in the same transaction. The entries ahead that conflict
-//! with its own are its *blockers*. Without blockers, it holds the lock. Otherwise it watches the last blocker, or
-//! removes its entry again if the caller will not wait.
+//! The contender adds an entry to the name's queue, and reads the queue in the same transaction. The entries ahead that
+//! conflict with its own are its *blockers*. Without blockers, it holds the lock. Otherwise it watches the last
+//! blocker, or removes its entry again if the caller will not wait.
 
 use std::sync::Arc;
 
@@ -46,7 +45,6 @@ impl Contender {
             snapshot.check_kind(Role::of(self.step.target.spec).kind())?;
             let own = snapshot.entry_of(&owner);
             let blockers: Vec<_> = snapshot.blockers(own).collect();
-            // No blockers, and exactly one entry of this owner id: the lock is granted.
             if let ([], [entry]) = (&blockers[..], &self.entries[..]) {
                 return Ok(self.holding(entry, &snapshot));
             }
@@ -58,7 +56,6 @@ impl Contender {
             // No blockers, and yet no grant above: the owner id had either no entry or several. Go round again, to add
             // the missing entry or to read the queue without the surplus ones.
             let Some(&last) = blockers.last() else { continue };
-            // `None`: it is unknown how much time the holder has left.
             let busy = Busy::until(None);
             if self.step.if_busy.entry.is_none() {
                 return self.give_up(busy).await;

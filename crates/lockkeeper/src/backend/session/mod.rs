@@ -326,7 +326,6 @@ impl SessionEngine {
         };
         loop {
             let changed = async {
-                // `access` is a connection for calls that store nothing. It needs no session on most stores.
                 let access = this.start(async |engine| engine.access().await).await?;
                 // This read may miss the latest writes of other clients, because the watch then reports them.
                 let seen = access

@@ -140,7 +140,6 @@ impl SessionEngine {
         let transaction = MergedTransaction {
             session: Arc::clone(&queue.waiting.front()?.session),
             change: NameChange {
-                // `may_lag` allows an outdated snapshot. `add` clears it unless every caller allows that.
                 may_lag: true,
                 ..NameChange::of(&key.name)
             },

@@ -264,11 +264,8 @@ impl SessionEngine {
                 // Callers give up once the servers have been silent for too long. Opening the session has shown that
                 // the servers reply, so the silence starts anew.
                 self.note_reply();
-                // A slow login may have used up much of the time for which the session is known to be alive. If so,
-                // send a heartbeat before any hold depends on the session.
                 self.refresh_after_opening(&*session).await;
                 drop(slot.opened.set(Ok(Arc::clone(&session))));
-                // This sends the heartbeats, and returns when the session is idle or lost, or the keeper closes.
                 self.maintain(&slot, &*session).await;
             }
             Err(error) => {
@@ -298,8 +295,6 @@ impl SessionEngine {
     /// themselves.
     pub(super) async fn end_sessions(&self) {
         let end = || async {
-            // A short-lived process may never reach a background sweep, so delete the expired records of some names
-            // here.
             self.sweep_before_exit().await;
             let _ = self.closed.set(());
             let slots = take(&mut lock(&self.pool).slots);

@@ -1,8 +1,6 @@
 //! Serves the read-only operations on a semaphore, a latch or a barrier, such as reading a latch's count.
 //!
-//! Such an operation is a *query*. The task that performs a keeper's operations on one name (`operation/`) calls this
-//! module. Every operation is applied to a *draft*, a copy of the name's record in memory. A query runs the same code
-//! as any other operation, but its draft is never stored.
+//! Such a query runs the same code as any other operation, but its draft is never stored.
 
 use super::draft::{DraftOutcome, LocalWaiters, RecordDraft};
 use super::snapshot::Role;
@@ -32,7 +30,6 @@ impl SessionEngine {
             snapshot.entries.retain(|entry| entry.role != Role::Permit);
         }
         snapshot.check_kind(kind)?;
-        // The draft has no local waiters, because a query neither adds nor changes any.
         apply(
             kind,
             &mut RecordDraft::new(&snapshot, LocalWaiters::default(), now)?,

@@ -1,8 +1,8 @@
 //! Parses, writes and expires a name's *record*: the text that stores the state of a semaphore, a latch or a barrier.
 //!
-//! A record has the object's kind and a list of fields, as in `latch count=3, created=17`. Beside that text, the store
-//! keeps the record's *version*, a number that rises with every write. The field `created` is the version of the first
-//! write. If a waiter finds a different `created` than before, it knows that the object was deleted and created again.
+//! A record has the object's kind and a list of fields, as in `latch count=3, created=17`. The field `created` is the
+//! version of the first write. If a waiter finds a different `created` than before, it knows that the object was
+//! deleted and created again.
 //!
 //! The servers do not expire records, so the clients do. A record with a TTL has the field `expires`, a Unix time in
 //! milliseconds by the clock of the client that wrote it. A call that only reads, such as an inspection, treats an
@@ -107,9 +107,8 @@ pub(super) fn time_left(snapshot: &Snapshot, now: Duration) -> Option<Duration> 
 
 /// Whether the record is due for deletion: its TTL has run out, and the name has no participants.
 ///
-/// A *participant* is the entry of a caller that waits at a barrier, or of a process that waits for a latch. Such a
-/// waiter has yet to read the outcome of its wait from the record, for example that the count has reached zero. So the
-/// record is kept until the participants have left.
+/// A participant has yet to read the outcome of its wait from the record, for example that the count has reached zero.
+/// So the record is kept until the participants have left.
 pub(super) fn has_expired(snapshot: &Snapshot, now: Duration) -> bool {
     time_left(snapshot, now) == Some(Duration::ZERO) && snapshot.with_role(Role::Participant).next().is_none()
 }

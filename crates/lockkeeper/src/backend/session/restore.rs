@@ -7,9 +7,8 @@
 //! The keeper therefore runs a regular *check* for each session, which looks for entries that no task owns. Two kinds
 //! of task own entries:
 //!
-//! - A *contender* owns the entries of one owner id.
-//! - A *record writer* runs the keeper's operations on one name's record. It owns the entries of that name's
-//!   participants, the callers that wait at a latch or barrier.
+//! - A contender owns the entries of one owner id.
+//! - A record writer owns the entries of one name's participants.
 //!
 //! Such a task starts before the first request for an entry, and ends only after the entry's removal. So an entry
 //! without a task can safely be removed.
@@ -56,8 +55,7 @@ impl SessionEngine {
 
     /// Runs one check.
     ///
-    /// [`Session::restores`] returns a number that starts at 0 and rises after a restore, or `None` if the store cannot
-    /// tell. `undone` is its value at the last complete check, so an equal number means that there is nothing to do.
+    /// `undone` is the result of [`Session::restores`] at the last complete check.
     async fn remove_revived(&self, session: &dyn Session, undone: &mut u64) -> Result<(), StepError> {
         let restores = session.restores().await?;
         if restores == Some(*undone) {

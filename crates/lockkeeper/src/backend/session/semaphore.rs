@@ -3,9 +3,8 @@
 //! The name's record stores the semaphore's total number of permits. There is also one entry for each held permit. A
 //! caller that waits is an *applicant*, with one entry in a queue.
 //!
-//! The first half of this file acquires permits. It runs in the `Contender`, the task that owns the entries of one
-//! owner id. The second half has the operations, such as setting the total. Another task (`operation/`) applies those
-//! to a *draft*, a copy of the record in memory, and then stores the draft with a compare-and-set.
+//! The first half of this file acquires permits. The second half has the operations, such as setting the total. They
+//! are applied to a [draft](super::draft).
 //!
 //! A caller first adds its permits, and then reads the name. With a total of N, it holds its permits only if they are
 //! all among the N oldest. Otherwise it removes them again. For example, if A and B both see the last free permit and
@@ -54,7 +53,7 @@ const MAX_ROUNDS: usize = 3 * 1_000 / MAX_ENTRIES_PER_COMMIT;
 const COUNTING: &str = "counting";
 
 impl Contender {
-    /// Acquires all permits of the owner id, or waits in the queue without any. The returned `Standing` says which.
+    /// Acquires all permits of the owner id, or waits in the queue without any.
     pub(super) async fn acquire_permits(&mut self) -> Result<Standing, StepError> {
         let standing = self.apply_for_permits().await;
         // After an error, some of the permits may be stored. Becoming idle makes the contender remove them, so that
@@ -87,7 +86,6 @@ impl Contender {
         //   them.
         // - If the read misses a release and the caller waits, the watch reports that release.
         change.may_lag = will_wait || self.step.if_busy.yields;
-        // How many permits the last round has seen available (see `commit_for_permits`).
         let mut free = 0;
         for _ in 0..MAX_ROUNDS {
             // The permits that are older than the caller's matter only by their number. This lets the store leave them
@@ -112,8 +110,6 @@ impl Contender {
             let stored = RecordFields::of(snapshot)?;
             let stored_total = total_of(stored.as_ref())?;
             let total = declared.or(stored_total).unwrap_or(0);
-            // The reply in case the caller gets no permits: either no total is set, or the semaphore is busy for an
-            // unknown time.
             let busy = declared.or(stored_total).map_or(Busy::UNSET, |_| Busy::until(None));
 
             let applicant = self.entries.iter().find(|entry| entry.role != Role::Permit).cloned();
@@ -177,7 +173,6 @@ impl Contender {
                 change.add.push(NewEntry::new(&ids[0], role));
             }
         }
-        // Too many races were lost. Leave the queue with a busy reply, after which a waiter retries soon.
         self.give_up_for_now().await
     }
 
@@ -195,7 +190,6 @@ impl Contender {
             .engine
             .commit_merged(&self.session.session, change.clone(), free)
             .await;
-        // As `commit` does, keep track of the entries that this owner id has, or may have after a failure.
         let reply = merged.inspect_err(|error| self.note_failure(change, error))?;
         self.engine.note_reply();
         self.note_entries(&reply.snapshots[0]);
@@ -299,7 +293,7 @@ pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> 
     operations.iter().map(|step| apply(draft, step.action)).collect()
 }
 
-/// Applies one operation. `Ok(None)` means that it must run again, on the draft after this one.
+/// Applies one operation.
 ///
 /// Unless the outcome is a count of permits, it is 1 if the operation took effect, and 0 if not.
 fn apply(draft: &mut RecordDraft<'_>, action: Action) -> DraftOutcome {
@@ -330,8 +324,6 @@ fn apply(draft: &mut RecordDraft<'_>, action: Action) -> DraftOutcome {
             set_total(record, total);
         }
         (Action::DrainPermits, Some(record)) if available > 0 => {
-            // A drain takes two writes, and this first one only sets `COUNTING`. Without it, a concurrent grant could
-            // take a permit that is also reported as drained.
             if !draft.stored.as_ref().is_some_and(|stored| stored.has(COUNTING)) {
                 record.set(COUNTING, 1);
                 return Ok(None);

@@ -7,8 +7,7 @@
 //!   a mark belongs to no session.
 //! - The name's *record* is a short text with the state of a semaphore, a latch or a barrier. Locks have no record.
 //!
-//! An entry is *foreign* if another library has written it, such as Curator or etcd's Go client. An *upgrade* turns a
-//! read hold into a write hold, and a *downgrade* does the reverse.
+//! An entry is *foreign* if another library has written it, such as Curator or etcd's Go client.
 
 use std::time::Duration;
 

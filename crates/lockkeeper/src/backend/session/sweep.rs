@@ -110,7 +110,6 @@ impl SessionEngine {
         let mut fruitless = 0;
         while fruitless < max_fruitless {
             let cursor = take(&mut lock(&self.sweep_state).cursor);
-            // The empty prefix lists all names. After the last page, the cursor starts again at the first.
             let (names, next) = session.list("", cursor).await?;
             let is_last = next.is_none();
             lock(&self.sweep_state).cursor = next.unwrap_or_default();
@@ -134,9 +133,8 @@ impl SessionEngine {
 ///
 /// It visits one round of names for each of the keeper's `writes`, and stops early after a round that removes nothing.
 async fn sweep_around(session: &dyn Session, own: &Name, writes: usize) -> Result<(), StepError> {
-    // ZooKeeper can list names only all at once, which is expensive if there are many. So a closing keeper sweeps only
-    // with a chance of 1 in `one_in`. If it does, it may visit `one_in` times as many names, to make up for the keepers
-    // that did not. On other stores `count_unpaged` returns 0, so every keeper sweeps.
+    // A closing keeper sweeps only with a chance of 1 in `one_in` (see `NAMES_PER_EXIT`). If it does, it may visit
+    // `one_in` times as many names, to make up for the keepers that did not.
     let one_in = 1 + session.count_unpaged().await? / NAMES_PER_EXIT;
     if fastrand::usize(..one_in) > 0 {
         return Ok(());
@@ -187,20 +185,16 @@ async fn visit(session: &dyn Session, names: &[Name]) -> Result<usize, StepError
 ///
 /// It skips a name that has a holder, a waiter or a valid mark, because the callers of that name will clean it up.
 async fn remove_ended(session: &dyn Session, name: &Name) -> Result<bool, StepError> {
-    // Skip a name with a long queue without reading its entries. It is in use, and `is_crowded` only counts them.
     if session.is_crowded(name).await? {
         return Ok(false);
     }
-    // `may_lag` allows a read that misses the latest writes. Such an old state cannot make the sweep remove something
-    // new. An entry is removed by its key, which no later entry gets. And a record is deleted only if it still has the
-    // version that was read.
+    // An old state cannot make the sweep remove something new. An entry is removed by its key, which no later entry
+    // gets. And a record is deleted only if it still has the version that was read.
     let read = NameChange {
         may_lag: true,
         ..NameChange::of(name)
     };
     let snapshot = session.commit_one(read).await?;
-    // A job's mark is stored as an entry, and is the only kind for which `has_expired` can be true. Any other entry, or
-    // a mark that is still valid, shows that the name is in use.
     if !snapshot.entries.iter().all(Entry::has_expired) {
         return Ok(false);
     }

@@ -59,7 +59,6 @@ impl SessionConfig {
                 Some(_) => return Err(invalid("election must be latch or selector")),
             },
             #[cfg(feature = "zookeeper")]
-            // The servers' `tickTime`. Without this parameter, the client estimates it.
             tick: parameters.time("tick")?,
             ..common
         })

@@ -1,10 +1,9 @@
-//! One connection to one ZooKeeper member (server). The connection ends at its first failure, and the session then
-//! opens a new one.
+//! One connection to one ZooKeeper member. The connection ends at its first failure, and the session then opens a new
+//! one.
 //!
-//! The driver (`zookeeper-client`) normally spawns a background task that owns the socket. Left alone, that task would
-//! reconnect unnoticed, stay with a member that replies only to pings, and send requests long after their callers gave
-//! up. So this module catches the task when the driver spawns it, and runs it itself. To close the connection, it drops
-//! the task.
+//! The driver normally spawns a background task that owns the socket. Left alone, that task would reconnect unnoticed,
+//! stay with a member that replies only to pings, and send requests long after their callers gave up. So this module
+//! catches the task when the driver spawns it, and runs it itself. To close the connection, it drops the task.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -67,12 +66,7 @@ impl spawns_core::Spawn for TaskCatcher {
 
 /// Like [`start`], but over the TLS stream `server`.
 ///
-/// The driver cannot use a ready-made stream. So it connects to a *tunnel*, a loopback port that forwards to `server`
-/// (`tunnel.rs`). The returned task also runs that tunnel.
-///
-/// Any local process could connect to that port, so the driver must identify itself. It is given a secret number as its
-/// session timeout, which it sends in its first message. The tunnel checks that number, and replaces it with the real
-/// `session_timeout`.
+/// The driver connects through a [tunnel](super::tunnel), which the returned task also runs.
 pub(super) async fn start_encrypted(
     connector: Connector,
     session_timeout: Duration,

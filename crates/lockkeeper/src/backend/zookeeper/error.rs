@@ -1,4 +1,4 @@
-//! Converts the errors of the ZooKeeper driver (the crate `zookeeper-client`) into `StepError`s.
+//! Converts the errors of the ZooKeeper driver into `StepError`s.
 //!
 //! Each error says whether the request may have had an effect, and its message tells the operator what to do.
 

@@ -7,7 +7,7 @@
 //! Those reports travel on the same ordered channel as the writes that the follower forwards. So each heartbeat is a
 //! write, sent at least one tick after the reply to the previous heartbeat. By then the follower has sent the report of
 //! that previous heartbeat, and the new write travels behind it. The reply to the new write thus proves the *previous*
-//! heartbeat, provided that both went to the same member (server).
+//! heartbeat, provided that both went to the same member.
 //!
 //! A request to open or resume a session goes to the leader at once, so the reply to any later write proves it.
 

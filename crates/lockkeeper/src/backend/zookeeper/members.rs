@@ -1,14 +1,7 @@
-//! Finds a ZooKeeper member (server) that works, and opens or resumes a session there.
+//! Finds a ZooKeeper member that works, and opens or resumes a session there.
 //!
 //! A session connects when it opens, and again whenever its connection has failed. The members are first tested with a
-//! *probe*, which opens and closes a throwaway session with the shortest possible timeout (`probe.rs`). Only the first
-//! member to pass gets the request for the real session. A frozen member must not get that request, because it could
-//! process it much later, and take the session away from the member that serves it by then.
-//!
-//! The probe also estimates the *tick*, the servers' setting `tickTime`. The keeper needs it because its heartbeats
-//! must be at least one tick apart to prove that the session is alive.
-//!
-//! The *driver* is the crate `zookeeper-client`, which sends all requests of the real session.
+//! [probe](super::probe). Only the first member to pass gets the request for the real session.
 
 use std::io;
 use std::sync::atomic::AtomicU64;
@@ -209,7 +202,6 @@ impl ZooKeeperEnsemble {
         let previous = lock(&self.previous).clone();
         let search = HostSearch {
             previous: previous.as_ref(),
-            // How long one probe may be silent before the next address is probed as well.
             stagger: hedge_delay(search_timeout),
             // The timeout of the whole search is longer than that of one probe. The probes of silent members thus fail
             // first, and their errors name those members.
@@ -255,9 +247,6 @@ impl ZooKeeperEnsemble {
 }
 
 /// Fails if the session timeout that the server has granted is shorter than `REQUIRED_TICKS`.
-///
-/// The latest proof of a session can be two ticks old (`liveness.rs`). So short a session would then leave no time to
-/// switch to another member.
 fn check_timeout(granted: Duration, tick: Duration) -> Result<(), StepError> {
     if granted >= tick * REQUIRED_TICKS {
         return Ok(());

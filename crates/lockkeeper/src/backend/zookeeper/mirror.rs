@@ -112,7 +112,6 @@ impl ChildMirrors {
         });
         let Some(mirror) = mirror else { return Ok(None) };
         let mut mirror = mirror.lock().await;
-        // Bring the mirror up to date. If there is none yet, or it has become unusable, load a new one.
         *mirror = mirror.take().and_then(|old| old.advance(path, stat, parse));
         if mirror.is_none() {
             let closed = lock(&self.closed).clone();

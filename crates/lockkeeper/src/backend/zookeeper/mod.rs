@@ -41,8 +41,7 @@ impl Ensemble for ZooKeeperEnsemble {
         Box::pin(async move { Ok(ZooKeeperSession::open(self, timeout).await? as _) })
     }
 
-    /// ZooKeeper cannot move a node to another session, so a caller must wait in the session of its lease. `None` says
-    /// that there are no shorter sessions for waiters.
+    /// ZooKeeper cannot move a node to another session, so a caller must wait in the session of its lease.
     fn max_waiting_timeout(&self) -> Option<Duration> {
         None
     }

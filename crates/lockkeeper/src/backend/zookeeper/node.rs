@@ -113,8 +113,7 @@ pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, election: C
         };
         (Owner::from_text(child), role)
     });
-    // A node in the wrong folder for its role is no entry. A node's name does not contain the fields that are `None`
-    // here.
+    // A node in the wrong folder for its role is no entry.
     (folder_of(role) == folder).then(|| Entry {
         held_for: None,
         key: [parent, child].join("/"),

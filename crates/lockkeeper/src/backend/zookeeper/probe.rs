@@ -1,5 +1,5 @@
-//! Tests a ZooKeeper member (server) before it is asked to open or resume the real session. `members.rs` runs this
-//! *probe* on each member that it considers.
+//! Tests a ZooKeeper member before it is asked to open or resume the real session. `members.rs` runs this *probe* on
+//! each member that it considers.
 //!
 //! The probe opens a session with the shortest possible timeout, and closes it again. That serves three purposes:
 //!
@@ -13,8 +13,8 @@
 //! back from B. A could then apply a delayed write, although the client has concluded that this write can never take
 //! effect. So only a member that has just passed the probe is asked.
 //!
-//! The probe encodes its two requests, connect and `closeSession`, by hand. The client library (the crate
-//! `zookeeper-client`) would hide connection errors, and would derive its own timeouts from the tiny session timeout.
+//! The probe encodes its two requests, connect and `closeSession`, by hand. The driver would hide connection errors,
+//! and would derive its own timeouts from the tiny session timeout.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;

@@ -14,16 +14,15 @@
 //! If a node has many children, they are not listed for each read. They come from a *mirror*, a local copy that a watch
 //! keeps current (`mirror.rs`).
 //!
-//! A *member* is one ZooKeeper server. It serves reads from its own state, which may lag. A read that must be fresh is
-//! preceded by an `empty_write`, a write that changes nothing. The member runs the read only after that write, and thus
-//! after all earlier ones.
+//! A member serves reads from its own state, which may lag. A read that must be fresh is preceded by an `empty_write`,
+//! a write that changes nothing. The member runs the read only after that write, and thus after all earlier ones.
 //!
 //! A *zxid* is the id of a ZooKeeper transaction, and rises with each one. A node's metadata, its `Stat`, has three:
 //!
 //! - `czxid` is that of the node's creation. An entry's fencing token comes from it.
 //! - `mzxid` is that of the node's last write. It serves as the version of a record.
 //! - `pzxid` is that of the last change of its children. The highest `pzxid` of a name's node and folders is the
-//!   snapshot's *revision*, a number that rises with each change.
+//!   snapshot's revision.
 
 use std::time::Duration;
 
@@ -125,9 +124,6 @@ impl NodeTree {
     /// 1. For a name with many children and no folders, it reads the mirror.
     /// 2. For any other name that had no folders at its last read, it lists the children.
     /// 3. If the name had folders, or that listing shows one, it reads the name's node and all folders at once.
-    ///
-    /// With `excerpt_for`, the snapshot may be an *excerpt*: only the few entries that decide whether this owner id
-    /// holds the lock, and which entry it waits for.
     pub(super) async fn list(
         &self,
         client: &Client,
@@ -166,7 +162,6 @@ impl NodeTree {
             let Some(found) = found.as_ref().filter(|_| long.contains(&folder)) else {
                 continue;
             };
-            // `None` asks for all entries, and not for an excerpt.
             match self.mirrored(client, (folder, &found.stat), None).await? {
                 Some((entries, now)) if now.pzxid == found.stat.pzxid => snapshot.entries.extend(entries),
                 // The mirror is unusable, or newer than the other nodes. The permits must be from the same instant as

@@ -1,11 +1,8 @@
 //! A session on ZooKeeper: implements the traits `Session` and `NameAccess`.
 //!
 //! A session has one connection at a time. When that fails, the next call resumes the session on a new connection,
-//! usually to another member (server). The requests themselves are built by the session's `NodeTree`, in `read.rs` and
-//! `write.rs`. They are sent through the `Client` of the `zookeeper_client` crate, called *the driver* here.
-//!
-//! Each name is a node, and its entries are nodes below it. Such a parent node is a *container*. The servers delete
-//! empty containers, but too slowly for a busy keeper, so the session also deletes those that it has emptied.
+//! usually to another member. The requests themselves are built by the session's `NodeTree`, in `read.rs` and
+//! `write.rs`.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -60,7 +57,6 @@ impl ZooKeeperSession {
             last_failure: tokio::sync::Mutex::default(),
             deleting_containers: tokio::sync::Mutex::default(),
         });
-        // Delete empty containers in the background, for as long as the session exists.
         let weak = Arc::downgrade(&session);
         task::spawn(&Handle::current(), async move {
             loop {
@@ -106,8 +102,7 @@ impl ZooKeeperSession {
             let connection = (self.ensemble.resume_session(&self.identity).boxed().await)
                 .map_err(|error| StepError::none(error.cause))
                 .inspect_err(|error| *last_failure = Some((error.clone(), Instant::now())))?;
-            // A *mirror* is a local copy of a node's long list of children, which a watch keeps current. A watch
-            // belongs to one connection, so later mirrors must be tied to the new one.
+            // A watch belongs to one connection, so later mirrors must be tied to the new one.
             self.tree.mirrors.move_to(Arc::clone(&connection.closed));
             *lock(&self.latest) = Arc::new(connection);
         }
@@ -138,7 +133,6 @@ impl NameAccess for ZooKeeperSession {
     }
 
     fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
-        // With an empty list of entries, `watch` reports any change under the name.
         self.watch(seen, Vec::new())
     }
 
@@ -211,7 +205,6 @@ impl Session for ZooKeeperSession {
         self.commit_one(NameChange::adding(name, mark)).map_ok(drop).boxed()
     }
 
-    /// Whether the name has a long queue, judging by the number of its children.
     fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool> {
         self.tree.count_round_trip();
         self.run(async move |client| {
@@ -221,8 +214,6 @@ impl Session for ZooKeeperSession {
         .boxed()
     }
 
-    /// How many names a listing would return in its one reply. It reads only the number of children of the keeper's
-    /// root node, without listing them.
     fn count_unpaged(&self) -> SessionFuture<'_, usize> {
         self.tree.count_round_trip();
         self.run(async move |client| {

@@ -35,13 +35,9 @@ pub(super) struct NodeTree {
     /// The URL's path, without a trailing slash. It may be empty.
     pub(super) root: String,
     pub(super) election: CuratorElection,
-    /// The total length of the paths of the session's nodes. It is limited, because the servers end a session with one
-    /// transaction that lists all these paths, and crash if that is too large.
     pub(super) size: SessionSize,
-    /// Local copies of long queues, so that not every waiter has to list all children of the parent.
     pub(super) mirrors: ChildMirrors,
-    /// The parents that may be empty, and when the session last deleted a child of each. The servers delete empty
-    /// parents too slowly, so the keeper deletes these itself (`containers.rs`).
+    /// The parents that may be empty, and when the session last deleted a child of each.
     pub(super) emptied: Mutex<HashMap<String, Instant>>,
     /// The ACL of every new node.
     acl: Vec<Acl>,

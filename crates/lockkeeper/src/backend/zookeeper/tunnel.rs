@@ -1,5 +1,4 @@
-//! Adds TLS to the ZooKeeper driver (the crate `zookeeper-client`), through a tunnel on a loopback port of this
-//! process.
+//! Adds TLS to the ZooKeeper driver, through a tunnel on a loopback port of this process.
 //!
 //! The driver has TLS of its own, which does not suit Lockkeeper for two reasons:
 //!

@@ -1,6 +1,6 @@
 //! Implements watches on ZooKeeper. All watches fail when their connection closes.
 //!
-//! A name is a ZooKeeper node, and each of its entries is a node below that one. There are two kinds of watch:
+//! There are two kinds of watch:
 //!
 //! - A watch of particular entries sets a one-time ZooKeeper watch on each of their nodes.
 //! - A watch of a whole name sets a recursive watch on the name's node, which also reports changes of all nodes below
@@ -27,8 +27,6 @@ use crate::engine::StepError;
 
 impl ZooKeeperConnection {
     /// Waits until anything stored under a name has changed since the caller's last snapshot.
-    ///
-    /// `seen` is the *revision* in that snapshot: a number that rises with each change of the name.
     pub(super) async fn watch_name(&self, tree: &NodeTree, name: &Name, seen: u64) -> Result<WatchEvent, StepError> {
         // A connection limits its calls in flight, and `run` occupies a slot until its call ends. But the caller may
         // keep this future without polling it, which would block that slot for other calls. So use `run_at_once`, which
@@ -49,12 +47,6 @@ impl ZooKeeperConnection {
     }
 
     /// Waits for a change of one of the entries. `entries` must not be empty.
-    ///
-    /// A waiter passes the entry ahead of it, and then its own, so that it also notices if its own is removed. The
-    /// result is one of these:
-    ///
-    /// - `FirstRemoved`: the first entry was deleted while the others still existed.
-    /// - `Changed`: anything else. The caller must read the name again.
     pub(super) async fn watch_entries(
         self: &Arc<Self>,
         tree: &NodeTree,

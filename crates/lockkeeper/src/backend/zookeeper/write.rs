@@ -85,12 +85,6 @@ impl NodeTree {
             }
             let mut writer = self.transaction(client, &writes)?;
             let bytes = ephemeral_bytes(&writes);
-            // A session whose nodes' paths are too long in total can crash the servers. So add the new paths to the
-            // session's count before sending, which fails at the limit (`size.rs`).
-            //
-            // A *recount* sometimes replaces that count with the server's own figure. `epoch` lets `subtract` notice a
-            // recount since this request, and then do nothing. The recount may already lack the nodes that it would
-            // subtract.
             let epoch = self.size.add(client, bytes).await?;
             let written = writer.commit();
             *effect = Effect::Possible;
@@ -138,7 +132,6 @@ impl NodeTree {
     async fn read(&self, client: &Client, changes: &[NameChange]) -> DriverResult<Committed> {
         self.count_round_trip();
         let may_lag = changes.iter().all(|change| change.may_lag);
-        // A server may lag behind the others. A write that changes nothing makes it catch up before it runs the reads.
         let caught_up = (!may_lag).then(|| empty_write(client));
         let snapshots = self.list_all(client, changes).await?;
         OptionFuture::from(caught_up).await.transpose()?;
@@ -254,14 +247,12 @@ impl NodeTree {
         for entry in &change.add {
             let mut parent = self.path_of(&change.name);
             self.plan_parent(&parent, writes);
-            // A semaphore's permits and waiters have parents of their own, below the name's node.
             if let Some(folder) = node::folder_of(entry.role) {
                 parent = format!("{parent}/{folder}");
                 self.plan_parent(&parent, writes);
             }
-            // A job's mark outlives the session, so its node is persistent. Other entries end with the session. A
-            // node's name ends with its position in the queue, which the server appends (`Sequential`) unless the entry
-            // has a given one.
+            // A node's name ends with its position in the queue, which the server appends (`Sequential`) unless the
+            // entry has a given one.
             let mode = match entry.position {
                 _ if entry.role == Role::Mark => CreateMode::Persistent,
                 Some(_) => CreateMode::Ephemeral,
@@ -294,7 +285,6 @@ impl NodeTree {
                 }
                 NodeWrite::Check => writer.add_check_version(path, ANY_VERSION),
                 NodeWrite::Delete => {
-                    // Remember that the parent may become empty, so that this keeper deletes it later.
                     self.note_deletion(path);
                     writer.add_delete(path, None)
                 }
@@ -324,8 +314,8 @@ impl NodeTree {
         Ok(existed)
     }
 
-    /// How many bytes an entry contributes to the [size](super::size) of this session, which is the total length of its
-    /// nodes' paths. Entries of other sessions do not count. Nor does a job's mark, which belongs to none.
+    /// How many bytes an entry contributes to the [size](super::size) of this session. Entries of other sessions do not
+    /// count. Nor does a job's mark, which belongs to none.
     fn counted_bytes(&self, entry: &Entry) -> usize {
         let is_counted = self.has_added(entry) && entry.role != Role::Mark;
         if is_counted { path_bytes(&entry.key) } else { 0 }

@@ -1,4 +1,4 @@
-//! Works out the hosts and ports of a PostgreSQL URL, by the rules of libpq, PostgreSQL's standard client library.
+//! Works out the hosts and ports of a PostgreSQL URL, by the rules of libpq.
 //!
 //! A URL should lead to the same server here as in the application's own database client. The hosts and ports can come
 //! from three places, and the first that is present wins:

@@ -34,13 +34,10 @@ pub(crate) struct PostgresConfig {
 
 impl PostgresConfig {
     pub(crate) fn from_url(url: &str) -> Result<Self, Error> {
-        // Translate other drivers' spellings of parameters into those of libpq.
         let url = normalized(url)?;
         let url = parse(&url)?;
         let (parameters, login) = (&url.parameters, url.login()?);
         let login = Login {
-            // `setting` prefers the query (`?user=`) to its last argument, here the `user@` part of the URL. If both
-            // are missing, it reads the environment (`PGUSER`).
             user: setting(parameters, "user", login.user).or_else(|| env::var("USER").ok()),
             password: setting(parameters, "password", login.password),
         };

@@ -2,7 +2,7 @@
 //!
 //! The URL is often shared with the application's own driver, so it may have parameters that are not meant for
 //! Lockkeeper. Each known parameter takes effect, is ignored because it is harmless, or is rejected because ignoring it
-//! would be unsafe. The standard for their names is libpq, PostgreSQL's own client library.
+//! would be unsafe.
 
 use std::env;
 
@@ -181,7 +181,6 @@ pub(super) fn parse(url: &str) -> Result<ServerUrl<'_>, Error> {
     check_supported(&url.parameters).map(|()| url)
 }
 
-/// Fails if one of `REJECTED_PARAMETERS` has a value that is not harmless, in the URL or in the environment.
 fn check_supported(parameters: &UrlParameters) -> Result<(), Error> {
     for rejected in REJECTED_PARAMETERS {
         let RejectedParameter {

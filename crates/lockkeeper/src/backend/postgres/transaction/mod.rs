@@ -1,12 +1,11 @@
 //! Encodes the transactions of `backend/session/` for PostgreSQL, and merges those of several callers into one request.
 //!
 //! A *call* is the transaction of one caller, as a `TransactRequest`. The queue in `calls.rs` collects concurrent calls
-//! in a `TransactBatch`. The batch is sent as JSON to the SQL function `transact` (`postgres/v1/changes.sql`). That
-//! function skips each call whose conditions fail, and applies the others. The batch then splits the reply into one
+//! in a `TransactBatch`. The batch is sent as JSON to the SQL function `transact` (`sql/v1/changes.sql`). That function
+//! skips each call whose conditions fail, and applies the others. The batch then splits the reply into one
 //! `TransactReply` for each call.
 //!
-//! A batch that only acquires or only releases locks uses a cheaper procedure instead (`typed.rs`). Such a procedure is
-//! called *typed*, because its arguments are SQL values and not JSON.
+//! A batch that only acquires or only releases locks uses a cheaper procedure instead (`typed.rs`).
 
 mod typed;
 
@@ -39,10 +38,9 @@ const NO_RECORD: u64 = 0;
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct TransactRequest {
     session: Option<i64>,
-    /// The session's *generation* when the request was made.
+    /// The session's generation when the request was made.
     ///
-    /// The generation lets a session cancel its unanswered writes. The session raises that number on the server
-    /// (`Session::settle`). The server refuses every request that has an older generation, or whose session has ended.
+    /// The server refuses every request that has an older generation, or whose session has ended.
     ///
     /// `None` skips both checks, and is used for reads and for removals without a condition.
     pub(super) generation: Option<u64>,
@@ -363,9 +361,6 @@ impl TransactBatch {
         let text = serde_json::to_string(request).expect("the request has only strings and numbers");
         let mut call = ProcedureCall::step(request.session, "transact", text);
         if request.session.is_none() && request.is_read() {
-            // This is a read without a session, such as an inspection. Some logins may not call the schema's
-            // procedures, or must not run them because another role could have changed their code. `Look` makes the
-            // call fail for such a login before it is sent. The caller then reads the tables with `COPY`.
             call.purpose = SchemaUse::Look;
         }
         call
@@ -390,7 +385,6 @@ impl TransactBatch {
         }
         let reply = |(call, reads): (_, &Vec<usize>)| TransactReply {
             is_applied: !skipped_calls.contains(&call),
-            // This is counted below.
             removed: 0,
             snapshots: reads.iter().map(|&read| snapshots[read].clone()).collect(),
         };

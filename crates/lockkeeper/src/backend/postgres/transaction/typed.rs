@@ -1,7 +1,6 @@
 //! The fast path for a batch that only acquires locks, or only releases the session's own entries.
 //!
-//! A keeper sends the transactions of several callers as one request, a *batch*. Each caller's transaction is a *call*
-//! of that batch. In general a batch goes as JSON to the SQL function `transact`.
+//! In general a batch goes as JSON to the SQL function `transact`.
 //!
 //! Two common kinds of batch use a *typed* procedure instead, which takes SQL arrays. It has the same effect, at a
 //! fraction of the cost for the server:
@@ -17,8 +16,7 @@ use crate::backend::postgres::procedure::ProcedureCall;
 use crate::backend::postgres::rows::{EntryRow, SnapshotRow};
 use crate::engine::StepError;
 
-/// The roles of entries that get their fencing token as soon as they are added. An entry's *role* says what it is for,
-/// and a candidate is the entry of an election.
+/// The roles of entries that get their fencing token as soon as they are added.
 ///
 /// The roles of a read-write lock are not listed: a writer gets its token only at the grant, and a reader gets none.
 const EXCLUSIVE_ROLES: [&str; 2] = ["mutex", "candidate"];

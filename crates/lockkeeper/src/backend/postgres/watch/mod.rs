@@ -7,7 +7,7 @@
 //!   lock, or when either entry is gone.
 //! - A *holder* watches its own entries, to notice a forced release.
 //! - An *observer* is any caller that watches no entries, such as one that follows an election or waits for a latch.
-//!   Its watch ends when the name's *revision* changes, a counter that rises with each write.
+//!   Its watch ends when the name's revision changes.
 //!
 //! A queue *moves* when its holder changes. A name is polled often just after a move, and then less and less often.
 //!
@@ -55,7 +55,7 @@ const MIN_WATCH: Duration = Duration::from_millis(50);
 
 /// Lengthens the shortest timeout of a watch in a long queue for a semaphore (see `watch_timeout`).
 ///
-/// An *applicant* is a waiter for permits. Each applicant ahead, beyond the first `SHORT_QUEUE`, adds this time.
+/// Each applicant ahead, beyond the first `SHORT_QUEUE`, adds this time.
 const WATCH_PER_APPLICANT: Duration = Duration::from_millis(100);
 
 /// The event for a waiter whose entry has become the holder of a mutex or an election.
@@ -136,8 +136,8 @@ impl PolledWatches {
         }
     }
 
-    /// Registers a watch on a name in its stored, percent-encoded form, and waits until a poll ends it. `revision` is
-    /// the one that the caller has seen.
+    /// Registers a watch on an escaped name, and waits until a poll ends it. `revision` is the one that the caller has
+    /// seen.
     pub(super) async fn watch(
         self: Arc<Self>,
         name: String,
@@ -164,9 +164,6 @@ impl PolledWatches {
                 PolledKey::Holder { name, number }
             };
             let ahead = entries.first().map(RowKey::numbers_of);
-            // A new watch normally counts as a move of the queue, which speeds up the polls. But a waiter also restarts
-            // its watch after each timeout (see `watch_timeout`). If the same entry is still ahead of it then, nothing
-            // has moved, so keep the old time of the last move.
             let earlier = table
                 .interrupted
                 .remove(key.name())
@@ -186,7 +183,6 @@ impl PolledWatches {
             };
             polled.watches.insert(WatchKey { position, number }, watch);
             polled.moved = moved;
-            // A notification of a later revision may have arrived before this watch started. Then poll at once.
             let is_overtaken = is_waiting
                 && table
                     .messages
@@ -273,8 +269,6 @@ impl PolledWatches {
                 continue;
             }
             let names = Vec::from_iter(keys.iter().map(PolledKey::name));
-            // The server finds the keepers to notify through their entries, but an observer has none. So for names with
-            // observers, the poll also asks the server to notify this keeper's channel of the next release.
             let observed = lock(&self.table).observed(&keys);
             let request = json!({ "names": names, "entries": entries, "observed": observed, "channel": self.channel });
             self.apply(&keys, &entries, &calls.step(None, "poll", request).await);

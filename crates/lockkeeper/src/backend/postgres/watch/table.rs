@@ -1,14 +1,7 @@
 //! The table of a keeper's watches on PostgreSQL, and the schedule by which their names are polled.
 //!
-//! A *watch* is a wait for a change under one name. The keeper notices changes by *polling*: one task reads many names
-//! in each request. There are three kinds of watch:
-//!
-//! - A *waiter* watches the entry ahead and its own. The *next* waiter is the one directly behind the holder.
-//! - A *holder* watches its own entries, to notice a forced release.
-//! - An *observer* watches no entries, but the name's *revision*, a counter that rises with each write.
-//!
-//! The interval between polls adapts. A name is polled often just after its queue has *moved*, that is, after its
-//! holder has changed, and less often the longer it stands still.
+//! The interval between polls adapts. A name is polled often just after its queue has moved, and less often the longer
+//! it stands still.
 //!
 //! A notification (`NOTIFY`) makes its name due for a poll at once. But notifications may not arrive, as behind a
 //! pooler. The intervals are then much shorter, because only a regular poll can notice a release.

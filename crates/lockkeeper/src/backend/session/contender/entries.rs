@@ -1,8 +1,7 @@
 //! How a contender adds, finds and removes its entries.
 //!
-//! A *contender* is the background task that owns the entries of one owner id. It must know all of them, because the
-//! session's heartbeats would keep a forgotten entry alive, and that entry would block the name. It lists them in its
-//! field `entries`.
+//! A contender must know all of its entries, because the session's heartbeats would keep a forgotten entry alive, and
+//! that entry would block the name. It lists them in its field `entries`.
 //!
 //! A write without a reply may have added an entry, or may still add one. The list may then be incomplete, and the
 //! contender is *unresolved*. To resolve that, it calls `Session::settle`, after which the write can never take effect.

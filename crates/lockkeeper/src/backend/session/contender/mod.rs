@@ -58,8 +58,7 @@ pub(in crate::backend) type ReplySender<T> = oneshot::Sender<Result<T, StepError
 /// A step for a contender, with the channel for its reply.
 #[derive(Debug)]
 pub(super) enum ContenderStep {
-    /// Acquires the object or waits for it. The reply comes with the waiter's [stamp](Contender::stamp), a number that
-    /// orders it among the other waiters.
+    /// Acquires the object or waits for it.
     Acquire(ReplySender<Acquired>),
     /// Reads the entries, and extends the lease if they still exist.
     Renew(Duration, ReplySender<Renewed>),
@@ -396,7 +395,6 @@ impl Contender {
         }
         self.confirmed = self.engine.now();
         self.next_check = self.confirmed.plus(WATCH_DELAY.min(lease_of(&self.step) / 3));
-        // An idle contender removes its entries at once, a waiter never, and a holder at the end of its lease.
         self.expires = match standing {
             Standing::Idle => {
                 self.watch = None;
@@ -442,7 +440,6 @@ impl Contender {
     /// Signals the waiter of this owner id, so that it retries its acquire.
     fn wake_waiter(&self) {
         if let Some(waiter) = self.engine.waiter_signals.get(self.step.owner.as_str()) {
-            // `None` is a signal without content.
             waiter.message(None);
         }
     }

@@ -10,9 +10,6 @@
 //!
 //! - Callers on ZooKeeper, which cannot move an entry to another session.
 //! - Callers that want more permits of a semaphore than one transaction can move. Each permit is an entry.
-//!
-//! The code is part of the *contender*, the background task that owns the entries of one owner id. Its `Standing` says
-//! whether that owner id is `Holding`, `Waiting` or `Idle`. An idle contender removes any entries that it has left.
 
 use std::slice::from_ref;
 use std::time::Duration;
@@ -70,8 +67,6 @@ impl Contender {
         let has_moved = is_applied || snapshots[0].entries.iter().any(is_moved);
         let granted = self.entries.len();
         if has_moved {
-            // A PostgreSQL failover can undo the move. The old entries are then back, and the old session's heartbeats
-            // would keep them alive. This note lets that session recognize and remove them.
             self.session.note_moved(&self.entries);
             self.session = target;
             self.must_move = false;

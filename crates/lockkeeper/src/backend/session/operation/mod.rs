@@ -1,8 +1,7 @@
 //! The *record writer*: a task that performs one keeper's operations on one semaphore, latch or barrier.
 //!
 //! Operations are steps such as counting down, arriving at a barrier or setting the number of permits. They read or
-//! change the name's *record*, a short text with the object's state (`record.rs`). The stores cannot run that logic
-//! themselves, so the task repeats this cycle:
+//! change the name's record (`record.rs`). The stores cannot run that logic themselves, so the task repeats this cycle:
 //!
 //! 1. It reads a snapshot of the name: its record and its entries.
 //! 2. It applies all queued operations to a *draft*, a copy of that state in memory (`draft.rs`).
@@ -166,9 +165,7 @@ impl RecordWriter {
                     Err(error) => self.fail(&error),
                 }
             } else if self.results.is_empty() && self.waiters.seats.is_empty() && !self.waiters.is_watched {
-                // No local caller needs this task: none may retry for a kept result (`results`), none takes part in a
-                // barrier's round (`seats`), and none waits for a latch (`is_watched`). If the task has yet to delete a
-                // record when it expires (`next_check`), sleep until then. Otherwise end the task.
+                // No local caller needs this task, but it may have yet to delete a record when it expires.
                 //
                 // `operate` sends to this task while it holds the same lock. So no operation can arrive between
                 // `is_empty` and the removal, and get lost.
@@ -305,8 +302,8 @@ impl RecordWriter {
     /// entry.
     const fn only_reads(&self, action: Action) -> bool {
         match action {
-            // `since` is 0 at a caller's first step. A caller that will wait subscribes before that step. So if no
-            // local caller is subscribed, this one only wants the count.
+            // A caller that will wait subscribes before its first step. So if no local caller is subscribed, this one
+            // only wants the count.
             Action::AwaitLatch { since } => since.is_none() && !self.waiters.is_watched,
             _ => action.is_query(),
         }
@@ -373,9 +370,8 @@ impl RecordWriter {
             self.entries
                 .extend(draft.joining.into_iter().map(|owner| (owner, session.clone())));
             let is_ephemeral = matches!(change.record, Some(RecordWrite::Ephemeral(_)));
-            // The same transaction adds a receipt: a small entry whose existence proves that the write took effect, in
-            // case the reply is lost. Receipts have no role of their own. They share `Role::Process` with process
-            // records, because neither holds or awaits a lock.
+            // Receipts have no role of their own. They share `Role::Process` with process records, because neither
+            // holds or awaits a lock.
             //
             // A write without operations has no caller to inform, and so no receipt.
             let receipt = operations.first().map(new_receipt);
@@ -383,7 +379,6 @@ impl RecordWriter {
             let changes: Vec<_> = [change].into_iter().chain(receipt.as_ref().map(add)).collect();
             let mut committed = match session.commit(&changes).await {
                 Ok(committed) if committed.is_applied => committed,
-                // The compare-and-set has failed.
                 Ok(_) => return Ok(None),
                 Err(error) => {
                     let receipt = receipt.filter(|_| error.effect == Effect::Possible);

@@ -7,10 +7,6 @@
 //! under a name that only this keeper uses. After a lost reply, the write took effect exactly if the receipt exists.
 //! The receipt is removed as soon as the outcome is known. It also ends with its session, and if that happens first,
 //! the outcome stays unknown.
-//!
-//! Receipts are used by the `RecordWriter`, the task that performs a keeper's operations on one semaphore, latch or
-//! barrier. It reads the record, computes the operations' outcomes, and writes the new record. One such write can
-//! contain the operations of several callers.
 
 use tokio::time::sleep;
 
@@ -32,7 +28,6 @@ pub(super) struct UnansweredWrite {
     pub(super) receipt: Owner,
     /// The local callers that wait at the latch or barrier, as the write would leave them.
     pub(super) waiters: LocalWaiters,
-    /// The operations in the write, each with the outcome that was computed for it.
     pub(super) outcomes: Vec<(Operation, DraftOutcome)>,
 }
 
