@@ -6,9 +6,9 @@
 use redis::Value;
 
 use super::connection::Connection;
-use super::reply::{Status, any_text, text, time_left};
+use super::reply::{any_text, text, time_left};
 use super::steps::run;
-use crate::backend::recipes::script::{Script, ScriptCall};
+use crate::backend::recipes::script::{Script, ScriptCall, status};
 use crate::backend::recipes::stored::{
     GrantRecord, KeyContent, LeasedPermits, NEVER, StoredKeys, parse_mark, parse_token,
 };
@@ -28,7 +28,7 @@ pub(super) async fn inspect(connection: &Connection, name: &Name) -> Result<Answ
     run(connection, &call, sent, &|reply| {
         // This closure returns `None` for a malformed reply. The script always replies `Done`, so any other status is
         // malformed too.
-        (reply.status == Status::Done).then_some(())?;
+        (reply.status == status::DONE).then_some(())?;
         let stored = read(reply.rest, reply.server_time)?;
         Some(Reply::Inspected(Box::new(recipes::inspect(stored))))
     })

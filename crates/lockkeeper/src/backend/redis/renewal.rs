@@ -11,11 +11,12 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::connection::Connection;
-use super::reply::{ScriptReply, Status, place};
+use super::reply::{ScriptReply, place};
 use super::slot::slot_of;
 use super::steps::{check_confirmed, run_with, wait_command};
 use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::calls_of;
+use crate::backend::recipes::script::status;
 use crate::base::task::join_all;
 use crate::engine::{Answer, Cause, Renew, Renewed, Reply, StepError};
 
@@ -172,7 +173,7 @@ fn renew_once<'a>(
             for lost in reply.rest {
                 *results.get_mut(place(lost)?)? = Ok(Renewed::Gone);
             }
-            (reply.status == Status::Done).then_some(Reply::Renewed(results))
+            (reply.status == status::DONE).then_some(Reply::Renewed(results))
         };
         let result = run_with(connection, &call, &wait, sent, &parse).await;
         // A request that was answered, or never sent, cannot run later, so a revocation need not wait for its use-by.

@@ -1,53 +1,37 @@
 //! Parses the replies of Lockkeeper's scripts, and of the few Redis commands that the client sends directly.
 //!
-//! Almost all scripts reply with an array that starts with a [`Status`] and the server's time. The header of each
+//! Almost all scripts reply with an array that starts with a [`status`] and the server's time. The header of each
 //! script describes the values that follow.
 
 use redis::Value;
 
+use crate::backend::recipes::script::status;
 use crate::backend::recipes::stored::kind_of_found;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
-/// The first number of a script's reply. The scripts send the variants as 0 to 4, in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Status {
-    /// The step succeeded.
-    Done,
-    /// The step did not succeed, for an ordinary reason that is not an error. For example, an acquire has found the
-    /// lock busy, or a release has found that its owner id does not hold the lock.
-    Not,
-    /// The request arrived after its use-by time and changed nothing.
-    Late,
-    /// A key holds another kind of object, and nothing changed. The reply names that kind.
-    WrongKind,
-    /// The step builds on a hold that does not exist, such as the read hold that an upgrade replaces. Nothing changed.
-    /// Unlike `Not`, this is an error.
-    NotHeld,
-}
-
 /// The reply of a script: a status, the server's time in microseconds, and values that depend on the script.
 #[derive(Debug)]
 pub(crate) struct ScriptReply<'a> {
-    pub(crate) status: Status,
+    pub(crate) status: i64,
     pub(crate) server_time: u64,
     pub(crate) rest: &'a [Value],
 }
 
 impl<'a> ScriptReply<'a> {
     pub(crate) fn parse(reply: &'a Value) -> Result<Self, StepError> {
-        let Some([Value::Int(status), server_time, rest @ ..]) = reply.as_sequence() else {
+        let Some(
+            [
+                Value::Int(status @ status::DONE..=status::NOT_HELD),
+                server_time,
+                rest @ ..,
+            ],
+        ) = reply.as_sequence()
+        else {
             return Err(not_understood());
         };
         Ok(Self {
-            status: match status {
-                0 => Status::Done,
-                1 => Status::Not,
-                2 => Status::Late,
-                3 => Status::WrongKind,
-                4 => Status::NotHeld,
-                _ => return Err(not_understood()),
-            },
+            status: *status,
             server_time: number(server_time).ok_or_else(not_understood)?,
             rest,
         })
@@ -56,10 +40,10 @@ impl<'a> ScriptReply<'a> {
     /// Fails if the status is an error.
     pub(crate) fn check(&self) -> Result<(), StepError> {
         Err(StepError::none(match self.status {
-            Status::Done | Status::Not => return Ok(()),
-            Status::Late => Cause::Late,
-            Status::NotHeld => Cause::NotHeld,
-            Status::WrongKind => Cause::WrongKind(kind_of_found(self.rest.first().and_then(text).unwrap_or_default())),
+            status::LATE => Cause::Late,
+            status::NOT_HELD => Cause::NotHeld,
+            status::WRONG_KIND => Cause::WrongKind(kind_of_found(self.rest.first().and_then(text).unwrap_or_default())),
+            _ => return Ok(()),
         }))
     }
 }

@@ -1,7 +1,7 @@
 //! Checks that the header of each Lua script agrees with the script's code, and with the calls that the engine sends.
 //!
 //! A header is the comment at the top of a script. It starts with the script's name, lists each key and argument on a
-//! line such as `KEYS[1]  the lock`, and has the sections `Reply` and `Cost`. These tests need no server.
+//! line such as `KEYS[1]  lock  a hash`, and has the sections `Reply` and `Cost`. These tests need no server.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -242,5 +242,38 @@ fn hashes_are_those_of_the_text() {
 fn every_constant_is_filled_in() {
     for script in all() {
         assert!(!script.variant(false).0.contains("${"), "{}", script.name());
+    }
+}
+
+/// Lua reads an undeclared name as `nil`, so the script would fail only in the branch that uses it.
+#[test]
+fn every_name_is_declared() {
+    for script in all() {
+        for line in code(script) {
+            assert!(
+                !line.contains("KEYS.") && !line.contains("ARGV."),
+                "{}: {line}",
+                script.name()
+            );
+        }
+    }
+}
+
+/// A position in a shared function would be wrong for a script that orders its keys differently.
+#[test]
+fn only_headers_have_positions() {
+    for script in all() {
+        for line in script
+            .files()
+            .flat_map(str::lines)
+            .filter(|line| !line.starts_with("--"))
+        {
+            let mut indices = line.split("KEYS[").skip(1).chain(line.split("ARGV[").skip(1));
+            assert!(
+                !indices.any(|index| index.starts_with(char::is_numeric)),
+                "{}: {line}",
+                script.name()
+            );
+        }
     }
 }

@@ -15,11 +15,11 @@ use tokio::time::Instant;
 use super::config::RedisConfig;
 use super::connection::{Connection, FollowUps};
 use super::refusal::server_refused;
-use super::reply::{ScriptReply, Status, not_understood, number, time_left};
+use super::reply::{ScriptReply, not_understood, number, time_left};
 use super::uncontended;
 use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::calls_of;
-use crate::backend::recipes::script::ScriptCall;
+use crate::backend::recipes::script::{ScriptCall, status};
 use crate::base::clock::Moment;
 use crate::engine::{
     Acquire, Acquired, Action, Answer, Busy, Cause, InFlightRequests, Operation, Release, Released, Reply, StepError,
@@ -110,14 +110,14 @@ async fn acquire_in_general(
 fn parse_acquired(reply: &ScriptReply<'_>) -> Option<Acquired> {
     Some(match (reply.status, reply.rest) {
         // Granted, with the first fencing token and the number of reserved tokens.
-        (Status::Done, [first, size]) => Acquired::granted(number(first)?, number(size)?.try_into().ok()?),
+        (status::DONE, [first, size]) => Acquired::granted(number(first)?, number(size)?.try_into().ok()?),
         // Granted without a token: a read hold, or permits.
-        (Status::Done, []) => Acquired::WITHOUT_TOKEN,
+        (status::DONE, []) => Acquired::WITHOUT_TOKEN,
         // A semaphore whose number of permits is not set.
-        (Status::Not, []) => Acquired::Busy(Busy::UNSET),
+        (status::BUSY, []) => Acquired::Busy(Busy::UNSET),
         // Busy. `left` is the milliseconds that the current hold has left. An optional second number tells the waiter
         // to retry within that many milliseconds.
-        (Status::Not, [left, optional @ ..]) if optional.len() <= 1 => Acquired::Busy(Busy {
+        (status::BUSY, [left, optional @ ..]) if optional.len() <= 1 => Acquired::Busy(Busy {
             retry_after: optional.first().and_then(time_left),
             ..Busy::until(time_left(left))
         }),
@@ -161,10 +161,10 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<A
     let call = calls_of(step.target.spec).release(step)?;
     let parse = |reply: &ScriptReply<'_>| {
         Some(Reply::released(match (reply.status, reply.rest) {
-            (Status::Done, [receivers]) => Released::Freed {
+            (status::DONE, [receivers]) => Released::Freed {
                 receivers: number(receivers)?,
             },
-            (Status::Not, []) => Released::NotThere,
+            (status::NOT_THERE, []) => Released::NotThere,
             _ => return None,
         }))
     };
@@ -173,7 +173,7 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<A
 
 pub(super) async fn force_release(connection: &Connection, target: &Target) -> Result<Answer, StepError> {
     let call = calls_of(target.spec).force_release(target)?;
-    let parse = |reply: &ScriptReply<'_>| Some(Reply::ForceReleased(reply.status == Status::Done));
+    let parse = |reply: &ScriptReply<'_>| Some(Reply::ForceReleased(reply.status == status::DONE));
     run(connection, &call, connection.server.now(), &parse).await
 }
 
@@ -185,7 +185,7 @@ pub(super) async fn operate(connection: &Connection, step: &Operation, until: In
     let request = step.requests.sending_until(sent, window.use_by);
     let parse = |reply: &ScriptReply<'_>| {
         let outcome = calls.outcome(step.action, reply.rest)?;
-        (reply.status == Status::Done).then_some(Reply::Operated(outcome))
+        (reply.status == status::DONE).then_some(Reply::Operated(outcome))
     };
     let (config, must_confirm) = (&connection.server.config, needs_confirmation(step));
     let wait = || Vec::from_iter(wait_command(config, until).filter(|_| must_confirm));

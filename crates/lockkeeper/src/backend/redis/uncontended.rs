@@ -16,8 +16,9 @@ use redis::Value;
 
 use super::connection::Connection;
 use super::refusal::server_refused;
-use super::reply::{ScriptReply, Status, not_understood, number};
+use super::reply::{ScriptReply, not_understood, number};
 use crate::backend::recipes::calls::Window;
+use crate::backend::recipes::script::status;
 use crate::backend::recipes::{calls_of, mutex, plain_mutex};
 use crate::base::clock::Moment;
 use crate::engine::{Acquire, Acquired, Answer, PLAIN_MUTEX, Release, Released, Reply, StepError};
@@ -52,11 +53,8 @@ pub(super) async fn acquire(
     let (reply, _) = connection.evaluate(script, &command, &Vec::new).await?;
     let now = connection.server.now();
     match reply {
-        // The script has declined. 0 means that the reason concerns only this name, as when the lock is held. -1 means
-        // that it is the server's clock, memory or permissions. So for the next second, either the steps for this name
-        // or all acquires go straight to the general scripts.
-        Value::Int(0) => contention.note(name, now),
-        Value::Int(-1) => contention.note_for_all_acquires(now),
+        Value::Int(status::NAME_DECLINED) => contention.note(name, now),
+        Value::Int(status::DECLINED) => contention.note_for_all_acquires(now),
         _ => {
             // Granted. The reply is the server's time, which corrects the client's estimate of that clock. The same
             // number is the hold's fencing token. The `1` says that no further tokens were reserved.
@@ -137,5 +135,5 @@ async fn serve_waiters(connection: &Connection, step: &Release) -> Option<u64> {
     let (script, command) = mutex::serve_waiters_call(step);
     let (reply, _) = connection.evaluate(script, &command, &Vec::new).await.ok()?;
     let reply = ScriptReply::parse(&reply).ok()?;
-    number(reply.rest.first()?).filter(|_| reply.status == Status::Done)
+    number(reply.rest.first()?).filter(|_| reply.status == status::DONE)
 }

@@ -1,7 +1,4 @@
 -- Functions for the barrier's scripts. embedded.rs explains what is stored.
---
--- KEYS[1] is the barrier's hash, KEYS[2] the participants of the current round, and KEYS[3] the signal channel. KEYS[4]
--- is the participant's seat, which records its round and its arrival index.
 
 -- Parses a non-negative integer that Lua can represent exactly.
 local function parse_number(text)
@@ -11,21 +8,21 @@ end
 
 -- Returns the barrier, or nil if there is none. If a key holds something else, the second result is its kind.
 local function read_barrier()
-  local kind = call('TYPE', KEYS[2]).ok
+  local kind = call('TYPE', KEYS.participants).ok
   if kind ~= 'none' and kind ~= 'zset' then
     return nil, kind
   end
-  kind = kind_of(KEYS[1])
+  kind = kind_of(KEYS.barrier)
   if kind == 'none' then
     return nil
   end
   if kind ~= 'hash ${BARRIER_MODE}' then
     return nil, kind
   end
-  if not is_small(KEYS[1], 16, 8192) then
+  if not is_small(KEYS.barrier, 16, 8192) then
     return nil, 'hash'
   end
-  local fields = call('HMGET', KEYS[1], 'parties', 'round', 'since', 'broken', 'broken_rounds', 'acting')
+  local fields = call('HMGET', KEYS.barrier, 'parties', 'round', 'since', 'broken', 'broken_rounds', 'acting')
   local barrier = {
     parties = parse_number(fields[1]), round = parse_number(fields[2]), since = parse_number(fields[3]),
     broken = fields[4] and true, broken_rounds = fields[5] or '', acting = fields[6],
@@ -39,29 +36,30 @@ end
 -- Creates the barrier and returns it. Its first round is numbered by the server time.
 local function create_barrier(parties)
   local round = integer(now)
-  call('HSET', KEYS[1], 'mode', '${BARRIER_MODE}', 'parties', parties, 'round', round, 'since', round, 'broken_rounds', '')
+  call('HSET', KEYS.barrier, 'mode', '${BARRIER_MODE}', 'parties', parties,
+    'round', round, 'since', round, 'broken_rounds', '')
   return {parties = parties + 0, round = now, since = now, broken_rounds = ''}
 end
 
 -- Returns the participant's round and arrival index, if it has arrived.
 local function read_seat()
-  local round, index = string.match(string_or_empty(KEYS[4]), '^(%d+) (%d+)$')
+  local round, index = string.match(string_or_empty(KEYS.seat), '^(%d+) (%d+)$')
   return tonumber(round), tonumber(index)
 end
 
 -- Returns the reply for a participant whose round has opened or broken, or nil if the round is still running.
 local function end_of(barrier, round, index)
   if not barrier or not round then
-    return {0, now, ${BROKEN}}
+    return {${DONE}, now, ${BROKEN}}
   end
   if round == barrier.round then
-    return barrier.broken and {0, now, ${BROKEN}} or nil
+    return barrier.broken and {${DONE}, now, ${BROKEN}} or nil
   end
   local known = ' ' .. barrier.broken_rounds .. ' '
   if round < barrier.since or round > barrier.round or string.find(known, ' ' .. integer(round) .. ' ', 1, true) then
-    return {0, now, ${BROKEN}}
+    return {${DONE}, now, ${BROKEN}}
   end
-  return {0, now, ${OPENED}, round, index}
+  return {${DONE}, now, ${OPENED}, round, index}
 end
 
 -- Records the current round as broken. If the list is full, all rounds up to its oldest are forgotten.
@@ -73,42 +71,42 @@ local function record_broken(barrier)
   rounds[#rounds + 1] = integer(barrier.round)
   if #rounds > ${MAX_BROKEN_ROUNDS} then
     barrier.since = tonumber(table.remove(rounds, 1)) + 1
-    call('HSET', KEYS[1], 'since', integer(barrier.since))
+    call('HSET', KEYS.barrier, 'since', integer(barrier.since))
   end
   barrier.broken_rounds = table.concat(rounds, ' ')
-  call('HSET', KEYS[1], 'broken_rounds', barrier.broken_rounds)
+  call('HSET', KEYS.barrier, 'broken_rounds', barrier.broken_rounds)
 end
 
 -- Removes all participants from the round and wakes them.
 local function dismiss()
-  call('UNLINK', KEYS[2])
-  publish(KEYS[3], '0')
+  call('UNLINK', KEYS.participants)
+  publish(KEYS.channel, '0')
 end
 
 -- Breaks the current round, and wakes its participants.
 local function break_round(barrier)
   record_broken(barrier)
-  call('HSET', KEYS[1], 'broken', '1')
-  call('HDEL', KEYS[1], 'acting')
+  call('HSET', KEYS.barrier, 'broken', '1')
+  call('HDEL', KEYS.barrier, 'acting')
   barrier.broken = true
   dismiss()
-  extend(KEYS[1], '${BARRIER_IDLE_TTL}')
+  extend(KEYS.barrier, '${BARRIER_IDLE_TTL}')
 end
 
 -- Starts a new round, and wakes the participants of the old one. Only they still need the hash, so its TTL is
 -- shortened.
 local function start_next_round(barrier)
   barrier.round = math.max(barrier.round + 1, now)
-  call('HSET', KEYS[1], 'round', integer(barrier.round))
-  call('HDEL', KEYS[1], 'broken', 'acting')
-  local lease_left = math.max(call('PTTL', KEYS[1]) - ${BARRIER_IDLE_TTL}, 0)
-  call('PEXPIRE', KEYS[1], integer(lease_left + ${IDEMPOTENCY_TTL}))
+  call('HSET', KEYS.barrier, 'round', integer(barrier.round))
+  call('HDEL', KEYS.barrier, 'broken', 'acting')
+  local lease_left = math.max(call('PTTL', KEYS.barrier) - ${BARRIER_IDLE_TTL}, 0)
+  call('PEXPIRE', KEYS.barrier, integer(lease_left + ${IDEMPOTENCY_TTL}))
   dismiss()
 end
 
 -- Returns the earliest expiry of a participant's lease, in milliseconds of server time.
 local function next_expiry()
-  local nearest = tonumber(call('ZRANGE', KEYS[2], 0, 0, 'WITHSCORES')[2])
+  local nearest = tonumber(call('ZRANGE', KEYS.participants, 0, 0, 'WITHSCORES')[2])
   return nearest and math.min(nearest, ${NUMBER_LIMIT} - 1)
 end
 
@@ -128,20 +126,20 @@ local function check_round(barrier, participant)
     return ended
   end
   break_if_expired(barrier)
-  if barrier.broken or not call('ZSCORE', KEYS[2], participant) then
-    return {0, now, ${BROKEN}}
+  if barrier.broken or not call('ZSCORE', KEYS.participants, participant) then
+    return {${DONE}, now, ${BROKEN}}
   end
   return nil, round, index
 end
 
 -- Extends a participant's lease to `lease` milliseconds. A longer one is kept.
 local function extend_lease(participant, lease)
-  call('ZADD', KEYS[2], 'GT', integer(now_ms + lease), participant)
-  extend(KEYS[2], integer(lease + ${BARRIER_IDLE_TTL}))
+  call('ZADD', KEYS.participants, 'GT', integer(now_ms + lease), participant)
+  extend(KEYS.participants, integer(lease + ${BARRIER_IDLE_TTL}))
 end
 
 local function waiting_reply(round, index)
-  return {0, now, ${WAITING}, round, index, next_expiry() - now_ms}
+  return {${DONE}, now, ${WAITING}, round, index, next_expiry() - now_ms}
 end
 
 -- Renews the lease of a participant that has arrived, and returns the reply with the state of its round.
@@ -151,7 +149,7 @@ local function heartbeat(barrier, participant, lease)
     return ended
   end
   extend_lease(participant, lease)
-  extend(KEYS[4], integer(lease + ${IDEMPOTENCY_TTL}))
-  extend(KEYS[1], integer(lease + ${BARRIER_IDLE_TTL}))
-  return barrier.acting == participant and {0, now, ${ACTING}, round, index} or waiting_reply(round, index)
+  extend(KEYS.seat, integer(lease + ${IDEMPOTENCY_TTL}))
+  extend(KEYS.barrier, integer(lease + ${BARRIER_IDLE_TTL}))
+  return barrier.acting == participant and {${DONE}, now, ${ACTING}, round, index} or waiting_reply(round, index)
 end

@@ -1,11 +1,12 @@
 -- election/force_release: ends the term regardless of its leader, and publishes that.
 --
--- KEYS[1]  the election: a hash of `mode`, the leader's owner id with the candidate's description, and its grant record
--- KEYS[2]  the channel that announces the start and the end of each term
+-- KEYS[1]  lock     the election: a hash of `mode`, the leader's owner id with the candidate's description, and its
+--                   grant record
+-- KEYS[2]  channel  the channel that announces the start and the end of each term
 --
--- Reply    {0, server time, receivers}  ended; `receivers` subscribers got the signal
---          {1, server time}             there was no leader
---          {3, server time, kind}       a key holds another kind of object
+-- Reply    {${DONE}, server time, receivers}   ended; `receivers` subscribers got the signal
+--          {${NOT_THERE}, server time}         there was no leader
+--          {${WRONG_KIND}, server time, kind}  a key holds another kind of object
 --
 -- Cost     7 commands, O(1) and O(subscribers).
 return end_term(nil)

@@ -1,13 +1,14 @@
 -- election/release: ends the term if this owner leads, and publishes that.
 --
--- KEYS[1]  the election: a hash of `mode`, the leader's owner id with the candidate's description, and its grant record
--- KEYS[2]  the channel that announces the start and the end of each term
+-- KEYS[1]  lock     the election: a hash of `mode`, the leader's owner id with the candidate's description, and its
+--                   grant record
+-- KEYS[2]  channel  the channel that announces the start and the end of each term
 --
--- ARGV[1]  owner id
+-- ARGV[1]  owner    owner id
 --
--- Reply    {0, server time, receivers}  ended; `receivers` subscribers got the signal
---          {1, server time}             this owner does not lead
---          {3, server time, kind}       a key holds another kind of object
+-- Reply    {${DONE}, server time, receivers}   ended; `receivers` subscribers got the signal
+--          {${NOT_THERE}, server time}         this owner does not lead
+--          {${WRONG_KIND}, server time, kind}  a key holds another kind of object
 --
 -- Cost     8 commands when ended, O(1) and O(subscribers). Works when the server is out of memory.
-return end_term(ARGV[1])
+return end_term(ARGV.owner)

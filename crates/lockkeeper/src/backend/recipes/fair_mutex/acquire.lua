@@ -2,66 +2,67 @@
 -- fair_mutex/acquire: grants the free mutex if the caller is the head of the queue or the queue is empty. Otherwise it
 -- enqueues the caller. queue.rs explains the rules and the terms.
 --
--- KEYS[1]  the lock: a hash of `<owner id>` = 1 and `<owner id>:token` = the grant record with the hold's tokens
--- KEYS[2]  the clock key: a sorted set that keeps the fencing tokens rising (store/token.rs)
--- KEYS[3]  Redisson's fencing token: if this key exists, new tokens exceed it and are written to it
--- KEYS[4]  the fair queue: a list of owner ids, head first
--- KEYS[5]  the timeouts of the fair waiters, in milliseconds of server time
--- KEYS[6]  the signal channel; also the prefix of each waiter's channel
--- KEYS[7]  the queue of the ordinary mutex; also the prefix of the wake-up records
+-- KEYS[1]  lock        a hash of `<owner id>` = 1 and `<owner id>:token` = the grant record
+-- KEYS[2]  clock       a sorted set that keeps the fencing tokens rising (store/token.rs)
+-- KEYS[3]  peer_token  Redisson's fencing token: if this key exists, new tokens exceed it and are written to it
+-- KEYS[4]  fair_queue  a list of owner ids, head first
+-- KEYS[5]  timeouts    the timeouts of the fair waiters, in milliseconds of server time
+-- KEYS[6]  channel     the signal channel; also the prefix of each waiter's channel
+-- KEYS[7]  queue       the queue of the ordinary mutex; also the prefix of the wake-up records
 --
--- ARGV[1]  owner id
--- ARGV[2]  lease in milliseconds
--- ARGV[3]  the maximum number of fencing tokens to reserve
--- ARGV[4]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[5]  the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid
--- ARGV[6]  grace: how long a silent waiter keeps its position, in milliseconds. 0 if the caller does not wait; it then
---          neither enqueues nor overtakes
+-- ARGV[1]  owner       owner id
+-- ARGV[2]  lease       in milliseconds
+-- ARGV[3]  max_tokens  the maximum number of fencing tokens to reserve
+-- ARGV[4]  use_by      the server time in microseconds after which this request has no effect
+-- ARGV[5]  timeout     of the request, in microseconds: a use-by more than twice this far ahead is invalid
+-- ARGV[6]  grace       how long a silent waiter keeps its position, in milliseconds. 0 if the caller does not wait; it
+--                      then neither enqueues nor overtakes
 --
--- Reply    {0, server time, first token, tokens}  granted; a retry gets the same tokens
---          {1, server time, left}                 held, or reserved for the head, for `left` milliseconds
---          {1, server time, left, retry}          the same; the caller's process must poll in `retry` milliseconds
---          {2, server time}                       the use-by has passed or is too far ahead
---          {3, server time, kind}                 a key holds another kind of object
---          TOKENEXHAUSTED                         no token is left, or a token key is invalid
+-- Reply    {${DONE}, server time, first token, tokens}  granted; a retry gets the same tokens
+--          {${BUSY}, server time, left}                 held, or reserved for the head, for `left` milliseconds
+--          {${BUSY}, server time, left, retry}          the same; the caller's process must poll in `retry`
+--                                                       milliseconds
+--          {${LATE}, server time}                       the use-by has passed or is too far ahead
+--          {${WRONG_KIND}, server time, kind}           a key holds another kind of object
+--          TOKENEXHAUSTED                               no token is left, or a token key is invalid
 --
 -- Cost     about 20 commands, each O(log(waiters)). 1 more per Redisson waiter at the front, up to ${MAX_PEER_SCAN},
 --          and 6 per dead head, up to ${MAX_WAITERS_PER_STEP}. Callers beyond ${MAX_QUEUE_LEN} are not enqueued.
-local owner, grace = ARGV[1], ARGV[6] + 0
-local tail = pcall('LINDEX', KEYS[4], '-1')
+local owner, grace = ARGV.owner, ARGV.grace + 0
+local tail = pcall('LINDEX', KEYS.fair_queue, '-1')
 
 -- Enqueues the caller, or extends its timeout and that of the last waiter.
 local function enqueue(timeout)
-  local length, is_queued = call('LLEN', KEYS[4]), call('ZSCORE', KEYS[5], owner)
+  local length, is_queued = call('LLEN', KEYS.fair_queue), call('ZSCORE', KEYS.timeouts, owner)
   -- The list and the timeouts differ in length only if one of the keys was evicted or deleted. The list then decides.
-  if call('ZCARD', KEYS[5]) ~= length then
-    is_queued = call('LPOS', KEYS[4], owner, 'MAXLEN', '${MAX_QUEUE_LEN}')
+  if call('ZCARD', KEYS.timeouts) ~= length then
+    is_queued = call('LPOS', KEYS.fair_queue, owner, 'MAXLEN', '${MAX_QUEUE_LEN}')
   end
   if not is_queued then
     if length >= ${MAX_QUEUE_LEN} then
       return
     elseif length > 0 then
-      timeout = math.max(timeout, (call('ZSCORE', KEYS[5], tail) or 0) + (after_number(tail) and 0 or grace))
+      timeout = math.max(timeout, (call('ZSCORE', KEYS.timeouts, tail) or 0) + (after_number(tail) and 0 or grace))
     end
-    call('RPUSH', KEYS[4], owner)
+    call('RPUSH', KEYS.fair_queue, owner)
   elseif tail ~= owner and after_number(tail) then
-    call('ZADD', KEYS[5], 'XX', 'GT', integer(now_ms + ${FRONT_GRACE}), tail)
+    call('ZADD', KEYS.timeouts, 'XX', 'GT', integer(now_ms + ${FRONT_GRACE}), tail)
   end
-  call('ZADD', KEYS[5], 'GT', integer(timeout), owner)
+  call('ZADD', KEYS.timeouts, 'GT', integer(timeout), owner)
 end
 
 -- Wakes the head of a free lock, and cuts its timeout to at most one grace. Returns the time that the head has left.
 local function hurry(head)
   local left = math.max(grace - ${FAIR_POLL_INTERVAL}, math.floor(grace / 2))
-  call('ZADD', KEYS[5], 'LT', integer(now_ms + left), head)
+  call('ZADD', KEYS.timeouts, 'LT', integer(now_ms + left), head)
   wake(head)
   expect_reply(head, grace)
-  return math.max(0, call('ZSCORE', KEYS[5], head) - now_ms)
+  return math.max(0, call('ZSCORE', KEYS.timeouts, head) - now_ms)
 end
 
 local function check()
   local busy, is_holder = check_mutex(owner)
-  local wrong_kind = busy and busy[1] ~= 1 and busy or not is_holder and check_queue()
+  local wrong_kind = busy and busy[1] ~= ${BUSY} and busy or not is_holder and check_queue()
   if wrong_kind or is_holder then
     return wrong_kind, is_holder
   end
@@ -81,22 +82,22 @@ local function check()
     -- The caller polls for all waiters of its process, and may not know which of them is first. So its poll also keeps
     -- a head of the same process alive.
     if busy and process and head and head ~= owner and process_of(head) == process then
-      call('ZADD', KEYS[5], 'GT', integer(now_ms + left + grace), head)
+      call('ZADD', KEYS.timeouts, 'GT', integer(now_ms + left + grace), head)
     end
   end
   if grace > 0 or is_new then
-    extend_front(head or call('LINDEX', KEYS[4], '0'), is_new)
+    extend_front(head or call('LINDEX', KEYS.fair_queue, '0'), is_new)
   end
   if grace == 0 then
-    return busy or {1, now, 0}
+    return busy or {${BUSY}, now, 0}
   end
-  return {1, now, busy and busy[3] or hurry(head), ${FAIR_POLL_INTERVAL}}
+  return {${BUSY}, now, busy and busy[3] or hurry(head), ${FAIR_POLL_INTERVAL}}
 end
 
 return grant(check, function(_, record)
-  write_hold(KEYS[1], owner, record, ARGV[2])
-  call('ZREM', KEYS[5], owner)
-  if call('LPOP', KEYS[4]) then
-    extend_front(call('LINDEX', KEYS[4], '0'), true)
+  write_hold(KEYS.lock, owner, record, ARGV.lease)
+  call('ZREM', KEYS.timeouts, owner)
+  if call('LPOP', KEYS.fair_queue) then
+    extend_front(call('LINDEX', KEYS.fair_queue, '0'), true)
   end
 end)

@@ -1,7 +1,4 @@
 -- Functions for the queue of a fair mutex. queue.rs explains the rules and the terms. All times are milliseconds.
---
--- In both scripts, KEYS[4] is the list of waiters and KEYS[5] has their timeouts. KEYS[6] is the prefix of the waiters'
--- channels, and KEYS[7] the prefix of the wake-up records.
 
 -- Returns the position after the 19-digit number in the owner id of a Lockkeeper waiter. The result is false or nil for
 -- a Redisson waiter, so this also tells the two apart.
@@ -24,17 +21,17 @@ end
 
 -- Returns the key of a process's wake-up record.
 local function key_woken(process)
-  return KEYS[7] .. ':woken:' .. process
+  return KEYS.queue .. ':woken:' .. process
 end
 
 -- Wakes a waiter, and returns whether it is subscribed.
 local function wake(waiter)
-  return publish(KEYS[6] .. ':' .. waiter, '0') > 0
+  return publish(KEYS.channel .. ':' .. waiter, '0') > 0
 end
 
 -- Whether the timeout of a waiter has passed.
 local function is_expired(waiter)
-  return (tonumber(call('ZSCORE', KEYS[5], waiter)) or math.huge) <= now_ms
+  return (tonumber(call('ZSCORE', KEYS.timeouts, waiter)) or math.huge) <= now_ms
 end
 
 -- Extends the timeout of the first Lockkeeper waiter, so that Redisson does not remove it as dead. `waiter` is the
@@ -50,12 +47,12 @@ local function extend_front(waiter, is_new, ttl)
       timeout = timeout + ${PEER_GRACE}
       is_stale = is_stale or is_new and position == 1 and is_expired(waiter)
       if is_stale and wake(waiter) then
-        call('ZADD', KEYS[5], 'GT', integer(timeout), waiter)
+        call('ZADD', KEYS.timeouts, 'GT', integer(timeout), waiter)
       end
     elseif is_new or position > 1 then
-      return call('ZADD', KEYS[5], 'GT', integer(timeout), waiter)
+      return call('ZADD', KEYS.timeouts, 'GT', integer(timeout), waiter)
     end
-    waiter = call('LINDEX', KEYS[4], position)
+    waiter = call('LINDEX', KEYS.fair_queue, position)
   end
 end
 
@@ -75,18 +72,19 @@ end
 
 -- Returns an error reply if the list of waiters or their timeouts have a wrong type.
 local function check_queue()
-  for i, wanted in ipairs({'list', 'zset'}) do
-    local kind = call('TYPE', KEYS[3 + i]).ok
+  local function check_type(key, wanted)
+    local kind = call('TYPE', key).ok
     if kind ~= 'none' and kind ~= wanted then
-      return {3, now, kind}
+      return {${WRONG_KIND}, now, kind}
     end
   end
+  return check_type(KEYS.fair_queue, 'list') or check_type(KEYS.timeouts, 'zset')
 end
 
 -- Removes dead waiters from the front. `is_new` says that this step has already removed the former head. Returns the
 -- head that remains, and whether it has become the head in this step.
 local function prune_queue(is_new)
-  local head = call('LINDEX', KEYS[4], '0')
+  local head = call('LINDEX', KEYS.fair_queue, '0')
   for _ = 1, ${MAX_WAITERS_PER_STEP} do
     local is_silent = head and (reply_deadline(process_of(head)) or math.huge) <= now_ms
     if not (is_silent or head and is_expired(head)) then
@@ -97,9 +95,9 @@ local function prune_queue(is_new)
       expect_reply(head, ${FRONT_GRACE})
       break
     end
-    call('ZREM', KEYS[5], head)
-    call('LPOP', KEYS[4])
-    head, is_new = call('LINDEX', KEYS[4], '0'), true
+    call('ZREM', KEYS.timeouts, head)
+    call('LPOP', KEYS.fair_queue)
+    head, is_new = call('LINDEX', KEYS.fair_queue, '0'), true
   end
   return head, is_new
 end

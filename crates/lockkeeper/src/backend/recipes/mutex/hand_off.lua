@@ -1,16 +1,13 @@
 -- The remote hand-off: a release grants the lock directly to the first process in the queue. hand_off.rs explains it.
---
--- These functions use the keys of mutex/release: KEYS[1] is the lock, KEYS[3] the queue, KEYS[4] the clock key, KEYS[5]
--- Redisson's token and KEYS[6] the yield record.
 
 -- Returns the channel of an owner's process.
 local function process_channel(owner)
-  return KEYS[3] .. ':' .. string.match(owner, '^[^:]*')
+  return KEYS.queue .. ':' .. string.match(owner, '^[^:]*')
 end
 
 -- Asks the head of the queue to retry in `after` milliseconds.
 local function notify_head(after)
-  local entry = pcall('ZRANGE', KEYS[3], 0, 0)[1]
+  local entry = pcall('ZRANGE', KEYS.queue, 0, 0)[1]
   local owner = entry and string.match(entry, '^%d+ %d+ (.+)$')
   if owner then
     publish(process_channel(owner), 'retry-after ' .. after)
@@ -19,11 +16,11 @@ end
 
 -- Grants the lock to a queue entry, and notifies its process. Returns false if no fencing token is available.
 local function serve(entry, ttl, size, owner, key_process)
-  local failure, block = next_block(KEYS[1], KEYS[4], KEYS[5], size + 0)
+  local failure, block = next_block(KEYS.lock, KEYS.clock, KEYS.peer_token, size + 0)
   if failure then
     return false
   end
-  pcall('ZREM', KEYS[3], entry)
+  pcall('ZREM', KEYS.queue, entry)
   grant_remotely(block, owner, ttl, key_process)
   -- The new holder may be frozen, and its lock would then expire without a signal. So the next waiter is told to retry
   -- at that time. With a longer TTL, the waiter's regular poll is soon enough.
@@ -37,11 +34,11 @@ end
 -- result is the message to publish on its channel.
 local function hand_off()
   -- After a release, the hash still exists only if another client has added a field. The lock is then not free.
-  if call('EXISTS', KEYS[1]) == 1 then
+  if call('EXISTS', KEYS.lock) == 1 then
     return '0'
   end
   for _ = 1, ${MAX_ENTRIES_PER_RELEASE} do
-    local entry, since = unpack(pcall('ZRANGE', KEYS[3], '0', '0', 'WITHSCORES'))
+    local entry, since = unpack(pcall('ZRANGE', KEYS.queue, '0', '0', 'WITHSCORES'))
     if not entry then
       break
     end
@@ -55,17 +52,17 @@ local function hand_off()
       break
     end
     if subscribers and subscribers[2] > 0 then
-      local length = start_yield(KEYS[6], tonumber(since))
+      local length = start_yield(KEYS.yield_record, tonumber(since))
       if not length then
         return not serve(entry, ttl, size, owner, key_process) and '0'
       end
       publish(key_process, 'retry-after ' .. length)
       return '${OUTSIDE_TURN}'
     end
-    if pcall('ZREM', KEYS[3], entry) ~= 1 then
+    if pcall('ZREM', KEYS.queue, entry) ~= 1 then
       break
     end
   end
-  start_yield(KEYS[6])
+  start_yield(KEYS.yield_record)
   return '0'
 end

@@ -28,26 +28,26 @@ local function is_data(key)
   return other and other ~= owner .. '${GRANT_SUFFIX}' or not string.find(call('HGET', key, owner), '^[1-9]%d*$')
 end
 
--- Grants the released lock KEYS[1] to a waiter for `ttl` milliseconds, and tells the waiter so on `key_channel`.
+-- Grants the released lock to a waiter for `ttl` milliseconds, and tells the waiter so on `key_channel`.
 local function grant_remotely(block, owner, ttl, key_channel)
   local record = take_block(block)
-  write_hold(KEYS[1], owner, record, ttl)
+  write_hold(KEYS.lock, owner, record, ttl)
   local tokens = string.match(record, '^%d+ %d+ ')
   publish(key_channel, 'granted ' .. tokens .. integer(now_ms + ttl) .. ' ' .. ttl .. ' ' .. owner)
 end
 
--- Checks whether the owner may acquire KEYS[1]. Returns a reply if the lock is busy or the key is no mutex. Otherwise
+-- Checks whether the owner may acquire the lock. Returns a reply if the lock is busy or the key is no mutex. Otherwise
 -- returns nothing, and whether the owner already holds the lock.
 local function check_mutex(owner)
-  local kind = kind_of(KEYS[1])
+  local kind = kind_of(KEYS.lock)
   if kind ~= 'hash' then
-    return kind ~= 'none' and {3, now, kind}
+    return kind ~= 'none' and {${WRONG_KIND}, now, kind}
   end
-  if call('HEXISTS', KEYS[1], owner) == 1 then
+  if call('HEXISTS', KEYS.lock, owner) == 1 then
     return nil, true
   end
-  local left = call('PTTL', KEYS[1])
-  return left == -1 and is_data(KEYS[1]) and {3, now, kind} or {1, now, left}
+  local left = call('PTTL', KEYS.lock)
+  return left == -1 and is_data(KEYS.lock) and {${WRONG_KIND}, now, kind} or {${BUSY}, now, left}
 end
 
 -- Signals a free lock on its channel. If a fair mutex has waiters under this name, also wakes the first one that is

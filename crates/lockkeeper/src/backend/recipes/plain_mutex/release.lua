@@ -1,24 +1,24 @@
 -- plain_mutex/release: releases this owner's hold, and wakes all waiters (plain layout).
 --
--- KEYS[1]  the lock: a string with the owner id of the holder
--- KEYS[2]  the signal channel
--- KEYS[3]  the yield record: says for which waiters a free object is kept (turns/record.rs)
--- KEYS[4]  the grant record: "<first token> <number of tokens> <time of the grant>"
+-- KEYS[1]  lock          a string with the owner id of the holder
+-- KEYS[2]  channel       the signal channel
+-- KEYS[3]  yield_record  says for which waiters a free object is kept (turns/record.rs)
+-- KEYS[4]  grant_record  "<first token> <number of tokens> <time of the grant>"
 --
--- ARGV[1]  owner id
+-- ARGV[1]  owner         owner id
 --
--- Reply    {0, server time, receivers}  released; `receivers` subscribers got the signal
---          {1, server time}             not held by this owner
---          {3, server time, kind}       a key holds another kind of object
+-- Reply    {${DONE}, server time, receivers}   released; `receivers` subscribers got the signal
+--          {${NOT_THERE}, server time}         not held by this owner
+--          {${WRONG_KIND}, server time, kind}  a key holds another kind of object
 --
 -- Cost     6 commands, O(1) and O(subscribers). Works when the server is out of memory.
-local holder = pcall('GETRANGE', KEYS[1], '0', '255')
-if holder == ARGV[1] then
-  call('DEL', KEYS[1], KEYS[4])
-  start_yield(KEYS[3])
-  return {0, now, publish(KEYS[2], '0')}
+local holder = pcall('GETRANGE', KEYS.lock, '0', '255')
+if holder == ARGV.owner then
+  call('DEL', KEYS.lock, KEYS.grant_record)
+  start_yield(KEYS.yield_record)
+  return {${DONE}, now, publish(KEYS.channel, '0')}
 end
 if type(holder) == 'table' then
-  return is_failure(holder) and holder or {3, now, kind_of(KEYS[1])}
+  return is_failure(holder) and holder or {${WRONG_KIND}, now, kind_of(KEYS.lock)}
 end
-return {1, now}
+return {${NOT_THERE}, now}

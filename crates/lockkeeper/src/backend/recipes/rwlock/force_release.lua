@@ -1,24 +1,24 @@
 -- rwlock/force_release: releases all read holds or the write hold regardless of owner, and wakes waiters (Redisson's
 -- layout). A lock in the other mode is not changed.
 --
--- KEYS[1]  the lock: a hash of `mode` and each holder's hold count
--- KEYS[2]  the signal channel
--- KEYS[3]  the grant record: "<first token> <number of tokens> <time of the grant>"
+-- KEYS[1]  lock          a hash of `mode` and each holder's hold count
+-- KEYS[2]  channel       the signal channel
+-- KEYS[3]  grant_record  "<first token> <number of tokens> <time of the grant>"
 --
--- ARGV[1]  the mode: read or write
--- ARGV[2]  the message: ${WAKE_ONE} wakes one waiter per process, ${WAKE_ALL} wakes all
+-- ARGV[1]  mode          read or write
+-- ARGV[2]  message       ${WAKE_ONE} wakes one waiter per process, ${WAKE_ALL} wakes all
 --
--- Reply    {0, server time, receivers}  released; `receivers` subscribers got the signal
---          {1, server time}             not held in that mode
---          {3, server time, kind}       a key holds another kind of object
+-- Reply    {${DONE}, server time, receivers}   released; `receivers` subscribers got the signal
+--          {${NOT_THERE}, server time}         not held in that mode
+--          {${WRONG_KIND}, server time, kind}  a key holds another kind of object
 --
 -- Cost     6 commands, O(readers) and O(subscribers). The keys of read holds stay until they expire.
-local mode, kind = mode_of(KEYS[1])
+local mode, kind = mode_of(KEYS.lock)
 if kind then
-  return {3, now, kind}
+  return {${WRONG_KIND}, now, kind}
 end
-if mode ~= ARGV[1] then
-  return {1, now}
+if mode ~= ARGV.mode then
+  return {${NOT_THERE}, now}
 end
-call('UNLINK', KEYS[1], KEYS[3])
-return {0, now, publish(KEYS[2], ARGV[2])}
+call('UNLINK', KEYS.lock, KEYS.grant_record)
+return {${DONE}, now, publish(KEYS.channel, ARGV.message)}

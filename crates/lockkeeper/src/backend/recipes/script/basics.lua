@@ -3,8 +3,7 @@
 -- Another client may have written a value of any type and size under a lock's keys. So these functions limit how much
 -- they read, because a script that reads a huge value blocks the server.
 --
--- Most scripts reply with {status, server time, ...}. The status is 0 for success, 1 if the object is busy or not held,
--- 2 if the request came after its use-by, 3 if a key holds another kind of object, and 4 if a required hold is missing.
+-- Most scripts reply with {status, server time, ...}. status.rs defines the statuses.
 
 local call = redis.call
 
@@ -87,12 +86,11 @@ local function publish(key_channel, message)
   return type(receivers) == 'number' and receivers or 0
 end
 
--- Runs `apply` only once for each idempotency key. ARGV[1] must be the use-by, and ARGV[2] the request's timeout. If
--- `apply` returns a number, that result is stored in `key_result`, where a retry finds it. If it returns a table, that
--- table is the reply, and nothing is stored.
+-- Runs `apply` only once for each idempotency key. If `apply` returns a number, that result is stored in `key_result`,
+-- where a retry finds it. If it returns a table, that table is the reply, and nothing is stored.
 local function idempotent(key_result, apply)
-  if is_late(ARGV[1], ARGV[2]) then
-    return {2, now}
+  if is_late(ARGV.use_by, ARGV.timeout) then
+    return {${LATE}, now}
   end
   local result = tonumber(get_string(key_result))
   if not result then
@@ -102,5 +100,5 @@ local function idempotent(key_result, apply)
     end
     call('SET', key_result, result, 'PX', '${IDEMPOTENCY_TTL}')
   end
-  return {0, now, result}
+  return {${DONE}, now, result}
 end

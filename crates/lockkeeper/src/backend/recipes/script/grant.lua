@@ -84,18 +84,18 @@ local function parse_grant(record)
 end
 
 -- Grants a lock with a block of tokens, and returns the script's reply. A retry by the holder gets the same tokens, and
--- extends the lease. This function reads the script's first three keys and first five arguments.
+-- extends the lease.
 --   check(owner)                 returns a reply if the lock cannot be granted; otherwise nothing, and whether the
 --                                owner already holds the lock
 --   write(owner, record, block)  writes a new hold
 --   key_record                   the key of the grant record, or nil if `write` puts the record into the lock's hash
 local function grant(check, write, key_record)
-  local owner = ARGV[1]
-  if ARGV[2] + 0 < 1 or ARGV[3] + 0 < 1 then
+  local owner = ARGV.owner
+  if ARGV.lease + 0 < 1 or ARGV.max_tokens + 0 < 1 then
     return redis.error_reply('ERR bad arguments')
   end
-  if is_late(ARGV[4], ARGV[5]) then
-    return {2, now}
+  if is_late(ARGV.use_by, ARGV.timeout) then
+    return {${LATE}, now}
   end
   local no_grant, is_holder = check(owner)
   if no_grant then
@@ -103,11 +103,11 @@ local function grant(check, write, key_record)
   end
   local first, size
   if is_holder then
-    local record = key_record and string_or_empty(key_record) or call('HGET', KEYS[1], owner .. '${GRANT_SUFFIX}')
+    local record = key_record and string_or_empty(key_record) or call('HGET', KEYS.lock, owner .. '${GRANT_SUFFIX}')
     first, size = parse_grant(record)
   end
   if not first then
-    local failure, block = next_block(KEYS[1], KEYS[2], KEYS[3], ARGV[3] + 0)
+    local failure, block = next_block(KEYS.lock, KEYS.clock, KEYS.peer_token, ARGV.max_tokens + 0)
     if failure then
       return failure
     end
@@ -115,42 +115,41 @@ local function grant(check, write, key_record)
     first, size = block.first, block.size
     if not is_holder then
       write(owner, record, block)
-      return {0, now, first, size}
+      return {${DONE}, now, first, size}
     end
   end
-  extend(KEYS[1], ARGV[2])
+  extend(KEYS.lock, ARGV.lease)
   if key_record then
-    extend(key_record, ARGV[2])
+    extend(key_record, ARGV.lease)
   end
-  return {0, now, first, size}
+  return {${DONE}, now, first, size}
 end
 
--- Adopts the token that a quorum has chosen for a hold, and returns the script's reply. ARGV[1] is the token, and
--- ARGV[3] the time of the server that granted it.
+-- Adopts the token that a quorum has chosen for a hold, and returns the script's reply.
 --   record         the grant record of the hold on this server
 --   write(record)  replaces that record
 local function raise_token(record, write)
-  local token = ARGV[1] + 0
+  local token = ARGV.token + 0
   if token < 1 or token >= ${NUMBER_LIMIT} then
     return redis.error_reply('ERR bad arguments')
   end
-  local scores = pcall('ZMSCORE', KEYS[2], '')
+  local scores = pcall('ZMSCORE', KEYS.clock, '')
   if scores.err then
     return is_failure(scores) and scores or exhausted()
   end
-  if token <= math.max(token_after(scores[1]), ARGV[3] + 0) + ${MAX_HIGH_WATER_MARK_STEP} then
-    call('ZADD', KEYS[2], 'GT', ARGV[1], '')
+  if token <= math.max(token_after(scores[1]), ARGV.granted_at + 0) + ${MAX_HIGH_WATER_MARK_STEP} then
+    call('ZADD', KEYS.clock, 'GT', ARGV.token, '')
   else
-    call('ZADD', KEYS[2], 'GT', ARGV[1], KEYS[1])
-    local crowded = call('ZRANGE', KEYS[2], -${MAX_NAMES_AHEAD}, -${MAX_NAMES_AHEAD}, 'WITHSCORES')[2]
+    call('ZADD', KEYS.clock, 'GT', ARGV.token, KEYS.lock)
+    local crowded = call('ZRANGE', KEYS.clock, -${MAX_NAMES_AHEAD}, -${MAX_NAMES_AHEAD}, 'WITHSCORES')[2]
     if crowded then
-      call('ZADD', KEYS[2], 'GT', crowded, '')
+      call('ZADD', KEYS.clock, 'GT', crowded, '')
     end
-    prune_clock(KEYS[2])
+    prune_clock(KEYS.clock)
   end
   local first, _, since = parse_grant(record)
   if first and first < token then
-    write(ARGV[1] .. ' 1 ' .. since)
+    write(ARGV.token .. ' 1 ' .. since)
   end
-  return {0, now, token}
+  return {${DONE}, now, token}
 end

@@ -9,8 +9,9 @@
 //!    functions. Every script may use the libraries in `COMMON`, and those that its folder lists in `scripts!`.
 //! 4. The body.
 //!
-//! It then replaces each placeholder `${NAME}` with the value of the Rust constant `NAME`. So a script and its Rust
-//! model always use the same values. Lua comments are sent too, so editing one changes the script's hash.
+//! It then replaces the [`names`] of keys and arguments, such as `KEYS.lock`, with their positions. It also replaces
+//! each placeholder `${NAME}` with the value of the Rust constant `NAME`, so a script and its Rust model always use the
+//! same values. Lua comments are sent too, so editing one changes the script's hash.
 //!
 //! The Lua code must follow these rules:
 //!
@@ -27,12 +28,15 @@
 //! If the server refuses a command of an `_uncontended` script, that script declines the request. The client then runs
 //! the object's general script, which reports the error.
 
+mod names;
 mod permissions;
+pub(crate) mod status;
 
 use std::sync::OnceLock;
 
 use redis::{Arg, Cmd, ToRedisArgs};
 
+use self::status::{BUSY, DECLINED, DONE, LATE, NAME_DECLINED, NOT_HELD, NOT_THERE, WRONG_KIND};
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::store::token::{MAX_HIGH_WATER_MARK_STEP, MAX_NAMES_AHEAD, MAX_PRUNED_BLOCKS, MIN_BLOCK};
 use crate::backend::recipes::stored::{GRANT_SUFFIX, MAX_MODE_LEN, NUMBER_LIMIT, TOKENS_EXHAUSTED};
@@ -59,7 +63,18 @@ pub(crate) use scripts;
 /// Each entry is a Lua file, with the Rust constants that replace its `${NAME}` placeholders.
 const COMMON: &[LuaLibrary] = &[
     // Helpers for all objects.
-    library!("basics.lua", IDEMPOTENCY_TTL, MAX_MODE_LEN, NUMBER_LIMIT),
+    library!(
+        "basics.lua",
+        IDEMPOTENCY_TTL,
+        MAX_MODE_LEN,
+        NUMBER_LIMIT,
+        DONE,
+        BUSY,
+        NOT_THERE,
+        LATE,
+        WRONG_KIND,
+        NOT_HELD
+    ),
     // Reserves fencing tokens. `recipes/store/token.rs` explains the rules.
     library!(
         "grant.lua",
@@ -71,7 +86,7 @@ const COMMON: &[LuaLibrary] = &[
         MAX_PRUNED_BLOCKS
     ),
     library!("renewal.lua"),
-    library!("uncontended.lua"),
+    library!("uncontended.lua", DECLINED, NAME_DECLINED),
     // The yield and the priority, and the key in which both are stored.
     YIELD_RECORD_LUA,
     YIELD_LUA,
@@ -122,6 +137,13 @@ impl Script {
         self.name
     }
 
+    /// The script's own file and its libraries, as they are written.
+    #[cfg(test)]
+    pub(crate) fn files(&self) -> impl Iterator<Item = &'static str> {
+        let libraries = COMMON.iter().chain(self.libraries);
+        libraries.map(|library| library.source).chain([self.file])
+    }
+
     /// Returns the source and its hash. The `sharded` variant uses sharded pub/sub, for a cluster that has it.
     pub(crate) fn variant(&self, sharded: bool) -> (&str, &str) {
         let (source, hash) = self.variants[usize::from(sharded)].get_or_init(|| {
@@ -152,7 +174,7 @@ impl Script {
         let (header, body) = self.file.split_at(header.map(str::len).sum());
         let libraries = || COMMON.iter().chain(self.libraries);
         let definitions = libraries().flat_map(|library| library.source.trim_end().split("\n\n"));
-        let code = with_definitions(body, definitions.collect());
+        let code = names::resolve(header, with_definitions(body, definitions.collect()));
         let check = if self.name.ends_with("_uncontended") {
             String::new()
         } else {
@@ -249,10 +271,13 @@ fn defined_name(paragraph: &str) -> Option<&str> {
 }
 
 /// Whether a paragraph has a word that starts with `name`, outside its comment lines.
+///
+/// A word after a dot, as in `ARGV.timeout`, is no `local` and does not count.
 fn uses(paragraph: &str, name: &str) -> bool {
     paragraph.match_indices(name).any(|(at, _)| {
         let before = paragraph[..at].rsplit('\n').next().unwrap_or_default();
-        !before.trim_start().starts_with("--") && !before.ends_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
+        !before.trim_start().starts_with("--")
+            && !before.ends_with(|c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.'))
     })
 }
 

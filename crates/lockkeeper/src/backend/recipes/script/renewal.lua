@@ -1,15 +1,14 @@
 -- The common part of all renewal scripts. Each of them renews a batch of holds.
 --
--- The first four arguments are always the use-by, the request's timeout, the lease and the longest lease. The owner ids
--- come last, and the parameter `first_owner` is the index of the first one in ARGV.
+-- The owner ids are the last arguments, and `first_owner` is the index of the first one in ARGV.
 
--- Checks the first four arguments. Returns a reply if the request is invalid or late, or else false and both leases.
+-- Returns a reply if the request is invalid or late, or else false and both leases.
 local function check_renewal()
-  local lease, longest = ARGV[3] + 0, ARGV[4] + 0
+  local lease, longest = ARGV.lease + 0, ARGV.longest + 0
   if lease < 1 or longest < lease then
     return redis.error_reply('ERR bad arguments')
   end
-  return is_late(ARGV[1], ARGV[2]) and {2, now}, lease, longest
+  return is_late(ARGV.use_by, ARGV.timeout) and {${LATE}, now}, lease, longest
 end
 
 -- Calls `renew` for each hold of a batch, and returns the script's reply, which lists the lost holds.
@@ -20,7 +19,7 @@ local function renew_each(first_owner, renew)
   if early_reply then
     return early_reply
   end
-  local reply = {0, now}
+  local reply = {${DONE}, now}
   for i = 1, #ARGV - first_owner + 1 do
     local is_held, found = renew(i, ARGV[first_owner + i - 1], lease, longest)
     if not is_held then
@@ -41,7 +40,7 @@ local function renew_locks(first_owner, holds)
   if early_reply then
     return early_reply
   end
-  local reply, count = {0, now}, #ARGV - first_owner + 1
+  local reply, count = {${DONE}, now}, #ARGV - first_owner + 1
   -- PEXPIREAT costs the server less than PEXPIRE, and one string serves the whole batch.
   local expiry, records = integer(now_ms + lease), #KEYS - count
   -- Locals are faster than globals.
@@ -55,10 +54,10 @@ local function renew_locks(first_owner, holds)
       if left < lease then
         call('PEXPIREAT', key, expiry)
       elseif left > longest then
-        call('PEXPIRE', key, ARGV[4])
+        call('PEXPIRE', key, ARGV.longest)
       end
       if i <= records then
-        extend(KEYS[count + i], ARGV[3])
+        extend(KEYS[count + i], ARGV.lease)
       end
     elseif is_failure(found) then
       return found

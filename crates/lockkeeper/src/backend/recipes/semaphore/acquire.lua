@@ -1,82 +1,83 @@
 -- semaphore/acquire: acquires leased permits, all or none, or returns the time until a held permit expires.
 --
--- KEYS[1]  the counter of available permits
--- KEYS[2]  the leased permits: a sorted set of ids, scored by expiry in milliseconds
--- KEYS[3]  the kind record: which kind of semaphore or latch the counter belongs to
--- KEYS[4]  the signal channel
--- KEYS[5]  the yield record: says for which waiters a free object is kept (turns/record.rs)
+-- KEYS[1]  counter       the counter of available permits
+-- KEYS[2]  leased        the leased permits: a sorted set of ids, scored by expiry in milliseconds
+-- KEYS[3]  kind_record   which kind of semaphore or latch the counter belongs to
+-- KEYS[4]  channel       the signal channel
+-- KEYS[5]  yield_record  says for which waiters a free object is kept (turns/record.rs)
 --
--- ARGV[1]  the permit ids, 32 hex digits each
--- ARGV[2]  lease in milliseconds
--- ARGV[3]  use-by: the server time in microseconds after which this request has no effect
--- ARGV[4]  the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid
--- ARGV[5]  the total number of permits, which is set even if the semaphore is busy; -1 keeps the stored total
--- ARGV[6]  the role in priorities (turns/priority.rs): empty to ignore them, "id waited" if starving, else 0
+-- ARGV[1]  ids           the permit ids, 32 hex digits each
+-- ARGV[2]  lease         in milliseconds
+-- ARGV[3]  use_by        the server time in microseconds after which this request has no effect
+-- ARGV[4]  timeout       of the request, in microseconds: a use-by more than twice this far ahead is invalid
+-- ARGV[5]  total         the total number of permits, which is set even if the semaphore is busy; -1 keeps the stored
+--                        total
+-- ARGV[6]  priority      empty to ignore priorities, "id waited" if starving, else 0 (turns/priority.rs)
 --
--- Reply    {0, server time}        granted; a retry gets the same reply
---          {1, server time}        the number of permits is not set
---          {1, server time, left}  too few permits; the next expires in `left` milliseconds, or never (-1)
---          {1, server time, left, retry}  the same; the caller has the priority, and retries in `retry` ms
---          {2, server time}        the use-by has passed or is too far ahead
---          {3, server time, kind}  a key holds another kind of object
+-- Reply    {${DONE}, server time}               granted; a retry gets the same reply
+--          {${BUSY}, server time}               the number of permits is not set
+--          {${BUSY}, server time, left}         too few permits; the next expires in `left` milliseconds, or never (-1)
+--          {${BUSY}, server time, left, retry}  the same; the caller has the priority: retry in `retry` ms
+--          {${LATE}, server time}               the use-by has passed or is too far ahead
+--          {${WRONG_KIND}, server time, kind}   a key holds another kind of object
 --
 -- Cost     8 commands plus 2 per id when granted, or 1 per id when busy; 3 more if permits have expired, and 3 to 5
 --          more with a declared total. Each is O(log(held)), apart from removing the expired ones.
-local lease, ids, total = ARGV[2] + 0, decode_ids(ARGV[1]), ARGV[5] + 0
+local lease, ids, total = ARGV.lease + 0, decode_ids(ARGV.ids), ARGV.total + 0
 if lease < 1 or not ids then
   return redis.error_reply('ERR bad arguments')
 end
-if is_late(ARGV[3], ARGV[4]) then
-  return {2, now}
+if is_late(ARGV.use_by, ARGV.timeout) then
+  return {${LATE}, now}
 end
 local available, other = read_available('semaphore')
 if other then
-  return {3, now, other}
+  return {${WRONG_KIND}, now, other}
 end
 local is_raised = false
 if total >= 0 then
-  local declared = total - call('ZCOUNT', KEYS[2], 0, '+inf')
+  local declared = total - call('ZCOUNT', KEYS.leased, 0, '+inf')
   if declared ~= available then
-    call('SET', KEYS[1], integer(declared), 'KEEPTTL')
+    call('SET', KEYS.counter, integer(declared), 'KEEPTTL')
   end
   record_kind('semaphore')
   is_raised, available = not available or declared > available, declared
 elseif not available then
-  return {1, now}
+  return {${BUSY}, now}
 end
 available = reclaim(available)
 -- A retry finds its permits already stored, so none is missing.
 local missing = 0
 for _, id in ipairs(ids) do
-  if not call('ZSCORE', KEYS[2], id) then
+  if not call('ZSCORE', KEYS.leased, id) then
     missing = missing + 1
   end
 end
 if missing > 0 then
   local no_grant
   if available < missing then
-    local first = call('ZRANGEBYSCORE', KEYS[2], '(' .. integer(now_ms), '(${NEVER}', 'WITHSCORES', 'LIMIT', 0, 1)
-    no_grant = {1, now, first[2] and first[2] - now_ms or -1}
+    local first = call('ZRANGEBYSCORE', KEYS.leased, '(' .. integer(now_ms), '(${NEVER}', 'WITHSCORES', 'LIMIT', 0, 1)
+    no_grant = {${BUSY}, now, first[2] and first[2] - now_ms or -1}
   end
-  no_grant = check_priority(KEYS[5], ARGV[6], no_grant)
+  no_grant = check_priority(KEYS.yield_record, ARGV.priority, no_grant)
   if no_grant then
     return no_grant
   end
-  call('DECRBY', KEYS[1], missing)
+  call('DECRBY', KEYS.counter, missing)
 end
 for _, id in ipairs(ids) do
-  call('ZADD', KEYS[2], 'GT', now_ms + lease, id)
+  call('ZADD', KEYS.leased, 'GT', now_ms + lease, id)
 end
 -- The set of held permits must expire together with the counter.
-local left = call('PTTL', KEYS[1])
+local left = call('PTTL', KEYS.counter)
 if left >= 0 then
-  call('PEXPIRE', KEYS[2], left)
+  call('PEXPIRE', KEYS.leased, left)
 else
-  call('PERSIST', KEYS[2])
+  call('PERSIST', KEYS.leased)
 end
 -- A raised total is published only after a grant. Otherwise two waiters that declare different totals would wake each
 -- other forever.
 if is_raised then
   announce(available - missing)
 end
-return {0, now}
+return {${DONE}, now}

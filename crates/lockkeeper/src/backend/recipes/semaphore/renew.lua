@@ -1,18 +1,19 @@
 -- semaphore/renew: renews a batch of leased permits. It never acquires an expired permit again.
 --
--- KEYS[1..n]    the leased permits: a sorted set of ids, scored by expiry in milliseconds
+-- KEYS[1..n]             the leased permits: a sorted set of ids, scored by expiry in milliseconds
 --
--- ARGV[1]       use-by: the server time in microseconds after which this request has no effect
--- ARGV[2]       the request's timeout in microseconds: a use-by more than twice this far ahead counts as invalid
--- ARGV[3]       lease in milliseconds: the new TTL, unless more time is left
--- ARGV[4]       the longest lease ever requested for these holds: a longer TTL is cut to it
--- ARGV[5..n+4]  the permit ids of each hold, 32 hex digits each
+-- ARGV[1]       use_by   the server time in microseconds after which this request has no effect
+-- ARGV[2]       timeout  of the request, in microseconds: a use-by more than twice this far ahead is invalid
+-- ARGV[3]       lease    in milliseconds: the new TTL, unless more time is left
+-- ARGV[4]       longest  the longest lease ever requested for these holds: a longer TTL is cut to it
+-- ARGV[5..n+4]           the permit ids of each hold, 32 hex digits each
 --
--- Reply         {0, server time, i, j, ..}  renewed, except for the lost holds i, j, ..
---               {2, server time}            the use-by has passed or is too far ahead
+-- Reply         {${DONE}, server time, i, j, ..}  renewed, except for the lost holds i, j, ..
+--               {${LATE}, server time}            the use-by has passed or is too far ahead
 --
 -- Cost          1 command per hold plus 2 per id, each O(log(held)). Works when the server is out of memory.
-return renew_each(5, function(i, owner, lease, longest)
+local first_owner = 5
+return renew_each(first_owner, function(i, owner, lease, longest)
   local key, ids, expiries = KEYS[i], decode_ids(owner), {}
   if not ids then
     return false

@@ -1,6 +1,4 @@
 -- Functions for the scripts of both semaphores.
---
--- KEYS[1] is the counter of available permits, KEYS[2] the leased permits, and KEYS[4] the signal channel.
 
 -- Returns the stored counter, which does not include expired permits yet. The results are those of `read_counter`.
 local function read_available(name)
@@ -9,16 +7,16 @@ end
 
 -- Publishes the number of available permits if it is positive. Returns the number of receivers.
 local function announce(available)
-  return available > 0 and publish(KEYS[4], available) or 0
+  return available > 0 and publish(KEYS.channel, available) or 0
 end
 
 -- Makes expired permits available again, and returns the new count. INCRBY comes first, so that a server that is out of
 -- memory refuses the script before it has changed anything.
 local function reclaim(available)
-  local expired = call('ZCOUNT', KEYS[2], 0, now_ms)
+  local expired = call('ZCOUNT', KEYS.leased, 0, now_ms)
   if expired > 0 then
-    available = call('INCRBY', KEYS[1], expired)
-    call('ZREMRANGEBYSCORE', KEYS[2], 0, now_ms)
+    available = call('INCRBY', KEYS.counter, expired)
+    call('ZREMRANGEBYSCORE', KEYS.leased, 0, now_ms)
     announce(available)
   end
   return available
@@ -38,8 +36,8 @@ end
 -- Reclaims expired permits and calls `apply`, but only once for each idempotency key. `apply` gets the number of
 -- available permits, or nil if the semaphore does not exist. Returns the script's reply.
 local function change_permits(apply)
-  return idempotent(KEYS[5], function()
-    local available, other = read_available(ARGV[3])
-    return other and {3, now, other} or apply(available and reclaim(available))
+  return idempotent(KEYS.result, function()
+    local available, other = read_available(ARGV.kind)
+    return other and {${WRONG_KIND}, now, other} or apply(available and reclaim(available))
   end)
 end

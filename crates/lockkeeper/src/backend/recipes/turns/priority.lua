@@ -47,9 +47,9 @@ local function check_priority(key, terms, no_grant, is_holder)
   local id, waited = string.match(terms, '^(%d+) (%d+)$')
   if not no_grant then
     local left = turn_left(key, tonumber(id))
-    return left and {1, now, left}
+    return left and {${BUSY}, now, left}
   end
-  if id and no_grant[1] == 1 and claim_priority(key, id + 0, waited + 0) then
+  if id and no_grant[1] == ${BUSY} and claim_priority(key, id + 0, waited + 0) then
     no_grant[4] = ${PRIORITY_POLL_INTERVAL}
   end
   return no_grant

@@ -15,9 +15,9 @@ end
 local function check_yield(key, yields, ttl, no_grant, is_holder)
   if not no_grant and not is_holder and yields == '1' then
     local left = yield_left(key)
-    return left and {1, now, left}
+    return left and {${BUSY}, now, left}
   end
-  if no_grant and no_grant[1] == 1 and ttl ~= '0' then
+  if no_grant and no_grant[1] == ${BUSY} and ttl ~= '0' then
     local record = read_yield(key)
     record.polled = math.max(record.polled, now + ttl * 1000)
     extend_yield(key, record, ttl + 0)

@@ -1,16 +1,16 @@
 -- probe: writes, finds or removes a short-lived key, on the server to which the first key routes the request.
 --
--- KEYS[1]  any key; it only routes the request
--- KEYS[2]  the key of the probe, with a random name
+-- KEYS[1]  route   any key; it only routes the request
+-- KEYS[2]  probe   the key of the probe, with a random name
 --
--- ARGV[1]  write, find or remove
+-- ARGV[1]  action  write, find or remove
 --
 -- Reply    1 if this server has the key, else 0
 --
 -- Cost     1 command, O(1).
-local _, key = KEYS[1], KEYS[2]
-if ARGV[1] == 'write' then
+local _, key = KEYS.route, KEYS.probe
+if ARGV.action == 'write' then
   call('SET', key, '', 'PX', '5000')
   return 1
 end
-return ARGV[1] == 'find' and call('EXISTS', key) or call('PEXPIRE', key, '0')
+return ARGV.action == 'find' and call('EXISTS', key) or call('PEXPIRE', key, '0')

@@ -7,7 +7,8 @@ use tokio::time::Instant;
 use super::*;
 use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::calls_of;
-use crate::backend::redis::reply::{ScriptReply, Status};
+use crate::backend::recipes::script::status;
+use crate::backend::redis::reply::ScriptReply;
 use crate::base::clock::Clock;
 use crate::engine::{Cause, ForceRelease, Inspect, Release};
 
@@ -40,9 +41,9 @@ async fn a_request_outside_of_its_window_does_nothing() {
         let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
         let now = server_time(&stage).await;
         for (use_by, status) in [
-            (now - 1, Status::Late),
-            (now + 10 * timeout, Status::Late),
-            (now + timeout, Status::Done),
+            (now - 1, status::LATE),
+            (now + 10 * timeout, status::LATE),
+            (now + timeout, status::DONE),
         ] {
             let window = Window { use_by, timeout };
             let (script, command) = calls_of(target.spec).acquire(&asking(&target, &owner), window).unwrap();
@@ -52,21 +53,21 @@ async fn a_request_outside_of_its_window_does_nothing() {
             assert!(told.server_time >= now);
             let exists: bool = stage.ask(&["EXISTS", target.name.as_str()]).await;
             let record: bool = stage.ask(&["DEL", target.clock_key()]).await;
-            assert_eq!((exists, record), (status == Status::Done, status == Status::Done));
+            assert_eq!((exists, record), (status == status::DONE, status == status::DONE));
         }
 
         stage.ask::<u64>(&["PEXPIRE", target.name.as_str(), "5000"]).await;
         for (use_by, status) in [
-            (now - 1, Status::Late),
-            (server_time(&stage).await + 10 * timeout, Status::Late),
-            (server_time(&stage).await + timeout, Status::Done),
+            (now - 1, status::LATE),
+            (server_time(&stage).await + 10 * timeout, status::LATE),
+            (server_time(&stage).await + timeout, status::DONE),
         ] {
             let entries = [renewing(&target, &owner)];
             let (script, command) = calls_of(target.spec).renew(&[&entries[0]], Window { use_by, timeout });
             let (reply, _) = session.evaluate(script, &command, &Vec::new).await.unwrap();
             assert_eq!(ScriptReply::parse(&reply).unwrap().status, status);
             let left: i64 = stage.ask(&["PTTL", target.name.as_str()]).await;
-            assert_eq!(left > 5000, status == Status::Done, "{left}");
+            assert_eq!(left > 5000, status == status::DONE, "{left}");
         }
     }
 }
