@@ -32,6 +32,11 @@ pub enum Need {
 }
 
 impl Need {
+    /// Ends the running test as skipped unless this is available. A fixture calls it before it starts a server.
+    pub fn require(self) {
+        crate::lanes::before_a_server_starts(|| self.is_available());
+    }
+
     /// Whether it is installed. See [`is_available`] for what happens if not.
     #[must_use]
     pub fn is_available(self) -> bool {

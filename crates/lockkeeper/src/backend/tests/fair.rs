@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use lockkeeper_testkit::{RedisServer, wait_until};
 use tokio::runtime::Handle;
 
+use super::stage::Side;
 use super::stopped_timers::stop_timers;
 use crate::backend::embedded::EmbeddedEngine;
 use crate::backend::recipes::calls_of;
@@ -348,12 +349,6 @@ async fn a_waiter_behind_peers_is_extended_before_their_grants(side: Side) {
     queue.release(100).await;
     let extended = HANDOFF_TTL + GRACE + 600_000;
     queue.assert_queue(&[(90, 35_000), (91, 40_000), (102, extended)]).await;
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Side {
-    Embedded,
-    Redis,
 }
 
 impl Side {

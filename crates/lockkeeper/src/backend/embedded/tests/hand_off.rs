@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::steps::Stage;
+use crate::backend::tests::stage::{Side, Stage};
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::engine::{
@@ -48,7 +48,7 @@ impl WaitingProcess {
 impl Scene {
     fn new() -> Self {
         Self {
-            stage: Stage::new(),
+            stage: Stage::on(Side::Embedded),
             target: Arc::new(Target::new(&MUTEX, Name::new("a").unwrap())),
         }
     }
@@ -59,7 +59,7 @@ impl Scene {
         let channels = [target.process_channel(owner.process()), target.channel().to_owned()];
         WaitingProcess {
             owner,
-            ears: channels.map(|channel| self.stage.engine.listen(&channel)).into(),
+            ears: channels.map(|channel| self.stage.listen(&channel)).into(),
         }
     }
 
@@ -217,7 +217,7 @@ fn turns_of_others(scene: &Scene, turns: usize) -> Vec<usize> {
 #[test]
 fn outside_subscribers_get_a_turn_however_long_the_holds_are() {
     let scene = Scene::new();
-    let java = scene.stage.engine.listen(scene.target.channel());
+    let java = scene.stage.listen(scene.target.channel());
     let free = turns_of_others(&scene, 12);
     assert!(
         free.len() >= 4 && free.len() <= 6,
@@ -292,7 +292,7 @@ fn a_fair_waiter_gets_a_turn_and_is_woken() {
     let scene = Scene::new();
     let fair = Arc::new(Target::new(&FAIR_MUTEX, scene.target.name.clone()));
     let waiter = scene.process();
-    let ear = scene.stage.engine.listen(&fair.waiter_channel(waiter.owner.as_str()));
+    let ear = scene.stage.listen(&fair.waiter_channel(waiter.owner.as_str()));
     let [holder, queued] = [(); 2].map(|()| scene.process());
     scene.wait(&holder);
     let wait = || {
@@ -348,7 +348,7 @@ fn a_lone_holder_yields_for_as_long_as_another_client_polls() {
         assert_eq!(hold_and_return(41), Acquired::Busy(Busy::until(Some(10))));
         assert!(matches!(hold_and_return(10), Acquired::Granted { .. }));
         assert!(matches!(hold_and_return(210), Acquired::Granted { .. }));
-        assert_eq!(scene.stage.engine.text(scene.target.yield_key()), None);
+        assert_eq!(scene.stage.text(scene.target.yield_key()), None);
     }
 }
 
@@ -358,16 +358,19 @@ fn a_clock_that_steps_back_starves_nobody() {
     let [holder, first, second] = [(); 3].map(|()| scene.process());
     scene.wait(&holder);
     // Records written while the clock was an hour ahead.
-    let now = scene.stage.engine.server_time(scene.stage.engine.run_due_work());
+    let now = scene
+        .stage
+        .embedded()
+        .server_time(scene.stage.embedded().run_due_work());
     let ahead = now + 3_600_000_000;
     let record = super::Foreign::Text(format!("{ahead} {ahead}"));
-    scene.stage.engine.put_foreign(scene.target.yield_key(), record, None);
+    scene.stage.put_foreign(scene.target.yield_key(), record, None);
     scene.enqueue(&first);
     scene.release(&holder, false);
     assert!(first.has_the_lock(), "the record of the future does not count");
     scene.stage.pass(LONG_TURN);
     scene.enqueue(&second);
-    let java = scene.stage.engine.listen(scene.target.channel());
+    let java = scene.stage.listen(scene.target.channel());
     scene.release(&first, false);
     assert_eq!(java.channel().messages(), 1);
 }

@@ -1,8 +1,6 @@
 //! Tests of the embedded engine, and their access to its clock and keys.
 
 mod hand_off;
-mod rwlock;
-mod semaphores;
 mod steps;
 mod virtual_time;
 
@@ -43,6 +41,19 @@ pub(crate) enum Foreign {
     /// Permit ids in hex digits. Redis stores them as bytes.
     Permits(Vec<(String, i64)>),
     Hash(Vec<(String, String)>),
+}
+
+impl Foreign {
+    pub(crate) fn text(text: &str) -> Self {
+        Self::Text(text.to_owned())
+    }
+
+    pub(crate) fn hash(fields: &[(&str, &str)]) -> Self {
+        let fields = fields
+            .iter()
+            .map(|&(field, value)| (field.to_owned(), value.to_owned()));
+        Self::Hash(fields.collect())
+    }
 }
 
 /// Direct access to the keys, as another client would have.

@@ -37,6 +37,7 @@ impl Now {
 }
 
 /// The value of a key, by Redis type. As on Redis, a key is deleted when its collection loses its last element.
+#[cfg_attr(test, derive(Debug))]
 pub(crate) enum Value {
     Text(String),
     Hash(BTreeMap<String, String>),

@@ -5,9 +5,6 @@ use std::collections::BTreeMap;
 use futures_util::StreamExt;
 
 use super::*;
-use crate::base::kind::ObjectKind;
-use crate::base::lease::whole_milliseconds;
-use crate::base::token::Token;
 
 async fn ttl(stage: &Stage, key: &str) -> i64 {
     stage.ask(&["PTTL", key]).await
@@ -113,33 +110,6 @@ async fn only_a_release_publishes_zero_on_the_lock_channel() {
 }
 
 #[test(wire)]
-async fn a_hold_of_redissons_keeps_us_out_and_stays_as_it_is() {
-    let stage = Stage::new().await;
-    let target = target(Layout::Redisson, "x");
-    stage.ask::<u64>(&["HSET", "x", "uuid:5", "2"]).await;
-    assert_eq!(stage.busy(&target).await, None, "a key without expiry");
-    stage.ask::<u64>(&["PEXPIRE", "x", "5000"]).await;
-    assert!(
-        stage
-            .busy(&target)
-            .await
-            .is_some_and(|left| (3000..=5000).contains(&left))
-    );
-    assert_eq!(stage.release(&target, &owner()).await, Ok(Released::NotThere));
-    let inspection = stage.inspect(&target).await;
-    assert_eq!(
-        (inspection.kind, inspection.layout),
-        (Some(ObjectKind::Mutex), Some(Layout::Redisson))
-    );
-    assert_eq!(
-        (&*inspection.holders[0].owner, inspection.holders[0].holds),
-        ("uuid:5", 2)
-    );
-    assert_eq!(stage.force_release(&target).await, Ok(true));
-    stage.granted(&asking(&target, &owner())).await;
-}
-
-#[test(wire)]
 async fn every_key_has_a_ttl() {
     let stage = Stage::new().await;
     for layout in BOTH {
@@ -149,74 +119,5 @@ async fn every_key_has_a_ttl() {
     }
     for key in stage.server.keys().await {
         assert!(ttl(&stage, &key).await > 0, "{key}");
-    }
-}
-
-#[test(wire)]
-async fn inspection_reports_the_stored_state() {
-    let stage = Stage::new().await;
-    for layout in BOTH {
-        let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
-        assert_eq!(stage.inspect(&target).await, Inspection::default());
-        let acquire = Acquire {
-            block: 20,
-            ..asking(&target, &owner)
-        };
-        let (first, _) = stage.granted(&acquire).await;
-        let held = stage.inspect(&target).await;
-        assert_eq!(
-            (held.kind, held.layout, held.token.map(Token::get)),
-            (Some(ObjectKind::Mutex), Some(layout), Some(first + 19))
-        );
-        let [holder] = held.holders.as_slice() else {
-            panic!("{held:?}")
-        };
-        assert_eq!((&*holder.owner, holder.holds), (owner.as_str(), 1));
-        assert!(
-            holder
-                .time_left
-                .map(whole_milliseconds)
-                .is_some_and(|left| is_about(left.cast_signed(), 30_000))
-        );
-        stage.release(&target, &owner).await.unwrap();
-        let free = stage.inspect(&target).await;
-        assert_eq!((free.kind, free.token), (None, None));
-    }
-}
-
-#[test(wire)]
-async fn inspection_knows_other_kinds() {
-    let stage = Stage::new().await;
-    for (words, kind, holders) in [
-        (vec!["SET", "k", "12"], Some(ObjectKind::Number), vec![]),
-        (vec!["SET", "k", "-3"], Some(ObjectKind::Number), vec![]),
-        (vec!["RPUSH", "k", "a"], Some(ObjectKind::Other("list")), vec![]),
-        (vec!["SADD", "k", "a"], Some(ObjectKind::Other("set")), vec![]),
-        (vec!["ZADD", "k", "1", "a"], Some(ObjectKind::Other("zset")), vec![]),
-        (
-            vec!["HSET", "k", "field", "text"],
-            Some(ObjectKind::Other("hash")),
-            vec![],
-        ),
-        (
-            vec!["HSET", "k", "mode", "read", "u:2", "1", "u:1", "3"],
-            Some(ObjectKind::RwLock),
-            vec![("u:1", 3), ("u:2", 1)],
-        ),
-    ] {
-        stage.ask::<()>(&["FLUSHALL"]).await;
-        stage.ask::<redis::Value>(&words).await;
-        stage.ask::<()>(&["SET", "redisson_lock_token:{k}", "77"]).await;
-        let found = stage.inspect(&target(Layout::Redisson, "k")).await;
-        let reported: Vec<_> = found
-            .holders
-            .iter()
-            .map(|holder| (&*holder.owner, holder.holds))
-            .collect();
-        assert_eq!(
-            (found.kind, reported, found.token.map(Token::get)),
-            (kind, holders, Some(77)),
-            "{words:?}"
-        );
     }
 }

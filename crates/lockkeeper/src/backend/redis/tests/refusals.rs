@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::backend::recipes::store::wrong_kind;
+use crate::base::kind::ObjectKind;
 use crate::engine::Cause;
 use crate::error::{Effect, Refusal};
 
@@ -58,44 +59,25 @@ async fn a_full_server_grants_nothing_but_renews_and_releases() {
     }
 }
 
+/// The model has no sets. `backend/tests/steps/` covers the other types.
 #[test(wire)]
-async fn another_kind_is_reported_and_left_alone() {
+async fn a_set_is_reported_and_left_alone() {
     let stage = Stage::new().await;
-    for (layout, words, found) in [
-        (Layout::Redisson, vec!["SET", "a", "a peer"], "string"),
-        (Layout::Redisson, vec!["RPUSH", "a", "x"], "list"),
-        (Layout::Redisson, vec!["ZADD", "a", "1", "x"], "zset"),
-        (
-            Layout::Redisson,
-            vec!["HSET", "a", "mode", "read", "u:1", "1"],
-            "hash read",
-        ),
-        (Layout::Plain, vec!["HSET", "a", "u:1", "1"], "hash"),
-        (Layout::Plain, vec!["SADD", "a", "x"], "set"),
-        (
-            Layout::Plain,
-            vec!["HSET", "a", "mode", "read", "u:1", "1"],
-            "hash read",
-        ),
-    ] {
-        let (target, owner) = (target(layout, "a"), owner());
-        stage.ask::<()>(&["FLUSHALL"]).await;
-        stage.ask::<redis::Value>(&words).await;
-        let before: Vec<u8> = stage.ask(&["DUMP", "a"]).await;
-        assert_eq!(
-            stage.acquire(&asking(&target, &owner)).await,
-            Err(wrong_kind(found)),
-            "{words:?}"
-        );
-        assert_eq!(stage.release(&target, &owner).await, Err(wrong_kind(found)));
-        assert_eq!(stage.force_release(&target).await, Err(wrong_kind(found)));
-        assert_eq!(
-            stage.renew(vec![renewing(&target, &owner)]).await.unwrap(),
-            [Ok(Renewed::Gone)]
-        );
-        assert_eq!(stage.ask::<Vec<u8>>(&["DUMP", "a"]).await, before);
-        assert_eq!(stage.server.keys().await, ["a"]);
-    }
+    let (target, owner) = (target(Layout::Plain, "a"), owner());
+    stage.ask::<()>(&["SADD", "a", "x"]).await;
+    let before: Vec<u8> = stage.ask(&["DUMP", "a"]).await;
+    assert_eq!(stage.acquire(&asking(&target, &owner)).await, Err(wrong_kind("set")));
+    assert_eq!(stage.release(&target, &owner).await, Err(wrong_kind("set")));
+    assert_eq!(stage.force_release(&target).await, Err(wrong_kind("set")));
+    let renewed = stage.renew(vec![renewing(&target, &owner)]).await;
+    assert_eq!(renewed.unwrap(), [Ok(Renewed::Gone)]);
+    assert_eq!(stage.ask::<Vec<u8>>(&["DUMP", "a"]).await, before);
+    assert_eq!(stage.server.keys().await, ["a"]);
+
+    stage.ask::<()>(&["SET", target.peer_token_key(), "77"]).await;
+    let found = stage.inspect(&target).await;
+    assert_eq!((found.kind, found.holders.len()), (Some(ObjectKind::Other("set")), 0));
+    assert_eq!(found.token.unwrap().get(), 77);
 }
 
 #[test(wire)]

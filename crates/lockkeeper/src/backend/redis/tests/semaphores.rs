@@ -9,7 +9,6 @@ use redis::aio::PubSub;
 use super::*;
 use crate::backend::recipes::stored::NEVER;
 use crate::base::kind::ObjectKind;
-use crate::base::lease::whole_milliseconds;
 use crate::engine::{Action, Busy, COUNTING_SEMAPHORE, Cause, LATCH, ObjectSpec, Operation, Outcome, SEMAPHORE};
 use crate::error::Refusal;
 
@@ -319,63 +318,6 @@ async fn any_next_step_reclaims_expired_permits() {
     );
     assert_eq!(stage.release(&target, &ended).await, Ok(Released::NotThere));
     assert_eq!(stage.ask::<String>(&["GET", "s"]).await, "10", "never twice");
-}
-
-#[test(timed)]
-async fn renewal_moves_ends_on_and_takes_nothing_again() {
-    let stage = Stage::new().await;
-    let target = of(&SEMAPHORE, "s");
-    operate(&stage, &target, set(10)).await;
-    let (held, ended, unknown) = (ids(2), ids(2), ids(1));
-    stage.granted(&leased(&target, &held, 5_000)).await;
-    stage.granted(&leased(&target, &ended, 1)).await;
-    wait_until("two have ended", LONG_TIMEOUT, async || {
-        operate(&stage, &target, Action::CountPermits).await
-            == Outcome::Permits {
-                available: 8,
-                acquired: 2,
-            }
-    })
-    .await;
-    let renew = |owner: &Owner, lease, longest| Renew {
-        lease,
-        longest,
-        ..renewing(&target, owner)
-    };
-    let entries = vec![
-        renew(&ended, 30_000, 30_000),
-        renew(&held, 30_000, 30_000),
-        renew(&unknown, 30_000, 30_000),
-    ];
-    let renewed = stage.renew(entries).await.unwrap();
-    assert_eq!(renewed, [Ok(Renewed::Gone), Ok(Renewed::Held), Ok(Renewed::Gone)]);
-    let left = async || {
-        let holders = stage.inspect(&target).await.holders;
-        assert_eq!(holders.len(), 2);
-        holders
-            .iter()
-            .map(|holder| holder.time_left.map(whole_milliseconds).unwrap())
-            .min()
-            .unwrap()
-    };
-    assert!(left().await > 25_000);
-    // A shorter lease does not shorten the expiry, unless that exceeds the longest lease ever requested.
-    stage
-        .renew(vec![renew(&held, 1_000, 30_000)])
-        .await
-        .unwrap()
-        .pop()
-        .unwrap()
-        .unwrap();
-    assert!(left().await > 25_000);
-    stage
-        .renew(vec![renew(&held, 1_000, 2_000)])
-        .await
-        .unwrap()
-        .pop()
-        .unwrap()
-        .unwrap();
-    assert!(left().await <= 2_000);
 }
 
 #[test(wire)]

@@ -149,15 +149,15 @@ impl<'a> Walk<'a> {
 
     /// Compares every key's TTL, every name's inspection, the tokens and the yield records.
     async fn compare_all(&mut self, moves: &mut Moves) -> Result<(), Disagreement> {
-        let (mut reported, mut expected) = (self.sides.ttls_on_redis().await, self.sides.embedded.ttls());
+        let (mut reported, mut expected) = (self.sides.on_redis.ttls().await, self.sides.embedded.ttls());
         reported.retain(|key, ttl| expected.get(key) != Some(ttl) || expected.remove(key).is_none());
         self.compare("the TTLs that differ", &reported, &expected)?;
-        let reported = self.sides.scores_on_redis(CLOCK_KEY).await;
+        let reported = self.sides.on_redis.scores(CLOCK_KEY).await;
         self.compare(CLOCK_KEY, &reported, &self.sides.embedded.scores(CLOCK_KEY))?;
         for target in moves.targets().to_vec() {
             self.step(&Step::Inspect(Inspect(target.name.clone())), moves).await?;
             for key in [target.grant_key(), target.peer_token_key(), target.yield_key()] {
-                let reported = self.sides.text_on_redis(key).await;
+                let reported = self.sides.on_redis.text(key).await;
                 self.compare(key, &reported, &self.sides.embedded.text(key))?;
             }
         }

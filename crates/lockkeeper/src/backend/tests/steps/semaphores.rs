@@ -1,54 +1,40 @@
-//! Each rule of the latch's and the semaphores' steps, with a clock that is set by hand.
+//! Each rule of the latch's and the semaphores' steps.
 
+use std::ops::Deref;
 use std::sync::Arc;
-use std::time::Duration;
 
-use super::{Foreign, HandClock};
-use crate::backend::embedded::EmbeddedEngine;
+use crate::backend::embedded::tests::Foreign;
 use crate::backend::recipes::stored::NEVER;
+use crate::backend::tests::stage::{EPOCH, Side, Stage, renewal};
 use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
-use crate::base::owner::{Owner, OwnerSource};
+use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Acquired, Action, Busy, COUNTING_SEMAPHORE, Cause, InFlightRequests, Inspect, Inspection, LATCH,
-    LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, ObjectSpec, Operation, Outcome, Release, Released, Renew, RenewalKind,
-    Renewed, SEMAPHORE, StepError, Target, TypedStep,
+    Acquire, Acquired, Action, Busy, COUNTING_SEMAPHORE, Cause, Inspection, LATCH, LATCH_GONE, LATCH_OPENED,
+    LATCH_REMOVED, ObjectSpec, Operation, Outcome, Released, Renewed, SEMAPHORE, StepError, Target,
 };
 
-const EPOCH: u64 = 1_800_000_000_000_000;
-
-/// An engine with its clock, one name, and shorthands for the steps.
-struct Stage {
-    engine: EmbeddedEngine,
-    clock: Arc<HandClock>,
-    owners: OwnerSource,
+/// A stage whose steps all go to one semaphore or latch.
+struct CounterStage {
+    stage: Stage,
     target: Arc<Target>,
 }
 
-impl Stage {
-    fn new(kind: &'static ObjectSpec) -> Self {
-        let (engine, clock) = EmbeddedEngine::by_hand(EPOCH);
+impl Deref for CounterStage {
+    type Target = Stage;
+
+    fn deref(&self) -> &Stage {
+        &self.stage
+    }
+}
+
+impl CounterStage {
+    fn on(side: Side, kind: &'static ObjectSpec) -> Self {
         Self {
-            engine,
-            clock,
-            owners: OwnerSource::new(),
+            stage: Stage::on(side),
             target: Arc::new(Target::new(kind, Name::new("s").unwrap())),
         }
-    }
-
-    fn pass(&self, milliseconds: u64) {
-        self.clock.advance(Duration::from_millis(milliseconds));
-    }
-
-    /// The server's time, in microseconds.
-    fn now(&self) -> u64 {
-        let step = Inspect(self.target.name.clone());
-        self.engine.perform_now(step).unwrap().server_time.unwrap()
-    }
-
-    fn reply<S: TypedStep>(&self, step: S) -> Result<S::Reply, StepError> {
-        self.engine.perform_now(step).map(|answer| answer.reply)
     }
 
     fn acquire(&self, owner: &Owner, lease: u64, permits: u32) -> Acquired {
@@ -73,20 +59,11 @@ impl Stage {
     }
 
     fn release(&self, owner: &Owner) -> Released {
-        let step = Release::new(&self.target, owner);
-        self.reply(step).unwrap().outcome
+        self.stage.release(&self.target, owner).unwrap()
     }
 
     fn renew(&self, owner: &Owner, lease: u64, longest: u64) -> Renewed {
-        let step = Renew {
-            kind: RenewalKind::Scheduled,
-            target: Arc::clone(&self.target),
-            owner: owner.clone(),
-            lease,
-            longest,
-            requests: Arc::new(InFlightRequests::new()),
-        };
-        self.reply(step).unwrap()
+        self.reply(renewal(&self.target, owner, lease, longest)).unwrap()
     }
 
     fn operate_as(&self, action: Action, idempotency_key: &Owner) -> Result<i64, StepError> {
@@ -107,8 +84,7 @@ impl Stage {
     }
 
     fn inspect(&self) -> Inspection {
-        let step = Inspect(self.target.name.clone());
-        *self.reply(step).unwrap()
+        self.stage.inspect(&self.target)
     }
 }
 
@@ -130,10 +106,10 @@ fn add(permits: i64) -> Action {
 }
 
 /// The layout's test vector.
-#[test]
-fn leased_permits_go_as_redissons_do() {
-    let stage = Stage::new(&SEMAPHORE);
-    let channel = stage.engine.listen(stage.target.channel());
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn leased_permits_go_as_redissons_do(side: Side) {
+    let stage = CounterStage::on(side, &SEMAPHORE);
+    let channel = stage.listen(stage.target.channel());
     let said = || channel.channel().last_message();
     assert_eq!(stage.operate(set(3)), 1);
     assert_eq!(said(), Some(3));
@@ -144,9 +120,7 @@ fn leased_permits_go_as_redissons_do() {
     let end = i64::try_from(EPOCH / 1000).unwrap() + 200;
     let ends = [NEVER, NEVER, end];
     let key = stage.target.permits_key();
-    stage
-        .engine
-        .put_foreign(&key, Foreign::Permits(ids.zip(ends).collect()), None);
+    stage.put_foreign(&key, Foreign::Permits(ids.zip(ends).collect()), None);
     stage.operate(add(-2));
     assert_eq!(stage.busy(1), Some(200));
     stage.pass(199);
@@ -170,9 +144,9 @@ fn leased_permits_go_as_redissons_do() {
     );
 }
 
-#[test]
-fn the_same_ids_are_granted_once_and_never_shortened() {
-    let stage = Stage::new(&SEMAPHORE);
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn the_same_ids_are_granted_once_and_never_shortened(side: Side) {
+    let stage = CounterStage::on(side, &SEMAPHORE);
     stage.operate(set(3));
     let held = stage.take(2, 10_000);
     assert_eq!(stage.acquire(&held, 1_000, 2), GRANTED);
@@ -190,9 +164,9 @@ fn the_same_ids_are_granted_once_and_never_shortened() {
     );
 }
 
-#[test]
-fn renewal_is_for_those_who_hold_all_of_their_permits() {
-    let stage = Stage::new(&SEMAPHORE);
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn renewal_is_for_those_who_hold_all_of_their_permits(side: Side) {
+    let stage = CounterStage::on(side, &SEMAPHORE);
     stage.operate(set(3));
     let held = stage.take(2, 10_000);
     stage.pass(5_000);
@@ -221,9 +195,35 @@ fn renewal_is_for_those_who_hold_all_of_their_permits() {
     assert_eq!(stage.counts(), (3, 0), "given back once");
 }
 
-#[test]
-fn both_keys_of_a_semaphore_with_a_ttl_expire_together() {
-    let stage = Stage::new(&SEMAPHORE);
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_batch_renews_all_permits_of_its_live_holds_alone(side: Side) {
+    let stage = CounterStage::on(side, &SEMAPHORE);
+    stage.operate(set(10));
+    let (held, ended) = (stage.take(2, 5_000), stage.take(2, 1));
+    stage.pass(1);
+    assert_eq!(stage.counts(), (8, 2));
+    let unknown = stage.owners.next_permits(1);
+    let batch = [&ended, &held, &unknown].map(|owner| renewal(&stage.target, owner, 30_000, 30_000));
+    assert_eq!(
+        stage.stage.renew(batch.into()),
+        [Renewed::Gone, Renewed::Held, Renewed::Gone]
+    );
+    let left = || {
+        let holders = stage.inspect().holders.into_iter();
+        holders
+            .map(|one| one.time_left.map(whole_milliseconds))
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(left(), [Some(30_000); 2]);
+    for longest in [30_000, 2_000] {
+        assert_eq!(stage.renew(&held, 1_000, longest), Renewed::Held);
+        assert_eq!(left(), [Some(longest); 2]);
+    }
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn both_keys_of_a_semaphore_with_a_ttl_expire_together(side: Side) {
+    let stage = CounterStage::on(side, &SEMAPHORE);
     let life = Some(5_000);
     assert_eq!(stage.operate(Action::TrySetPermits { permits: 2, life }), 1);
     let held = stage.take(1, 60_000);
@@ -236,9 +236,9 @@ fn both_keys_of_a_semaphore_with_a_ttl_expire_together() {
     assert_eq!(stage.counts(), (0, 0), "nothing is made by giving back");
 }
 
-#[test]
-fn a_retried_change_is_answered_and_not_made_again() {
-    let stage = Stage::new(&SEMAPHORE);
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_retried_change_is_answered_and_not_made_again(side: Side) {
+    let stage = CounterStage::on(side, &SEMAPHORE);
     let idempotency_key = stage.owners.next();
     for _ in 0..3 {
         assert_eq!(stage.operate_as(add(5), &idempotency_key), Ok(1));
@@ -250,24 +250,24 @@ fn a_retried_change_is_answered_and_not_made_again() {
     assert_eq!(stage.counts(), (0, 0));
 }
 
-#[test]
-fn numbers_stay_exact_or_are_refused() {
-    let stage = Stage::new(&COUNTING_SEMAPHORE);
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn numbers_stay_exact_or_are_refused(side: Side) {
+    let stage = CounterStage::on(side, &COUNTING_SEMAPHORE);
     let most = (1 << 53) - 1;
     assert_eq!(stage.operate(add(most)), 1);
     let refused = stage.operate_as(add(1), &stage.owners.next()).unwrap_err();
     assert!(matches!(refused.cause, Cause::Refused(..)), "{refused:?}");
     assert_eq!(stage.counts(), (most, 0));
     for text in ["007", "+1", "-0", "1.5", "9007199254740992", "x", ""] {
-        stage.engine.put_foreign("s", Foreign::Text(text.to_owned()), None);
+        stage.put_foreign("s", Foreign::Text(text.to_owned()), None);
         let refused = stage.operate_as(add(1), &stage.owners.next()).unwrap_err();
         assert_eq!(refused.cause, Cause::WrongKind(ObjectKind::Other("string")), "{text}");
     }
 }
 
-#[test]
-fn a_cancelled_grant_is_returned_once() {
-    let stage = Stage::new(&COUNTING_SEMAPHORE);
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_cancelled_grant_is_returned_once(side: Side) {
+    let stage = CounterStage::on(side, &COUNTING_SEMAPHORE);
     stage.operate(set(3));
     let (taker, early) = (stage.owners.next(), stage.owners.next());
     assert_eq!(stage.acquire(&taker, 1000, 2), GRANTED);
@@ -290,27 +290,27 @@ fn a_cancelled_grant_is_returned_once() {
 }
 
 /// From redisson/redisson#4023.
-#[test]
-fn leased_permits_are_no_plain_number() {
-    let stage = Stage::new(&SEMAPHORE);
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn leased_permits_are_no_plain_number(side: Side) {
+    let stage = CounterStage::on(side, &SEMAPHORE);
     stage.operate(set(2));
     let held = stage.take(1, 1000);
-    let plain = Stage {
+    let plain = CounterStage {
         target: Arc::new(Target::new(&COUNTING_SEMAPHORE, Name::new("s").unwrap())),
         ..stage
     };
     let refused = plain.operate_as(add(1), &plain.owners.next()).unwrap_err();
     assert_eq!(refused.cause, Cause::WrongKind(ObjectKind::Semaphore));
-    let stage = Stage {
+    let stage = CounterStage {
         target: Arc::new(Target::new(&SEMAPHORE, Name::new("s").unwrap())),
         ..plain
     };
     assert_eq!(stage.release(&held), FREED);
 }
 
-#[test]
-fn a_waiter_learns_how_a_latch_ended_since_its_last_poll() {
-    let stage = Stage::new(&LATCH);
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_waiter_learns_how_a_latch_ended_since_its_last_poll(side: Side) {
+    let stage = CounterStage::on(side, &LATCH);
     assert_eq!(stage.operate(Action::AwaitLatch { since: None }), LATCH_OPENED);
     stage.operate(Action::SetCount(1));
     assert_eq!(stage.operate(Action::AwaitLatch { since: None }), 1);
@@ -336,41 +336,16 @@ fn a_waiter_learns_how_a_latch_ended_since_its_last_poll() {
     assert_eq!(stage.operate(Action::AwaitLatch { since: Some(looked) }), LATCH_REMOVED);
     stage.pass(1);
     let looked = stage.now();
-    stage.engine.put_foreign("s", Foreign::Text("1".to_owned()), None);
+    stage.put_foreign("s", Foreign::Text("1".to_owned()), None);
     assert_eq!(stage.operate(Action::AwaitLatch { since: Some(looked) }), 1);
-    stage.engine.remove_key("s");
+    stage.remove_key("s");
     assert_eq!(stage.operate(Action::AwaitLatch { since: Some(looked) }), LATCH_GONE);
 }
 
-#[test]
-fn the_ends_of_a_latch_are_told_apart_while_the_time_stands_still() {
-    let stage = Stage::new(&LATCH);
-    let version_when_closed = || {
-        let step = Operation::new(
-            &stage.target,
-            Action::AwaitLatch { since: None },
-            &Owner::from_text("waiter"),
-        );
-        let answer = stage.engine.perform_now(step).unwrap();
-        match answer.reply {
-            Outcome::Latch { count: 1, version, .. } => version.or(answer.server_time),
-            other => panic!("{other:?}"),
-        }
-    };
-    stage.operate(Action::SetCount(1));
-    for (action, end) in [(Action::CountDown, LATCH_OPENED), (Action::RemoveLatch, LATCH_REMOVED)].repeat(2) {
-        let since = version_when_closed();
-        assert_eq!(stage.operate(Action::AwaitLatch { since }), 1);
-        stage.operate(action);
-        stage.operate(Action::SetCount(1));
-        assert_eq!(stage.operate(Action::AwaitLatch { since }), end);
-    }
-}
-
-#[test]
-fn a_latch_publishes_zero_only_when_it_opens() {
-    let stage = Stage::new(&LATCH);
-    let channel = stage.engine.listen(stage.target.channel());
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_latch_publishes_zero_only_when_it_opens(side: Side) {
+    let stage = CounterStage::on(side, &LATCH);
+    let channel = stage.listen(stage.target.channel());
     let heard = || (channel.channel().messages(), channel.channel().last_message());
     stage.operate(Action::CountDown);
     stage.operate(Action::RemoveLatch);
@@ -385,4 +360,30 @@ fn a_latch_publishes_zero_only_when_it_opens() {
     stage.operate(Action::SetCount(2));
     stage.operate(Action::RemoveLatch);
     assert_eq!(heard(), (4, Some(1)));
+}
+
+/// The scripts do not need this rule, because time passes between two steps on a real server.
+#[test]
+fn the_ends_of_a_latch_are_told_apart_while_the_time_stands_still() {
+    let stage = CounterStage::on(Side::Embedded, &LATCH);
+    let version_when_closed = || {
+        let step = Operation::new(
+            &stage.target,
+            Action::AwaitLatch { since: None },
+            &Owner::from_text("waiter"),
+        );
+        let answer = stage.embedded().perform_now(step).unwrap();
+        match answer.reply {
+            Outcome::Latch { count: 1, version, .. } => version.or(answer.server_time),
+            other => panic!("{other:?}"),
+        }
+    };
+    stage.operate(Action::SetCount(1));
+    for (action, end) in [(Action::CountDown, LATCH_OPENED), (Action::RemoveLatch, LATCH_REMOVED)].repeat(2) {
+        let since = version_when_closed();
+        assert_eq!(stage.operate(Action::AwaitLatch { since }), 1);
+        stage.operate(action);
+        stage.operate(Action::SetCount(1));
+        assert_eq!(stage.operate(Action::AwaitLatch { since }), end);
+    }
 }

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::Foreign;
-use super::steps::{Stage, renewal};
+use crate::backend::embedded::tests::Foreign;
 use crate::backend::recipes::store::wrong_kind;
+use crate::backend::tests::stage::{Side, Stage, renewal};
 use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
@@ -58,7 +58,7 @@ impl Stage {
     }
 
     fn left(&self, key: &str) -> Option<u64> {
-        self.engine.ttls().get(key).copied().flatten()
+        self.ttls().get(key).copied().flatten()
     }
 }
 
@@ -74,9 +74,9 @@ const NOT_HELD: Result<Acquired, StepError> = Err(StepError {
     effect: crate::error::Effect::None,
 });
 
-#[test]
-fn each_reader_has_its_own_ttl_and_the_hash_the_longest() {
-    let stage = Stage::new();
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn each_reader_has_its_own_ttl_and_the_hash_the_longest(side: Side) {
+    let stage = Stage::on(side);
     let (read, write) = sides("a");
     let (one, two) = (stage.owner(), stage.owner());
     assert_eq!(stage.ask(asking(&read, &one, 10_000, None)), READING);
@@ -93,13 +93,13 @@ fn each_reader_has_its_own_ttl_and_the_hash_the_longest() {
         busy(2_000, None)
     );
     assert_eq!(stage.release(&read, &two), Ok(Released::Freed { receivers: 0 }));
-    assert!(stage.engine.ttls().is_empty(), "nothing is left");
+    assert!(stage.ttls().is_empty(), "nothing is left");
     assert_eq!(stage.release(&read, &two), Ok(Released::NotThere));
 }
 
-#[test]
-fn asking_again_changes_nothing_and_shortens_nothing() {
-    let stage = Stage::new();
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn asking_again_changes_nothing_and_shortens_nothing(side: Side) {
+    let stage = Stage::on(side);
     let (read, write) = sides("a");
     let one = stage.owner();
     stage.ask(asking(&read, &one, 10_000, None));
@@ -120,9 +120,9 @@ fn asking_again_changes_nothing_and_shortens_nothing() {
     assert_eq!(stage.left("a"), Some(9_000));
 }
 
-#[test]
-fn a_dead_reader_blocks_no_writer_despite_the_ttl_of_the_hash() {
-    let stage = Stage::new();
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_dead_reader_blocks_no_writer_despite_the_ttl_of_the_hash(side: Side) {
+    let stage = Stage::on(side);
     let (read, write) = sides("a");
     let dead = stage.owner();
     stage.ask(asking(&read, &dead, 1_000, None));
@@ -131,7 +131,7 @@ fn a_dead_reader_blocks_no_writer_despite_the_ttl_of_the_hash() {
         ("mode".to_owned(), "read".to_owned()),
         (dead.as_str().to_owned(), "1".to_owned()),
     ];
-    stage.engine.put_foreign("a", Foreign::Hash(fields), Some(60_000));
+    stage.put_foreign("a", Foreign::Hash(fields), Some(60_000));
     assert_eq!(
         stage.ask(asking(&write, &stage.writer(), 1_000, None)),
         busy(60_000, None)
@@ -142,14 +142,15 @@ fn a_dead_reader_blocks_no_writer_despite_the_ttl_of_the_hash() {
         stage.ask(asking(&write, &writer, 1_000, None)),
         Acquired::Granted { .. }
     ));
+    assert_eq!(stage.inspect(&read).holders.len(), 1, "the dead field is gone");
     assert_eq!(stage.release(&read, &dead), Ok(Released::NotThere));
     assert_eq!(stage.release(&write, &writer), Ok(Released::Freed { receivers: 0 }));
 }
 
-#[test]
-fn the_last_live_reader_removes_the_fields_of_dead_readers() {
-    let stage = Stage::new();
-    let (read, _) = sides("a");
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn the_last_live_reader_removes_the_fields_of_dead_readers(side: Side) {
+    let stage = Stage::on(side);
+    let (read, write) = sides("a");
     let (dead, one, two) = (stage.owner(), stage.owner(), stage.owner());
     stage.ask(asking(&read, &dead, 500, None));
     stage.ask(asking(&read, &one, 10_000, None));
@@ -163,19 +164,23 @@ fn the_last_live_reader_removes_the_fields_of_dead_readers() {
         .find(|holder| holder.owner == dead.as_str())
         .expect("still listed");
     assert_eq!(dead.time_left.map(whole_milliseconds), Some(0));
-    stage.release(&read, &two).unwrap();
-    assert!(stage.engine.ttls().is_empty());
+    assert_eq!(
+        stage.ask(asking(&write, &stage.writer(), 1_000, None)),
+        busy(7_000, None)
+    );
+    assert_eq!(stage.release(&read, &two), Ok(Released::Freed { receivers: 0 }));
+    assert!(stage.ttls().is_empty());
 }
 
-#[test]
-fn a_reader_whose_own_key_is_gone_is_gone() {
-    let stage = Stage::new();
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_reader_whose_own_key_is_gone_is_gone(side: Side) {
+    let stage = Stage::on(side);
     let (read, write) = sides("a");
     let (one, two) = (stage.owner(), stage.owner());
     for owner in [&one, &two] {
         stage.ask(asking(&read, owner, 10_000, None));
     }
-    stage.engine.remove_key(&read.hold_key(&one));
+    stage.remove_key(&read.hold_key(&one));
     let entries = vec![
         renewal(&read, &one, 20_000, 20_000),
         renewal(&read, &two, 20_000, 20_000),
@@ -190,9 +195,9 @@ fn a_reader_whose_own_key_is_gone_is_gone() {
     assert_eq!(stage.renew(vec![renewal(&write, &two, 1_000, 1_000)]), [Renewed::Gone]);
 }
 
-#[test]
-fn a_renewal_touches_its_own_key_alone() {
-    let stage = Stage::new();
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_renewal_touches_its_own_key_alone(side: Side) {
+    let stage = Stage::on(side);
     let (read, _) = sides("a");
     let (one, two) = (stage.owner(), stage.owner());
     for owner in [&one, &two] {
@@ -211,9 +216,9 @@ fn a_renewal_touches_its_own_key_alone() {
     assert_eq!(stage.left("a"), Some(30_000), "others may need it");
 }
 
-#[test]
-fn readers_come_after_a_writer_that_waits() {
-    let stage = Stage::new();
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn readers_come_after_a_writer_that_waits(side: Side) {
+    let stage = Stage::on(side);
     let (read, write) = sides("a");
     let (reader, writer, late) = (stage.owner(), stage.writer(), stage.owner());
     stage.ask(asking(&read, &reader, 10_000, None));
@@ -234,9 +239,9 @@ fn readers_come_after_a_writer_that_waits() {
     assert_eq!(stage.ask_after(&read, &late, 500), READING);
 }
 
-#[test]
-fn the_intent_of_a_dead_writer_expires() {
-    let stage = Stage::new();
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn the_intent_of_a_dead_writer_expires(side: Side) {
+    let stage = Stage::on(side);
     let (read, write) = sides("a");
     let reader = stage.owner();
     stage.ask(asking(&read, &reader, 60_000, None));
@@ -255,11 +260,11 @@ fn the_intent_of_a_dead_writer_expires() {
     assert_eq!(stage.left(&write.writers_key()), None);
 }
 
-#[test]
-fn a_writer_that_gives_up_withdraws_its_intent_and_wakes_readers() {
-    let stage = Stage::new();
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_writer_that_gives_up_withdraws_its_intent_and_wakes_readers(side: Side) {
+    let stage = Stage::on(side);
     let (read, write) = sides("a");
-    let heard = stage.engine.listen(read.channel());
+    let heard = stage.listen(read.channel());
     let count = || heard.channel().count();
     let (reader, one, two) = (stage.owner(), stage.writer(), stage.writer());
     stage.ask(asking(&read, &reader, 60_000, None));
@@ -275,9 +280,9 @@ fn a_writer_that_gives_up_withdraws_its_intent_and_wakes_readers() {
     assert_eq!(stage.ask(asking(&read, &stage.owner(), 1_000, None)), READING);
 }
 
-#[test]
-fn readers_who_waited_for_long_come_in_together_before_the_next_writer() {
-    let stage = Stage::new();
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn readers_who_waited_for_long_come_in_together_before_the_next_writer(side: Side) {
+    let stage = Stage::on(side);
     let (read, write) = sides("a");
     let (first, next) = (stage.writer(), stage.writer());
     let (one, two, late) = (stage.owner(), stage.owner(), stage.owner());
@@ -311,9 +316,9 @@ fn readers_who_waited_for_long_come_in_together_before_the_next_writer() {
     assert!(matches!(stage.ask_after(&write, &next, 600), Acquired::Granted { .. }));
 }
 
-#[test]
-fn readers_who_died_waiting_cost_writers_one_round() {
-    let stage = Stage::new();
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn readers_who_died_waiting_cost_writers_one_round(side: Side) {
+    let stage = Stage::on(side);
     let (read, write) = sides("a");
     let (first, next) = (stage.writer(), stage.writer());
     stage.ask(asking(&write, &first, 60_000, None));
@@ -327,9 +332,9 @@ fn readers_who_died_waiting_cost_writers_one_round() {
     ));
 }
 
-#[test]
-fn a_reader_with_priority_ignores_intents_once_the_lock_is_free() {
-    let stage = Stage::new();
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_reader_with_priority_ignores_intents_once_the_lock_is_free(side: Side) {
+    let stage = Stage::on(side);
     let (read, write) = sides("a");
     let reader = stage.owner();
     stage.ask(asking(&read, &reader, 60_000, None));
@@ -345,11 +350,11 @@ fn a_reader_with_priority_ignores_intents_once_the_lock_is_free() {
     assert_eq!(stage.ask_after(&read, &patient, 1_100), READING);
 }
 
-#[test]
-fn a_writer_becomes_a_reader_in_one_step() {
-    let stage = Stage::new();
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_writer_becomes_a_reader_in_one_step(side: Side) {
+    let stage = Stage::on(side);
     let (read, write) = sides("a");
-    let heard = stage.engine.listen(read.channel());
+    let heard = stage.listen(read.channel());
     let writer = stage.writer();
     stage.ask(asking(&write, &writer, 30_000, None));
     stage.pass(1_000);
@@ -372,9 +377,9 @@ fn a_writer_becomes_a_reader_in_one_step() {
     assert_eq!(stage.convert(&read, &writer, 1_000), NOT_HELD);
 }
 
-#[test]
-fn the_only_live_reader_becomes_the_writer_in_one_step() {
-    let stage = Stage::new();
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn the_only_live_reader_becomes_the_writer_in_one_step(side: Side) {
+    let stage = Stage::on(side);
     let (read, write) = sides("a");
     let (one, two, dead) = (stage.owner(), stage.owner(), stage.owner());
     stage.ask(asking(&read, &dead, 500, None));
@@ -404,11 +409,11 @@ fn the_only_live_reader_becomes_the_writer_in_one_step() {
     );
 }
 
-#[test]
-fn each_side_is_freed_by_force_alone() {
-    let stage = Stage::new();
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn each_side_is_freed_by_force_alone(side: Side) {
+    let stage = Stage::on(side);
     let (read, write) = sides("a");
-    let heard = stage.engine.listen(read.channel());
+    let heard = stage.listen(read.channel());
     assert_eq!(stage.force_release(&read), Ok(false));
     stage.ask(asking(&read, &stage.owner(), 1_000, None));
     assert_eq!(stage.force_release(&write), Ok(false));
@@ -421,8 +426,9 @@ fn each_side_is_freed_by_force_alone() {
 }
 
 /// From redisson/redisson#4023.
-#[test]
-fn keys_of_other_kinds_are_refused_by_every_step() {
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn keys_of_other_kinds_are_refused_by_every_step(side: Side) {
+    let stage = Stage::on(side);
     let pair = |field: &str, value: &str| (field.to_owned(), value.to_owned());
     for (found, value) in [
         ("string", Foreign::Text("5".to_owned())),
@@ -430,9 +436,8 @@ fn keys_of_other_kinds_are_refused_by_every_step() {
         ("hash", Foreign::Hash(vec![pair("uuid:1", "1")])),
         ("hash", Foreign::Hash(vec![pair("mode", "dark"), pair("uuid:1", "1")])),
     ] {
-        let stage = Stage::new();
         let (read, write) = sides("a");
-        stage.engine.put_foreign("a", value, Some(60_000));
+        stage.put_foreign("a", value, Some(60_000));
         for target in [&read, &write] {
             let owner = stage.owner();
             let steps = [
@@ -452,6 +457,6 @@ fn keys_of_other_kinds_are_refused_by_every_step() {
                 [Renewed::Gone]
             );
         }
-        assert_eq!(stage.engine.ttls().len(), 1, "nothing beside it");
+        assert_eq!(stage.ttls().len(), 1, "nothing beside it");
     }
 }

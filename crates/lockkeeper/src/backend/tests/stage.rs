@@ -1,0 +1,285 @@
+//! Either engine on a clock that moves only when the test says so, with shorthands for the steps.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lockkeeper_testkit::{Need, RedisServer};
+use redis::cmd;
+use tokio::runtime::{Builder, Runtime};
+
+use super::redis_keys::RedisKeys;
+use crate::backend::embedded::EmbeddedEngine;
+use crate::backend::embedded::tests::{Foreign, HandClock};
+use crate::backend::redis::{RedisConfig, RedisEngine};
+use crate::base::clock::Clock;
+use crate::base::name::Name;
+use crate::base::owner::{Owner, OwnerSource};
+use crate::engine::{
+    Acquire, Acquired, ConnectionKind, Engine, ForceRelease, InFlightRequests, Inspect, Inspection, Layout, Release,
+    Released, Renew, RenewalKind, Renewed, StepError, Subscription, Target, TypedStep, mutex_in,
+};
+
+/// The server time at which each stage starts, in microseconds since 1970.
+pub(crate) const EPOCH: u64 = 1_800_000_000_000_000;
+
+pub(crate) const LAYOUTS: [Layout; 2] = [Layout::Redisson, Layout::Plain];
+
+const WATCHDOG: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Side {
+    Embedded,
+    Redis,
+}
+
+enum StagedEngine {
+    Embedded(Box<EmbeddedEngine>),
+    Redis(Box<StagedRedis>),
+}
+
+struct StagedRedis {
+    engine: Arc<RedisEngine>,
+    keys: RedisKeys,
+    /// Subscribed once the test listens to a channel. See `deliver_messages`.
+    marker: OnceCell<Subscription>,
+    runtime: Runtime,
+    server: RedisServer,
+}
+
+impl StagedRedis {
+    fn start(clock: Arc<HandClock>) -> Self {
+        Need::StoppedClock.require();
+        let server = RedisServer::builder().own_clock().start();
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        let keys = runtime.block_on(RedisKeys::emptied(&server));
+        server.stop_clock(EPOCH);
+        let config = RedisConfig::from_url(&server.url()).unwrap();
+        let connecting = RedisEngine::connect(config, clock, runtime.handle().clone());
+        Self {
+            engine: runtime.block_on(connecting).unwrap(),
+            keys,
+            marker: OnceCell::new(),
+            runtime,
+            server,
+        }
+    }
+
+    fn finish<T>(&self, work: impl Future<Output = T>) -> T {
+        let bounded = async { tokio::time::timeout(WATCHDOG, work).await };
+        self.runtime.block_on(bounded).unwrap()
+    }
+
+    fn subscribed(&self, channel: &str) -> Subscription {
+        let subscription = self.engine.listen(channel);
+        self.finish(subscription.channel().becomes_live());
+        subscription
+    }
+
+    /// Waits for all messages so far. They arrive in order, so one more marks their end.
+    fn deliver_messages(&self) {
+        if let Some(marker) = self.marker.get().map(Subscription::channel) {
+            let seen = marker.count();
+            self.finish(self.keys.run(cmd("PUBLISH").arg((&**marker.name(), 0))));
+            self.finish(marker.changed(seen));
+        }
+    }
+}
+
+pub(crate) struct Stage {
+    engine: StagedEngine,
+    clock: Arc<HandClock>,
+    pub(crate) owners: OwnerSource,
+}
+
+impl Stage {
+    pub(crate) fn on(side: Side) -> Self {
+        let (embedded, clock) = EmbeddedEngine::by_hand(EPOCH);
+        let engine = match side {
+            Side::Embedded => StagedEngine::Embedded(Box::new(embedded)),
+            Side::Redis => StagedEngine::Redis(Box::new(StagedRedis::start(Arc::clone(&clock)))),
+        };
+        Self {
+            engine,
+            clock,
+            owners: OwnerSource::new(),
+        }
+    }
+
+    pub(crate) fn embedded(&self) -> &EmbeddedEngine {
+        match &self.engine {
+            StagedEngine::Embedded(engine) => engine,
+            StagedEngine::Redis(_) => panic!("this stage is on Redis"),
+        }
+    }
+
+    /// The server time in microseconds.
+    pub(crate) fn now(&self) -> u64 {
+        EPOCH + u64::try_from(self.clock.now().as_micros()).unwrap()
+    }
+
+    pub(crate) fn pass(&self, milliseconds: u64) {
+        self.clock.advance(Duration::from_millis(milliseconds));
+        if let StagedEngine::Redis(redis) = &self.engine {
+            redis.server.stop_clock(self.now());
+            // Redis keeps a key during the millisecond of its expiry, and the model does not.
+            for (key, _) in self.ttls().iter().filter(|(_, left)| **left == Some(0)) {
+                self.remove_key(key);
+            }
+        }
+    }
+
+    /// Performs a step. Its messages have arrived when this returns.
+    pub(crate) fn reply<S: TypedStep>(&self, step: S) -> Result<S::Reply, StepError> {
+        let answer = match &self.engine {
+            StagedEngine::Embedded(engine) => engine.perform_now(step),
+            StagedEngine::Redis(redis) => {
+                let engine: &dyn Engine = &*redis.engine;
+                let answer = redis.finish(async { engine.ask(ConnectionKind::Foreground, step, WATCHDOG).await });
+                redis.deliver_messages();
+                answer
+            }
+        };
+        Ok(answer?.reply)
+    }
+
+    pub(crate) fn listen(&self, channel: &str) -> Subscription {
+        match &self.engine {
+            StagedEngine::Embedded(engine) => engine.listen(channel),
+            StagedEngine::Redis(redis) => {
+                redis.marker.get_or_init(|| redis.subscribed("marker"));
+                redis.subscribed(channel)
+            }
+        }
+    }
+}
+
+/// Direct access to the keys, as another client would have. TTLs are milliseconds.
+impl Stage {
+    pub(crate) fn put_foreign(&self, key: &str, value: Foreign, life: Option<u64>) {
+        match &self.engine {
+            StagedEngine::Embedded(engine) => engine.put_foreign(key, value, life),
+            StagedEngine::Redis(redis) => redis.finish(redis.keys.write(key, &value, life)),
+        }
+    }
+
+    pub(crate) fn remove_key(&self, key: &str) {
+        match &self.engine {
+            StagedEngine::Embedded(engine) => engine.remove_key(key),
+            StagedEngine::Redis(redis) => redis.finish(redis.keys.remove(key)),
+        }
+    }
+
+    pub(crate) fn text(&self, key: &str) -> Option<String> {
+        match &self.engine {
+            StagedEngine::Embedded(engine) => engine.text(key),
+            StagedEngine::Redis(redis) => redis.finish(redis.keys.text(key)),
+        }
+    }
+
+    pub(crate) fn ttls(&self) -> BTreeMap<String, Option<u64>> {
+        match &self.engine {
+            StagedEngine::Embedded(engine) => engine.ttls(),
+            StagedEngine::Redis(redis) => redis.finish(redis.keys.ttls()),
+        }
+    }
+
+    pub(crate) fn set_ttl(&self, key: &str, ttl: Option<u64>) {
+        match (&self.engine, ttl) {
+            (StagedEngine::Embedded(engine), _) => engine.with_store(|store| {
+                store.get(key).unwrap().expiry = ttl.map(|ttl| store.now.after(ttl));
+            }),
+            (StagedEngine::Redis(redis), Some(ttl)) => redis.finish(redis.keys.run(cmd("PEXPIRE").arg((key, ttl)))),
+            (StagedEngine::Redis(redis), None) => redis.finish(redis.keys.run(cmd("PERSIST").arg(key))),
+        }
+    }
+
+    /// All keys with their TTLs and values, to compare with a later dump of this stage.
+    pub(crate) fn dump(&self) -> Vec<String> {
+        let value = |key: &str| match &self.engine {
+            StagedEngine::Embedded(engine) => engine.with_store(|store| format!("{:?}", store.get(key).unwrap().value)),
+            StagedEngine::Redis(redis) => {
+                let bytes: Vec<u8> = redis.finish(redis.keys.query(cmd("DUMP").arg(key))).unwrap();
+                bytes.escape_ascii().to_string()
+            }
+        };
+        let keys = self.ttls().into_iter();
+        keys.map(|(key, ttl)| format!("{key} {ttl:?} {}", value(&key)))
+            .collect()
+    }
+
+    pub(crate) fn remove_all_keys(&self) {
+        self.ttls().keys().for_each(|key| self.remove_key(key));
+    }
+}
+
+/// The steps.
+impl Stage {
+    pub(crate) fn owner(&self) -> Owner {
+        self.owners.next()
+    }
+
+    pub(crate) fn acquire(
+        &self,
+        target: &Arc<Target>,
+        owner: &Owner,
+        lease: u64,
+        block: u32,
+    ) -> Result<Acquired, StepError> {
+        let step = Acquire {
+            block,
+            ..Acquire::new(target, owner, lease)
+        };
+        self.reply(step)
+    }
+
+    /// Acquires, and returns the first token and the size of the block.
+    pub(crate) fn granted(&self, target: &Arc<Target>, owner: &Owner, lease: u64, block: u32) -> (u64, u32) {
+        match self.acquire(target, owner, lease, block).unwrap() {
+            Acquired::Granted { first_token, block } => (first_token, block),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub(crate) fn busy(&self, target: &Arc<Target>) -> Option<u64> {
+        match self.acquire(target, &self.owner(), 1000, 1).unwrap() {
+            Acquired::Busy(busy) => busy.time_left,
+            granted => panic!("{granted:?}"),
+        }
+    }
+
+    pub(crate) fn renew(&self, entries: Vec<Renew>) -> Vec<Renewed> {
+        self.reply(entries).unwrap().into_iter().map(Result::unwrap).collect()
+    }
+
+    pub(crate) fn release(&self, target: &Arc<Target>, owner: &Owner) -> Result<Released, StepError> {
+        let step = Release::new(target, owner);
+        self.reply(step).map(|reply| reply.outcome)
+    }
+
+    pub(crate) fn force_release(&self, target: &Arc<Target>) -> Result<bool, StepError> {
+        let step = ForceRelease(Arc::clone(target));
+        self.reply(step)
+    }
+
+    pub(crate) fn inspect(&self, target: &Target) -> Inspection {
+        let step = Inspect(target.name.clone());
+        *self.reply(step).unwrap()
+    }
+}
+
+pub(crate) fn target(layout: Layout, name: &str) -> Arc<Target> {
+    Arc::new(Target::new(mutex_in(layout), Name::new(name).unwrap()))
+}
+
+pub(crate) fn renewal(target: &Arc<Target>, owner: &Owner, lease: u64, longest: u64) -> Renew {
+    Renew {
+        kind: RenewalKind::Scheduled,
+        target: Arc::clone(target),
+        owner: owner.clone(),
+        lease,
+        longest,
+        requests: Arc::new(InFlightRequests::new()),
+    }
+}

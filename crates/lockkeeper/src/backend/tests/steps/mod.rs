@@ -1,0 +1,6 @@
+//! Each rule of the steps, with exact times and tokens.
+
+mod mutex;
+mod rwlock;
+mod semaphores;
+mod tokens;

@@ -1,0 +1,225 @@
+//! The mutex, in both layouts where a rule is the same for both.
+
+use crate::backend::embedded::tests::Foreign;
+use crate::backend::recipes::store::wrong_kind;
+use crate::backend::tests::stage::{LAYOUTS, Side, Stage, renewal, target};
+use crate::base::kind::ObjectKind;
+use crate::base::lease::whole_milliseconds;
+use crate::base::token::Token;
+use crate::engine::{Inspection, Layout, Released, Renewed};
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn one_owner_holds_and_the_others_get_the_ttl(side: Side) {
+    for layout in LAYOUTS {
+        let stage = Stage::on(side);
+        let target = target(layout, "a");
+        stage.granted(&target, &stage.owner(), 1000, 1);
+        stage.pass(300);
+        assert_eq!(stage.busy(&target), Some(700));
+        stage.pass(699);
+        assert_eq!(stage.busy(&target), Some(1));
+        stage.pass(1);
+        stage.granted(&target, &stage.owner(), 1000, 1);
+    }
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn names_do_not_disturb_each_other(side: Side) {
+    let stage = Stage::on(side);
+    for name in ["a", "b", "{a}:b"] {
+        stage.granted(&target(Layout::Redisson, name), &stage.owner(), 1000, 1);
+    }
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_key_without_expiry_is_busy_for_no_known_time(side: Side) {
+    let stage = Stage::on(side);
+    let target = target(Layout::Plain, "a");
+    stage.put_foreign("a", Foreign::Text("a peer".to_owned()), None);
+    assert_eq!(stage.busy(&target), None);
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_redisson_peer_holds_as_we_do(side: Side) {
+    let stage = Stage::on(side);
+    let target = target(Layout::Redisson, "a");
+    let peer = [("uuid:5".to_owned(), "2".to_owned())];
+    stage.put_foreign("a", Foreign::Hash(peer.to_vec()), None);
+    assert_eq!(stage.busy(&target), None);
+    stage.set_ttl("a", Some(5000));
+    assert_eq!(stage.busy(&target), Some(5000));
+    assert_eq!(stage.release(&target, &stage.owner()), Ok(Released::NotThere));
+    let inspection = stage.inspect(&target);
+    assert_eq!(
+        (inspection.kind, inspection.layout),
+        (Some(ObjectKind::Mutex), Some(Layout::Redisson))
+    );
+    assert_eq!(
+        (&*inspection.holders[0].owner, inspection.holders[0].holds),
+        ("uuid:5", 2)
+    );
+    assert_eq!(stage.force_release(&target), Ok(true));
+    stage.granted(&target, &stage.owner(), 1000, 1);
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn another_kind_is_reported_and_left_alone(side: Side) {
+    let mode = Foreign::Hash(vec![("mode".to_owned(), "read".to_owned())]);
+    let peer = Foreign::Hash(vec![("uuid:5".to_owned(), "1".to_owned())]);
+    let text = Foreign::Text("a peer".to_owned());
+    let readers = Foreign::hash(&[("mode", "read"), ("u:1", "1")]);
+    let scores = Foreign::Scores(vec![("x".to_owned(), 1)]);
+    let cases = [
+        (Layout::Redisson, &text, "string"),
+        (Layout::Redisson, &scores, "zset"),
+        (Layout::Redisson, &readers, "hash read"),
+        (Layout::Plain, &readers, "hash read"),
+        (Layout::Redisson, &Foreign::List, "list"),
+        (Layout::Redisson, &mode, "hash read"),
+        (Layout::Plain, &peer, "hash"),
+        (Layout::Plain, &Foreign::List, "list"),
+        (Layout::Plain, &mode, "hash read"),
+    ];
+    let stage = Stage::on(side);
+    for (layout, value, found) in cases {
+        let (target, owner) = (target(layout, "a"), stage.owner());
+        stage.put_foreign("a", value.clone(), None);
+        let before = (stage.inspect(&target), stage.dump());
+        assert_eq!(stage.acquire(&target, &owner, 1000, 1), Err(wrong_kind(found)));
+        assert_eq!(stage.release(&target, &owner), Err(wrong_kind(found)));
+        assert_eq!(stage.force_release(&target), Err(wrong_kind(found)));
+        assert_eq!(stage.renew(vec![renewal(&target, &owner, 1000, 1000)]), [Renewed::Gone]);
+        assert_eq!((stage.inspect(&target), stage.dump()), before);
+        assert_eq!(stage.ttls().len(), 1);
+    }
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_renewal_lengthens_only_its_owners_hold_and_never_shortens(side: Side) {
+    for layout in LAYOUTS {
+        let stage = Stage::on(side);
+        let (target, owner, stranger) = (target(layout, "a"), stage.owner(), stage.owner());
+        stage.granted(&target, &owner, 1000, 1);
+        stage.pass(400);
+        let batch = vec![
+            renewal(&target, &stranger, 9000, 9000),
+            renewal(&target, &owner, 1000, 1000),
+            renewal(&self::target(layout, "nothing"), &owner, 1000, 1000),
+        ];
+        assert_eq!(stage.renew(batch), [Renewed::Gone, Renewed::Held, Renewed::Gone]);
+        assert_eq!(stage.busy(&target), Some(1000));
+        assert_eq!(stage.renew(vec![renewal(&target, &owner, 300, 1000)]), [Renewed::Held]);
+        assert_eq!(stage.busy(&target), Some(1000));
+        stage.renew(vec![renewal(&target, &owner, 4000, 5000)]);
+        assert_eq!(stage.busy(&target), Some(4000));
+    }
+}
+
+/// The TTLs are those after a backward step of the server's clock, and after a `PERSIST` by another program.
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_ttl_beyond_the_longest_lease_is_capped(side: Side) {
+    for layout in LAYOUTS {
+        let stage = Stage::on(side);
+        let (target, owner) = (target(layout, "a"), stage.owner());
+        stage.granted(&target, &owner, 1000, 1);
+        for (lease, longest) in [(1000, 5000), (5000, 5000)] {
+            for (ttl, wanted) in [(Some(60_000), longest), (None, lease)] {
+                stage.set_ttl("a", ttl);
+                assert_eq!(
+                    stage.renew(vec![renewal(&target, &owner, lease, longest)]),
+                    [Renewed::Held]
+                );
+                assert_eq!(stage.busy(&target), Some(wanted));
+            }
+        }
+    }
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_late_renewal_takes_nothing_again(side: Side) {
+    let stage = Stage::on(side);
+    for layout in LAYOUTS {
+        let (target, owner) = (target(layout, "a"), stage.owner());
+        stage.granted(&target, &owner, 1000, 1);
+        stage.pass(1000);
+        assert_eq!(stage.renew(vec![renewal(&target, &owner, 1000, 1000)]), [Renewed::Gone]);
+        assert!(stage.inspect(&target).holders.is_empty());
+        assert!(stage.ttls().keys().eq([target.clock_key()]));
+    }
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn only_its_owner_releases_and_only_once(side: Side) {
+    for layout in LAYOUTS {
+        let stage = Stage::on(side);
+        let (target, owner) = (target(layout, "a"), stage.owner());
+        stage.granted(&target, &owner, 1000, 1);
+        assert_eq!(stage.release(&target, &stage.owner()), Ok(Released::NotThere));
+        assert_eq!(stage.busy(&target), Some(1000));
+        assert_eq!(stage.release(&target, &owner), Ok(Released::Freed { receivers: 0 }));
+        assert_eq!(stage.release(&target, &owner), Ok(Released::NotThere));
+    }
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_release_takes_nothing_from_a_second_owner(side: Side) {
+    let stage = Stage::on(side);
+    let (target, owner) = (target(Layout::Redisson, "a"), stage.owner());
+    let fields = [owner.as_str(), "uuid:5"].map(|field| (field.to_owned(), "1".to_owned()));
+    stage.put_foreign("a", Foreign::Hash(fields.to_vec()), None);
+    assert_eq!(stage.release(&target, &owner), Ok(Released::Freed { receivers: 0 }));
+    assert_eq!(stage.inspect(&target).holders[0].owner, "uuid:5");
+    assert_eq!(stage.release(&target, &owner), Ok(Released::NotThere));
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn inspection_reports_the_stored_state(side: Side) {
+    for layout in LAYOUTS {
+        let stage = Stage::on(side);
+        let (target, owner) = (target(layout, "a"), stage.owner());
+        assert_eq!(stage.inspect(&target), Inspection::default());
+        let (first, _) = stage.granted(&target, &owner, 1000, 20);
+        stage.pass(1);
+        let held = stage.inspect(&target);
+        assert_eq!(
+            (held.kind, held.layout, held.token.map(Token::get)),
+            (Some(ObjectKind::Mutex), Some(layout), Some(first + 19))
+        );
+        assert_eq!(held.holders.len(), 1);
+        let holder = &held.holders[0];
+        assert_eq!(
+            (&*holder.owner, holder.holds, holder.time_left.map(whole_milliseconds)),
+            (owner.as_str(), 1, Some(999))
+        );
+        stage.release(&target, &owner).unwrap();
+        let free = stage.inspect(&target);
+        assert_eq!((free.kind, free.token), (None, None));
+    }
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn inspection_reports_keys_of_other_kinds(side: Side) {
+    use ObjectKind::{Mutex, Number, Other, RwLock};
+
+    let stage = Stage::on(side);
+    stage.put_foreign("redisson_lock_token:{a}", Foreign::text("77"), None);
+    let check = |value, life, kind, layout, holders: &[(&str, _)]| {
+        stage.put_foreign("a", value, life);
+        let found = stage.inspect(&target(Layout::Redisson, "a"));
+        let reported: Vec<_> = found.holders.iter().map(|one| (&*one.owner, one.holds)).collect();
+        assert_eq!((found.kind, found.layout, &*reported), (Some(kind), layout, holders));
+        assert_eq!(found.token.map(Token::get), Some(77));
+    };
+    for (value, kind) in [
+        (Foreign::hash(&[("colour", "blue")]), Other("hash")),
+        (Foreign::List, Other("list")),
+        (Foreign::Scores(vec![("x".to_owned(), 1)]), Other("zset")),
+        (Foreign::text("5"), Number),
+        (Foreign::text("-3"), Number),
+    ] {
+        check(value, None, kind, None, &[]);
+    }
+    let readers = Foreign::hash(&[("mode", "read"), ("u:2", "1"), ("u:1", "3")]);
+    check(readers, None, RwLock, Some(Layout::Redisson), &[("u:1", 3), ("u:2", 1)]);
+    check(Foreign::text("5"), Some(1000), Mutex, Some(Layout::Plain), &[("5", 1)]);
+}
