@@ -1,6 +1,7 @@
 //! What a test may need besides a Redis server.
 
 use std::process::Command;
+use std::sync::OnceLock;
 
 use crate::skip::is_available;
 
@@ -44,7 +45,11 @@ impl Need {
             Self::Tls => crate::RedisServer::builder().can_speak_tls(),
             Self::CCompiler => is_available("Linux with a C compiler", crate::server::has_c_compiler()),
             Self::StoppedClock => {
-                Self::CCompiler.is_available() && is_available("a server whose clock can be stopped", clock_stops())
+                Self::CCompiler.is_available()
+                    && is_available(
+                        "a server whose clock can be stopped",
+                        *CLOCK_STOPS.get_or_init(clock_stops),
+                    )
             }
             Self::OpenSsl => is_available("openssl", Command::new("openssl").arg("version").output().is_ok()),
             Self::Postgres => crate::postgres::is_server_available(),
@@ -52,6 +57,8 @@ impl Need {
         }
     }
 }
+
+static CLOCK_STOPS: OnceLock<bool> = OnceLock::new();
 
 fn clock_stops() -> bool {
     const AT: (u64, u64) = (2_000_000_000, 0);

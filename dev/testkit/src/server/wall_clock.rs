@@ -9,6 +9,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{LazyLock, OnceLock};
 
 const SOURCE: &str = include_str!("wall_clock.c");
 
@@ -26,12 +27,20 @@ fn compiler() -> Command {
 }
 
 pub(crate) fn has_c_compiler() -> bool {
-    cfg!(target_os = "linux") && compiler().arg("--version").output().is_ok()
+    static IS_INSTALLED: LazyLock<bool> = LazyLock::new(|| compiler().arg("--version").output().is_ok());
+    cfg!(target_os = "linux") && *IS_INSTALLED
 }
 
-/// Builds the library and sets the offset to zero.
+/// Puts the library into the folder and sets the offset to zero.
 pub(crate) fn prepare(folder: &Path) -> io::Result<()> {
+    // Compiling takes much longer than starting a server, so a process does it once.
+    static BUILT: OnceLock<io::Result<Vec<u8>>> = OnceLock::new();
     set(folder, 0)?;
+    let built = BUILT.get_or_init(|| build(folder)).as_ref().map_err(io::Error::other)?;
+    fs::write(library(folder), built)
+}
+
+fn build(folder: &Path) -> io::Result<Vec<u8>> {
     let source = folder.join("wall_clock.c");
     fs::write(&source, SOURCE)?;
     let made = compiler()
@@ -40,7 +49,7 @@ pub(crate) fn prepare(folder: &Path) -> io::Result<()> {
         .arg(&source)
         .output()?;
     if made.status.success() {
-        return Ok(());
+        return fs::read(library(folder));
     }
     let reported = String::from_utf8_lossy(&made.stderr).into_owned();
     Err(io::Error::other(format!(
