@@ -81,7 +81,9 @@ impl Timeline {
     pub(super) fn enroll(&self, work: Weak<dyn ScheduledWork>) {
         let due = work.upgrade().and_then(|work| work.next_due());
         lock(&self.scheduled).push(work);
-        self.expect(due.unwrap_or(Moment::MAX));
+        if let Some(due) = due {
+            self.expect(due);
+        }
     }
 
     /// Notes that some work is due at `due`, so that the first advance from then on looks for it.

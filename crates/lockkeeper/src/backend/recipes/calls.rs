@@ -175,7 +175,7 @@ pub(super) fn renew_locks_call(script: &'static Script, batch: &[&Renew], window
     let spec = batch[0].target.spec;
     // The script checks that each hash has this `mode`. A plain mutex is no hash, so it gets `None`, which adds no
     // argument.
-    let mode = (spec.layout == Layout::Redisson).then(|| spec.mode());
+    let mode = (spec.layout == Layout::Redisson).then(|| spec.mode().unwrap_or_default());
     let mut keys: Vec<_> = batch.iter().map(|entry| entry.target.key()).collect();
     keys.extend(batch.iter().filter_map(|entry| entry.target.grant_key_if_used()));
     renewal_call(script, batch, window, &keys, &mode)

@@ -169,8 +169,8 @@ fn number(text: &str, stored: &StoredKeys) -> Option<Inspection> {
     let number = parse_counter(text);
     match kind {
         ObjectKind::Semaphore => {
-            // Expired permits (`ended`) are available, although the stored counter does not include them yet.
-            found.counts.available_permits = number.map(|number| number + permits.ended);
+            // Expired permits are available, although the stored counter does not include them yet.
+            found.counts.available_permits = number.map(|number| number + permits.expired);
             found.counts.acquired_permits = number.and(Some(permits.held));
         }
         ObjectKind::CountingSemaphore => found.counts.available_permits = number,

@@ -30,6 +30,12 @@ pub(crate) enum Message {
     Handoff(Notice),
 }
 
+/// Redisson's signal for the release of a mutex.
+pub(crate) const RELEASED: i64 = 0;
+
+/// [`RELEASED`] as text, so that the release without a script need not format it.
+pub(crate) const RELEASED_PAYLOAD: &str = "0";
+
 /// The payload of [`Message::OutsideTurn`].
 ///
 /// A yield must wake Redisson's waiters, but not Lockkeeper's queued ones, which would only get a busy reply. Redisson

@@ -42,19 +42,29 @@ pub(crate) enum HeldBy {
     Other,
 }
 
-/// Finds out whether `owner` holds the lock. Fails if the key is not a lock of the target's layout and mode.
+/// Whether any owner holds the lock. Fails if the key is not a lock of the target's layout and mode.
+pub(crate) fn is_held(store: &mut Store<'_>, target: &Target) -> Result<bool, StepError> {
+    Ok(lock_value(store, target)?.is_some())
+}
+
+/// Finds out whether `owner` holds the lock. Fails like [`is_held`].
 pub(crate) fn held_by(store: &mut Store<'_>, target: &Target, owner: &str) -> Result<HeldBy, StepError> {
-    // A mutex has the empty mode, which means that its hash must have no field `mode`.
-    let mode = Some(target.spec.mode()).filter(|mode| !mode.is_empty());
-    let is_caller = match (store.get(target.key()).map(|entry| &entry.value), target.spec.layout) {
-        (None, _) => return Ok(HeldBy::Nobody),
-        (Some(Value::Hash(fields)), Layout::Redisson) if fields.get("mode").map(String::as_str) == mode => {
-            fields.contains_key(owner)
-        }
-        (Some(Value::Text(text)), Layout::Plain) => text == owner,
-        (Some(other), _) => return Err(wrong_kind(&other.kind())),
-    };
-    Ok(if is_caller { HeldBy::Caller } else { HeldBy::Other })
+    Ok(match lock_value(store, target)? {
+        None => HeldBy::Nobody,
+        Some(Value::Hash(fields)) if fields.contains_key(owner) => HeldBy::Caller,
+        Some(Value::Text(text)) if text == owner => HeldBy::Caller,
+        Some(_) => HeldBy::Other,
+    })
+}
+
+fn lock_value<'a>(store: &'a mut Store<'_>, target: &Target) -> Result<Option<&'a Value>, StepError> {
+    let value = store.get(target.key()).map(|entry| &entry.value);
+    let mode = target.spec.mode();
+    match (value, target.spec.layout) {
+        (None, _) | (Some(Value::Text(_)), Layout::Plain) => Ok(value),
+        (Some(Value::Hash(fields)), Layout::Redisson) if fields.get("mode").map(String::as_str) == mode => Ok(value),
+        (Some(other), _) => Err(wrong_kind(&other.kind())),
+    }
 }
 
 /// Renews a lock whose lease is the TTL of its main key: a mutex, a write hold or a leadership.

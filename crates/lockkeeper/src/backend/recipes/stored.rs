@@ -138,14 +138,14 @@ pub(crate) const BARRIER_MODE: &str = "barrier";
 pub(crate) const ELECTION_MODE: &str = "election";
 
 impl ObjectSpec {
-    /// The field `mode` of the hash under the object's name; empty if it has none.
-    pub(in crate::backend) fn mode(&self) -> &'static str {
+    /// The field `mode` of the hash under the object's name.
+    pub(in crate::backend) fn mode(&self) -> Option<&'static str> {
         match self.kind {
-            ObjectKind::RwLock if self == &WRITER => WRITE_MODE,
-            ObjectKind::RwLock => READ_MODE,
-            ObjectKind::Election => ELECTION_MODE,
-            ObjectKind::Barrier => BARRIER_MODE,
-            _ => "",
+            ObjectKind::RwLock if self == &WRITER => Some(WRITE_MODE),
+            ObjectKind::RwLock => Some(READ_MODE),
+            ObjectKind::Election => Some(ELECTION_MODE),
+            ObjectKind::Barrier => Some(BARRIER_MODE),
+            _ => None,
         }
     }
 }
@@ -160,10 +160,10 @@ impl ObjectSpec {
 /// - the content of a kind record, such as `latch`;
 /// - `permits`, for a counter that has leased permits.
 pub(crate) fn kind_of_found(found: &str) -> ObjectKind {
-    let mode = found.strip_prefix("hash ").filter(|mode| !mode.is_empty());
+    let mode = found.strip_prefix("hash ");
     let spec = all_specs().find(|spec| {
         let has_permits = found == "permits" && spec.owner_ids == OwnerIds::Permits;
-        Some(spec.mode()) == mode || spec.kind.name() == found || has_permits
+        mode.is_some() && spec.mode() == mode || spec.kind.name() == found || has_permits
     });
     let types = ["string", "list", "set", "zset", "stream"];
     match (spec, types.into_iter().find(|known| *known == found)) {
@@ -209,7 +209,7 @@ pub(crate) struct LeasedPermits {
     pub(crate) held: i64,
     /// The number of permits that have expired but are still stored. They are available again, although no step has
     /// added them back to the semaphore's counter yet.
-    pub(crate) ended: i64,
+    pub(crate) expired: i64,
     pub(crate) holders: Vec<Holder>,
 }
 

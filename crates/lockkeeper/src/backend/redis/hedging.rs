@@ -64,7 +64,10 @@ pub(super) async fn perform(
         connection
     };
     // If the count of replies rises later, the connection is alive, even if this step has had no reply yet.
-    let before = (connection.id, connection.replies());
+    let before = ReplyCount {
+        connection_id: connection.id,
+        replies: connection.replies(),
+    };
     let mut first = pin!(hedge.request(connection));
     if let Ok(result) = timeout_at(hedge.until.min(sent + hedge.delay), &mut first).await {
         return result;
@@ -78,7 +81,7 @@ pub(super) async fn perform(
 /// That time is the timeout, or an acquire's lease if that is shorter.
 ///
 /// For a step that must not run twice, the delay is the whole timeout, so the step is never hedged.
-fn delay_of(step: &Step, timeout: Duration, is_confirmed: bool) -> Duration {
+fn delay_of(step: &Step, timeout: Duration, waits_for_replicas: bool) -> Duration {
     let useful = match step {
         Step::Acquire(acquire) => timeout.min(Duration::from_millis(acquire.lease)),
         // A second request could release a lock that another owner acquired in between.
@@ -87,17 +90,21 @@ fn delay_of(step: &Step, timeout: Duration, is_confirmed: bool) -> Duration {
         Step::Operate(step) if matches!(step.action, Action::Barrier(BarrierAction::Leave { .. })) => return timeout,
         _ => timeout,
     };
-    // `is_confirmed` means that replicas must confirm the step. The server replies only after they have, and no other
-    // step's replies arrive on that connection meanwhile. So a longer silence is normal.
-    if is_confirmed {
+    // The server replies only after the replicas have confirmed, and no other step's replies arrive on that connection
+    // meanwhile. So a longer silence is normal.
+    if waits_for_replicas {
         useful * 2 / 3
     } else {
         hedge_delay(useful)
     }
 }
 
-/// The id of a connection, and its count of replies before a request.
-type ReplyCount = (u64, u64);
+/// How many replies a connection had received before a request.
+#[derive(Clone, Copy)]
+struct ReplyCount {
+    connection_id: u64,
+    replies: u64,
+}
 
 /// A step, and where it gets its connections from.
 struct HedgedStep<'a> {
@@ -142,8 +149,8 @@ impl<'a> HedgedStep<'a> {
             retry_after: self.delay.max(timeout / 4),
             timeout,
         };
-        // The id of the connection on which the step was last sent. It equals `before.0` until the step is sent again.
-        let latest_id = AtomicU64::new(before.0);
+        // The id of the connection on which the step was last sent.
+        let latest_id = AtomicU64::new(before.connection_id);
         // `Race` runs numbered candidates concurrently, and starts a silent one once more after each `retry_after`.
         //
         // - Candidate 0 waits for the first request. That future exists only once, so further starts do nothing.
@@ -157,7 +164,7 @@ impl<'a> HedgedStep<'a> {
         // the clock after the race would overstate that time, because an overloaded client notices the timeout late.
         let silence = Cause::no_reply("reply", self.reconnecting.server.description(), self.until - sent);
         match race.run(2, attempt).await {
-            Ok(result) if latest_id.load(Ordering::Relaxed) == before.0 => result,
+            Ok(result) if latest_id.load(Ordering::Relaxed) == before.connection_id => result,
             // The step was sent more than once, so another of its requests may have run too.
             Ok(result) => after_unanswered(result),
             Err(_) => Err(StepError::possible(silence)),
@@ -168,13 +175,13 @@ impl<'a> HedgedStep<'a> {
     ///
     /// The outer `Err` means that no reply was obtained here, so the race continues. The outer `Ok` ends the race with
     /// the step's result, which may itself be an error reply.
-    async fn resend(&self, (id, mut replies): ReplyCount, latest_id: &AtomicU64) -> Result<HedgeResult, StepError> {
+    async fn resend(&self, mut last: ReplyCount, latest_id: &AtomicU64) -> Result<HedgeResult, StepError> {
         // Keep waiting while the first connection is still the shared one, and has had a reply since the last check.
         while let Some(first) = self.reconnecting.current()
-            && first.id == id
-            && first.replies() != replies
+            && first.id == last.connection_id
+            && first.replies() != last.replies
         {
-            replies = first.replies();
+            last.replies = first.replies();
             sleep(self.delay).await;
         }
         let connection = self.connect(Some(latest_id.load(Ordering::Relaxed))).await?;
@@ -205,15 +212,10 @@ impl<'a> HedgedStep<'a> {
             })));
         }
         let pace = ConnectPace {
-            // After this time, a further attempt to connect starts beside one that has not finished.
-            stalled_after: self.delay.min(NO_REPLY_AFTER),
-            // After a failed attempt to connect, the client pauses for a growing time (the backoff). A renewal caps
-            // that pause, because its lease would run out meanwhile. Other steps set no cap (`Duration::MAX`), or many
+            stalled_after: Some(self.delay.min(NO_REPLY_AFTER)),
+            // A renewal caps the backoff, because its lease would run out meanwhile. Other steps set no cap, or many
             // calls with short timeouts would cause a flood of connections.
-            max_pause: match self.step {
-                Step::Renew(_) => self.delay,
-                _ => Duration::MAX,
-            },
+            max_pause: matches!(self.step, Step::Renew(_)).then_some(self.delay),
             until: self.until,
         };
         let connection = self.reconnecting.reconnect(silent, pace).await?;

@@ -60,17 +60,7 @@ pub(super) fn inspect_call(name: Name) -> ScriptCall {
 /// Parses the script's reply after its status and `server_time`, which is in microseconds.
 fn read(rest: &[Value], server_time: u64) -> Option<StoredKeys> {
     let now = server_time / 1000;
-    // The header of `inspect.lua` has the format of each element. They are:
-    //
-    // - `kind`, `left`, `content`: the Redis type, the TTL and the value of the main key.
-    // - `grant`: the grant record.
-    // - `peer`: the fencing token of Redisson's fenced lock.
-    // - `fair_queue`, `queue`: the waiters of a fair mutex, and those of an ordinary one.
-    // - `writers`, `read_holds`: a read-write lock's waiting writers, and the TTLs of its readers.
-    // - `number_kind`: the kind record.
-    // - `held`, `ended`, `permits`: a semaphore's numbers of held and of expired permits, and the held ones' ids.
-    // - `parties`: a barrier's participants.
-    // - `mark`: a job's mark.
+    // The header of `inspect.lua` describes each element.
     let [
         kind,
         left,
@@ -82,7 +72,7 @@ fn read(rest: &[Value], server_time: u64) -> Option<StoredKeys> {
         read_holds,
         number_kind,
         Value::Int(held),
-        Value::Int(ended),
+        Value::Int(expired),
         permits,
         parties,
         queue,
@@ -95,7 +85,7 @@ fn read(rest: &[Value], server_time: u64) -> Option<StoredKeys> {
     for members in [&mut holders, &mut parties] {
         members.sort_unstable_by(|one, next| (&one.owner, one.time_left).cmp(&(&next.owner, next.time_left)));
     }
-    let (held, ended) = (*held, *ended);
+    let (held, expired) = (*held, *expired);
     Some(StoredKeys {
         time_left: time_left(left),
         grant: text(grant).and_then(GrantRecord::parse),
@@ -103,7 +93,7 @@ fn read(rest: &[Value], server_time: u64) -> Option<StoredKeys> {
         server_time,
         number_kind: Some(any_text(number_kind)).filter(|kind| !kind.is_empty()),
         // The script reports -1 if there is no set of leased permits.
-        permits: (held >= 0).then_some(LeasedPermits { held, ended, holders }),
+        permits: (held >= 0).then_some(LeasedPermits { held, expired, holders }),
         read_holds: read_holds_of(content, read_holds)?,
         queue: queued(queue)?,
         fair_queue: timed(fair_queue, now, any_text)?,

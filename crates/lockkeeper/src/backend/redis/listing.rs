@@ -43,14 +43,20 @@ pub(crate) struct ScanPosition {
     /// How many nodes of a quorum were skipped because they did not reply. The listing fails before it would skip a
     /// majority, which could hide a held lock.
     pub(crate) skipped: usize,
-    /// Whether the scan of the current server is in its second pass.
-    is_in_helper_keys: bool,
+    pass: ScanPass,
     /// The current server's own `SCAN` cursor.
     cursor: u64,
     /// With Sentinel, how many failovers the client had seen when the scan began. `None` before the first page.
     ///
     /// A `SCAN` cursor is valid only on the server that returned it, so the listing fails if this count changes.
     failovers: Option<u64>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum ScanPass {
+    #[default]
+    MainKeys,
+    HelperKeys,
 }
 
 impl ScanPosition {
@@ -82,21 +88,21 @@ pub(super) fn list<'a>(
             return Err(master_replaced());
         }
         let mut scan = cmd("SCAN");
-        let glob = if at.is_in_helper_keys {
-            HELPER_KEYS
-        } else {
-            pattern.as_str()
+        let glob = match at.pass {
+            ScanPass::MainKeys => pattern.as_str(),
+            ScanPass::HelperKeys => HELPER_KEYS,
         };
         scan.arg((at.cursor, "MATCH", glob, "COUNT", KEYS_PER_STEP));
         let reply = connection.request(&scan, until).await?;
         let (cursor, mut keys) = parse_page(&reply).ok_or_else(not_understood)?;
-        // In the second pass, keep only the queues of fair mutexes and the marks of jobs.
-        keys.retain(|key| !at.is_in_helper_keys || name_revealed_by(key).is_some());
+        keys.retain(|key| at.pass == ScanPass::MainKeys || name_revealed_by(key).is_some());
         let keys = possible_objects(&connection, keys, pattern.includes_foreign, until).await?;
-        // The cursor 0 ends a pass. A pattern that matches everything has already found the helper keys, so it needs no
-        // second pass.
-        let is_last = cursor == 0 && (at.is_in_helper_keys || pattern.is_everything());
-        at.is_in_helper_keys |= cursor == 0;
+        let has_pass_ended = cursor == 0;
+        // A pattern that matches everything has already found the helper keys, so it needs no second pass.
+        let is_last = has_pass_ended && (at.pass == ScanPass::HelperKeys || pattern.is_everything());
+        if has_pass_ended {
+            at.pass = ScanPass::HelperKeys;
+        }
         at.cursor = cursor;
         at.failovers = failovers;
         let names = keys.iter().filter_map(|key| name_of(key)).map(str::to_owned);

@@ -15,7 +15,7 @@ use super::connection::sharding::PROBE;
 use super::inspect::INSPECT;
 use crate::backend::recipes::calls::RENEW;
 use crate::backend::recipes::calls_of;
-use crate::backend::recipes::script::Script;
+use crate::backend::recipes::script::{PubSubKind, Script, ScriptText};
 use crate::engine::all_specs;
 use crate::error::Error;
 
@@ -66,16 +66,14 @@ impl fmt::Debug for LuaScript {
 /// ```
 #[must_use]
 pub fn scripts() -> Vec<LuaScript> {
-    let describe = |name: String, (text, hash): (&str, &str)| LuaScript {
+    let describe = |name: String, text: &ScriptText| LuaScript {
         name,
-        hash: hash.to_owned(),
-        text: text.to_owned(),
+        hash: text.hash.clone(),
+        text: text.source.clone(),
     };
     let mut scripts = Vec::new();
     for script in all() {
-        // `variant(true)` is the source and the hash for sharded pub/sub. A script that uses no pub/sub is the same in
-        // both variants, and is listed only once.
-        let (plain, sharded) = (script.variant(false), script.variant(true));
+        let (plain, sharded) = (script.text(PubSubKind::Ordinary), script.text(PubSubKind::Sharded));
         scripts.push(describe(script.name().to_owned(), plain));
         if sharded != plain {
             scripts.push(describe(format!("{} sharded", script.name()), sharded));

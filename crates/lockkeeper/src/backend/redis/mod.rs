@@ -364,8 +364,7 @@ impl Engine for RedisEngine {
                 let until = Instant::now() + timeout;
                 let connection = background.connection(until).await?;
                 let replies = try_join_all(commands.iter().map(|command| connection.request(command, until))).await?;
-                // `PTTL` replies -2 for a missing key, which is a free mutex.
-                let found = |left| (left != ::redis::Value::Int(-2)).then(|| Occupied::until(reply::time_left(&left)));
+                let found = |left| (left != reply::NO_KEY).then(|| Occupied::until(reply::time_left(&left)));
                 Ok(replies.into_iter().map(found).collect())
             })
         })

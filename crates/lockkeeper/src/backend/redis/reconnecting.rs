@@ -50,10 +50,15 @@ struct ReconnectState {
     probe: Weak<()>,
     /// Computes the growing pauses between the attempts to connect.
     backoff: Backoff,
-    /// The current pause between two attempts, as its start and its length. `None` if an attempt may start at once.
-    ///
-    /// The pause starts when an attempt begins, and starts again when that attempt fails.
-    pause: Option<(Instant, Duration)>,
+    /// `None` if an attempt may start at once.
+    pause: Option<ReconnectPause>,
+}
+
+/// The pause between two attempts. It starts when an attempt begins, and starts again when that attempt fails.
+#[derive(Clone, Copy)]
+struct ReconnectPause {
+    since: Instant,
+    length: Duration,
 }
 
 impl ReconnectState {
@@ -65,14 +70,12 @@ impl ReconnectState {
 /// How soon a caller needs another attempt to connect.
 #[derive(Clone, Copy)]
 pub(super) struct ConnectPace {
-    /// How long the caller waits for a running attempt before it starts another. `Duration::MAX` means that it never
-    /// starts another.
+    /// How long the caller waits for a running attempt before it starts another.
     ///
     /// A single lost packet can stall an attempt for longer than a lease.
-    pub(super) stalled_after: Duration,
-    /// The longest pause between two attempts that the caller accepts. It shortens a longer backoff. `Duration::MAX`
-    /// accepts any backoff.
-    pub(super) max_pause: Duration,
+    pub(super) stalled_after: Option<Duration>,
+    /// The longest pause between two attempts that the caller accepts. It shortens a longer backoff.
+    pub(super) max_pause: Option<Duration>,
     /// When the caller's timeout ends. If the backoff lasts beyond that, the caller gets the last error at once.
     pub(super) until: Instant,
 }
@@ -81,11 +84,15 @@ impl ConnectPace {
     /// The pace of a caller that accepts any backoff, and waits for a running attempt however long it takes.
     const fn unhurried(until: Instant) -> Self {
         Self {
-            stalled_after: Duration::MAX,
-            max_pause: Duration::MAX,
+            stalled_after: None,
+            max_pause: None,
             until,
         }
     }
+}
+
+fn capped(length: Duration, cap: Option<Duration>) -> Duration {
+    cap.map_or(length, |cap| length.min(cap))
 }
 
 impl ReconnectingConnection {
@@ -155,7 +162,7 @@ impl ReconnectingConnection {
                     let silence = Cause::no_reply("connection", self.server.description(), pace.until - began);
                     return Err(last_error.borrow().clone().unwrap_or(StepError::none(silence)));
                 }
-                let pause = pace.stalled_after.min(due.min(pace.until) - now);
+                let pause = capped(due.min(pace.until) - now, pace.stalled_after);
                 if timeout(pause, last_error.changed()).await.is_ok() {
                     // An attempt has ended, or a failover has reset the state.
                     //
@@ -200,16 +207,22 @@ impl ReconnectingConnection {
         let current = state.connection.clone();
         let running = state.attempt.upgrade();
         let is_replaced = current.as_ref().is_some_and(|current| Some(current.id) != silent);
-        if is_replaced || running.as_ref().is_some_and(|began| now - **began < pace.stalled_after) {
+        let is_recent = |began: &Instant| pace.stalled_after.is_none_or(|limit| now - *began < limit);
+        if is_replaced || running.as_deref().is_some_and(is_recent) {
             return None;
         }
-        let due = state.pause.map(|(since, pause)| since + pause.min(pace.max_pause));
+        let due = state
+            .pause
+            .map(|pause| pause.since + capped(pause.length, pace.max_pause));
         if due.is_some_and(|due| due > now) {
             return due.filter(|_| running.is_none());
         }
         let began = Arc::new(now);
         state.attempt = Arc::downgrade(&began);
-        state.pause = Some((now, state.backoff.next()));
+        state.pause = Some(ReconnectPause {
+            since: now,
+            length: state.backoff.next(),
+        });
         let this = Arc::downgrade(self);
         let server = Arc::clone(&self.server);
         // The attempt has its own task, so a caller that times out does not cancel it for the others.
@@ -233,8 +246,11 @@ impl ReconnectingConnection {
                 state.pause = None;
                 state.backoff.reset();
             }
-            // After a failure, the pause counts from now.
-            Err(_) => state.pause = state.pause.map(|(_, pause)| (Instant::now(), pause)),
+            Err(_) => {
+                if let Some(pause) = &mut state.pause {
+                    pause.since = Instant::now();
+                }
+            }
         }
         self.last_error.send_replace(result.err());
     }

@@ -114,9 +114,9 @@ impl BatchScope {
 fn batch_key(entry: &Renew, scope: BatchScope) -> impl Ord {
     let (spec, key) = (entry.target.spec, entry.target.key());
     let group = match scope {
-        BatchScope::Together => (0, ""),
-        BatchScope::BySlot => (slot_of(key), ""),
-        BatchScope::ByName => (0, key),
+        BatchScope::Together => (None, None),
+        BatchScope::BySlot => (Some(slot_of(key)), None),
+        BatchScope::ByName => (None, Some(key)),
     };
     let script = calls_of(spec).renewal(spec);
     let leases = (entry.lease, entry.longest.max(entry.lease));

@@ -101,13 +101,14 @@ pub(crate) fn place(value: &Value) -> Option<usize> {
     usize::try_from(number(value)?).ok()?.checked_sub(1)
 }
 
-/// Parses the reply to `PTTL`: a key's remaining time in milliseconds.
-///
-/// - For a key without expiry, Redis replies -1, and this returns `None`.
-/// - For a missing key, such as one that has just expired, Redis replies -2, and this returns 0.
+// The replies to `PTTL` that are no times.
+const NO_EXPIRY: i64 = -1;
+pub(super) const NO_KEY: Value = Value::Int(-2);
+
+/// Parses the reply to `PTTL` into milliseconds. A key without expiry has `None`, and a missing key has no time left.
 pub(crate) fn time_left(value: &Value) -> Option<u64> {
     match value {
-        Value::Int(-1) => None,
+        Value::Int(NO_EXPIRY) => None,
         Value::Int(left) => Some(u64::try_from(*left).unwrap_or(0)),
         _ => None,
     }

@@ -31,8 +31,7 @@ struct Declared {
 fn declared(script: &Script, table: &str) -> Declared {
     let mut declared = Declared::default();
     for line in script
-        .variant(false)
-        .0
+        .ordinary_source()
         .lines()
         .take_while(|line| line.starts_with("--"))
     {
@@ -52,8 +51,7 @@ fn declared(script: &Script, table: &str) -> Declared {
 /// The lines of a script without their comments.
 fn code(script: &Script) -> impl Iterator<Item = &str> {
     script
-        .variant(false)
-        .0
+        .ordinary_source()
         .lines()
         .map(|line| line.split("--").next().unwrap_or_default())
 }
@@ -131,8 +129,7 @@ fn words(command: &Cmd) -> Vec<String> {
 fn every_header_has_name_reply_and_cost() {
     for script in all() {
         let header: Vec<_> = script
-            .variant(false)
-            .0
+            .ordinary_source()
             .lines()
             .skip_while(|line| line.starts_with("--!"))
             .take_while(|line| line.starts_with("--"))
@@ -174,7 +171,7 @@ fn what_is_sent_is_what_is_declared() {
     for (script, command, batch) in calls() {
         called.insert(script.name());
         let words = words(&command);
-        assert_eq!((&*words[0], &*words[1]), ("EVALSHA", script.variant(false).1));
+        assert_eq!((&*words[0], &*words[1]), ("EVALSHA", script.ordinary_hash()));
         assert!(!words[3].starts_with(CLOCK_KEY), "proxies route by the first key");
         let keys: usize = words[2].parse().unwrap();
         let arguments = words.len() - 3 - keys;
@@ -227,7 +224,7 @@ fn no_key_is_built_inside_a_script() {
 
 #[test]
 fn hashes_are_those_of_the_text() {
-    let hashes: BTreeSet<_> = all().iter().map(|script| script.variant(false).1.to_owned()).collect();
+    let hashes: BTreeSet<_> = all().iter().map(|script| script.ordinary_hash().to_owned()).collect();
     assert_eq!(hashes.len(), all().len());
     // The hash that every server computes for this script.
     assert_eq!(
@@ -241,7 +238,7 @@ fn hashes_are_those_of_the_text() {
 #[test]
 fn every_constant_is_filled_in() {
     for script in all() {
-        assert!(!script.variant(false).0.contains("${"), "{}", script.name());
+        assert!(!script.ordinary_source().contains("${"), "{}", script.name());
     }
 }
 

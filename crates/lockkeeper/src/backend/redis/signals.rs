@@ -15,6 +15,7 @@
 //! The connection carries nothing but subscriptions and pings. While any channel is in use, a periodic check, the
 //! *heartbeat*, sends a `PING` if the connection has been silent.
 
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -28,6 +29,7 @@ use super::connection::Connection;
 use super::reply::text;
 use super::server::Server;
 use crate::backend::recipes::message::Message;
+use crate::backend::recipes::script::PubSubKind;
 use crate::base::random::{HashMap, HashSet};
 use crate::base::task::spawn;
 use crate::base::timeouts::Backoff;
@@ -70,10 +72,15 @@ struct Subscriber {
     dirty: HashSet<Arc<str>>,
     /// The subscriptions that the server confirmed on the current connection.
     subscribed: HashSet<Arc<str>>,
-    /// The subscriptions that the server refused on the current connection, with the time of the next try.
-    refused: HashMap<Arc<str>, (Instant, Backoff)>,
+    /// The subscriptions that the server refused on the current connection.
+    refused: HashMap<Arc<str>, RefusedSubscription>,
     /// Whether a refusal was logged. Only the first one is.
     has_warned: bool,
+}
+
+struct RefusedSubscription {
+    retry_at: Instant,
+    backoff: Backoff,
 }
 
 impl Subscriber {
@@ -131,11 +138,9 @@ impl Subscriber {
     /// Keeps the subscriptions of one connection up to date. It returns only when the connection must be replaced, or
     /// when the table is dropped.
     ///
-    /// The result is always `None`. It is an `Option` only so that the body can use `?`.
-    ///
     /// `demotions` is the value of `Server::demotions` from before this connection was opened. That counter rises
     /// whenever an error reply on another connection shows that the server has become a replica.
-    async fn serve(&mut self, connection: &Connection, pushes: &PushState, demotions: u64) -> Option<()> {
+    async fn serve(&mut self, connection: &Connection, pushes: &PushState, demotions: u64) -> Option<Infallible> {
         let mut next_heartbeat = Instant::now() + PING_INTERVAL;
         self.subscribed.clear();
         self.refused.clear();
@@ -148,7 +153,7 @@ impl Subscriber {
                 self.backoff.reset();
                 continue;
             }
-            let retry = self.refused.values().map(|(retry, _)| *retry).min();
+            let retry = self.refused.values().map(|refused| refused.retry_at).min();
             tokio::select! {
                 change = self.changes.recv() => self.apply(change?),
                 () = sleep_until(next_heartbeat), if !self.wanted.is_empty() => {
@@ -186,7 +191,7 @@ impl Subscriber {
                 // serves the new waiter.
                 (Some(channel), true) => channel.set_live(true),
                 // The server has refused this subscription, and its retry is not due yet.
-                (Some(_), false) if self.refused.get(name).is_some_and(|(retry, _)| *retry > now) => {}
+                (Some(_), false) if self.refused.get(name).is_some_and(|refused| refused.retry_at > now) => {}
                 (Some(_), false) | (None, true) => batch.push(Arc::clone(name)),
                 (None, false) => drop(self.refused.remove(name)),
             }
@@ -198,13 +203,12 @@ impl Subscriber {
     /// Sends one command for each channel and notes the replies. Returns `None` if the connection is unusable.
     async fn send_batch(&mut self, connection: &Connection, pushes: &PushState, batch: Vec<Arc<str>>) -> Option<()> {
         let config = &self.server.config;
-        // The command for a channel, and the kind of push that confirms it. On a cluster, `config.sharded` may select
-        // the commands of sharded pub/sub.
-        let command_for = |name: &str| match (self.wanted.contains_key(name), config.sharded) {
-            (true, false) => ("SUBSCRIBE", PushKind::Subscribe),
-            (true, true) => ("SSUBSCRIBE", PushKind::SSubscribe),
-            (false, false) => ("UNSUBSCRIBE", PushKind::Unsubscribe),
-            (false, true) => ("SUNSUBSCRIBE", PushKind::SUnsubscribe),
+        // The command for a channel, and the kind of push that confirms it.
+        let command_for = |name: &str| match (self.wanted.contains_key(name), config.pub_sub) {
+            (true, PubSubKind::Ordinary) => ("SUBSCRIBE", PushKind::Subscribe),
+            (true, PubSubKind::Sharded) => ("SSUBSCRIBE", PushKind::SSubscribe),
+            (false, PubSubKind::Ordinary) => ("UNSUBSCRIBE", PushKind::Unsubscribe),
+            (false, PubSubKind::Sharded) => ("SUNSUBSCRIBE", PushKind::SUnsubscribe),
         };
         let mut commands = redis::pipe();
         for name in &batch {
@@ -228,10 +232,12 @@ impl Subscriber {
                 }
                 (None, _) if is_confirmed => drop(self.subscribed.remove(&name)),
                 (Some(_), Value::ServerError(error)) => {
-                    let backoff = Backoff::after_denial();
-                    // `until` is only a placeholder, which the next line overwrites.
-                    let (retry, backoff) = self.refused.entry(name).or_insert((until, backoff));
-                    *retry = Instant::now() + backoff.next();
+                    let now = Instant::now();
+                    let refused = self.refused.entry(name).or_insert(RefusedSubscription {
+                        retry_at: now,
+                        backoff: Backoff::after_denial(),
+                    });
+                    refused.retry_at = now + refused.backoff.next();
                     if !std::mem::replace(&mut self.has_warned, true) {
                         let error = format!("{} {}", error.code(), error.details().unwrap_or_default());
                         tracing::warn!(

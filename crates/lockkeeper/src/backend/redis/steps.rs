@@ -13,7 +13,7 @@ use redis::{Cmd, Value};
 use tokio::time::Instant;
 
 use super::config::RedisConfig;
-use super::connection::{Connection, FollowUps};
+use super::connection::{Connection, FollowUps, NO_FOLLOW_UPS};
 use super::refusal::server_refused;
 use super::reply::{ScriptReply, not_understood, number, time_left};
 use super::uncontended;
@@ -218,8 +218,7 @@ pub(super) async fn run(
     sent: Moment,
     parse: &ReplyParser<'_>,
 ) -> Result<Answer, StepError> {
-    // `&Vec::new` builds an empty list of follow-up commands.
-    Ok(run_with(connection, call, &Vec::new, sent, parse).await?.0)
+    Ok(run_with(connection, call, NO_FOLLOW_UPS, sent, parse).await?.0)
 }
 
 /// Like [`run`], with commands pipelined behind the script. Their replies are returned unparsed.

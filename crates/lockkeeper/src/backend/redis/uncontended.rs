@@ -14,7 +14,7 @@
 
 use redis::Value;
 
-use super::connection::Connection;
+use super::connection::{Connection, NO_FOLLOW_UPS};
 use super::refusal::server_refused;
 use super::reply::{ScriptReply, not_understood, number};
 use crate::backend::recipes::calls::Window;
@@ -49,8 +49,7 @@ pub(super) async fn acquire(
     let Some((script, command)) = calls_of(step.target.spec).acquire_uncontended(step, window) else {
         return Ok(None);
     };
-    // `&Vec::new` builds the commands to pipeline behind the script, of which there are none.
-    let (reply, _) = connection.evaluate(script, &command, &Vec::new).await?;
+    let (reply, _) = connection.evaluate(script, &command, NO_FOLLOW_UPS).await?;
     let now = connection.server.now();
     match reply {
         Value::Int(status::NAME_DECLINED) => contention.note(name, now),
@@ -87,7 +86,7 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<O
     // script declines with -1, for which `number` returns `None`.
     let receivers = if step.target.spec == &PLAIN_MUTEX {
         let (script, command) = plain_mutex::release_uncontended_call(step);
-        number(&connection.evaluate(script, &command, &Vec::new).await?.0)
+        number(&connection.evaluate(script, &command, NO_FOLLOW_UPS).await?.0)
     } else {
         release_natively(connection, step).await?
     };
@@ -98,7 +97,7 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<O
 ///
 /// Returns how many subscribers got the signal, or `None` if nothing was released and the general script must follow.
 async fn release_natively(connection: &Connection, step: &Release) -> Result<Option<u64>, StepError> {
-    let commands = mutex::native_release(step, connection.server.config.sharded);
+    let commands = mutex::native_release(step, connection.server.config.pub_sub);
     let replies = connection.send_all(&commands).await?;
     // The replies are those of `HDEL`, `PUBLISH` and `EXISTS`. `HDEL` has ended the hold if it has removed a field.
     // `EXISTS` counts the keys that would be a sign of waiters, such as the server's queue.
@@ -133,7 +132,7 @@ async fn release_natively(connection: &Connection, step: &Release) -> Result<Opt
 /// An error is ignored, because the caller's release has already succeeded. The waiters then rely on their timers.
 async fn serve_waiters(connection: &Connection, step: &Release) -> Option<u64> {
     let (script, command) = mutex::serve_waiters_call(step);
-    let (reply, _) = connection.evaluate(script, &command, &Vec::new).await.ok()?;
+    let (reply, _) = connection.evaluate(script, &command, NO_FOLLOW_UPS).await.ok()?;
     let reply = ScriptReply::parse(&reply).ok()?;
     number(reply.rest.first()?).filter(|_| reply.status == status::DONE)
 }

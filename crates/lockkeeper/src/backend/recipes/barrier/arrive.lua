@@ -60,7 +60,7 @@ if index + 1 < parties or ARGV.acts == '1' then
   if nearest and next_expiry() < nearest then
     -- This lease expires before all others. They time their polls by the earliest expiry, so they must learn the new
     -- one.
-    publish(KEYS.channel, '0')
+    publish(KEYS.channel, '${ROUND_CHANGED}')
   end
   if index + 1 < parties then
     return waiting_reply(round, index)

@@ -22,7 +22,7 @@
 //!   finds its seat, and is not counted twice.
 
 use super::record::{BarrierRecord, read};
-use super::{BARRIER_IDLE_TTL, BarrierSteps, REVOKED_SEAT};
+use super::{BARRIER_IDLE_TTL, BarrierSteps, REVOKED_SEAT, ROUND_CHANGED};
 use crate::backend::recipes::steps::Steps;
 use crate::backend::recipes::store::{Store, Value, signed};
 use crate::engine::{
@@ -97,7 +97,7 @@ impl BarrierContext<'_, '_> {
         } else {
             self.take_seat(&mut barrier, lease, acts)
         };
-        self.write(&barrier, lease);
+        self.write_outlasting(&barrier, lease);
         if matches!(state, ParticipantState::Opened(_)) {
             self.vacate();
         }
@@ -120,8 +120,8 @@ impl BarrierContext<'_, '_> {
         if self.time_left() < before {
             // This participant's lease now expires before all others. An expiry breaks the round without a signal, so
             // each participant has set a timer for the earliest expiry that it knows of. Wake them, so that they ask
-            // again and learn the earlier time. They ignore the message's value.
-            self.store.publish(self.target.channel(), 0);
+            // again and learn the earlier time.
+            self.store.publish(self.target.channel(), ROUND_CHANGED);
         }
         if !is_last {
             return self.waiting_state(seat);
@@ -138,7 +138,7 @@ impl BarrierContext<'_, '_> {
         };
         self.extend_lease(lease);
         self.store.extend(&self.seat_key, lease + IDEMPOTENCY_TTL);
-        self.write(&barrier, lease);
+        self.write_outlasting(&barrier, lease);
         if barrier.acting.take().is_some_and(|acting| acting == self.participant) {
             return ParticipantState::Acting(seat);
         }
@@ -155,7 +155,7 @@ impl BarrierContext<'_, '_> {
             return self.waiting_state(seat);
         }
         self.start_next_round(&mut barrier);
-        self.write(&barrier, 0);
+        self.write(&barrier);
         self.vacate();
         ParticipantState::Opened(seat)
     }
@@ -175,7 +175,7 @@ impl BarrierContext<'_, '_> {
             return ended;
         }
         self.break_round(&mut barrier);
-        self.write(&barrier, 0);
+        self.write(&barrier);
         ParticipantState::Left
     }
 
@@ -192,7 +192,7 @@ impl BarrierContext<'_, '_> {
             }
         };
         barrier.parties = parties;
-        self.write(&barrier, 0);
+        self.write(&barrier);
         self.vacate();
         // A reset always succeeds, and replies 1.
         Outcome::Number(1)
@@ -225,7 +225,7 @@ impl BarrierContext<'_, '_> {
             return Err(ended);
         }
         if self.break_if_expired(&mut barrier) {
-            self.write(&barrier, 0);
+            self.write(&barrier);
         }
         if barrier.broken || !self.is_waiting(self.participant) {
             return Err(ParticipantState::Broken);
@@ -244,24 +244,23 @@ impl BarrierContext<'_, '_> {
 
     fn break_round(&mut self, barrier: &mut BarrierRecord) {
         barrier.list_as_broken();
-        let is_broken = true;
-        self.dismiss(barrier, is_broken);
+        barrier.broken = true;
+        self.dismiss(barrier);
     }
 
     fn start_next_round(&mut self, barrier: &mut BarrierRecord) {
         // Round numbers follow the server time. A plain counter would restart if the hash were lost, and an old seat
         // could then be taken for one in a new round with the same number.
         barrier.round = (barrier.round + 1).max(self.store.now.server_time);
-        let is_broken = false;
-        self.dismiss(barrier, is_broken);
+        barrier.broken = false;
+        self.dismiss(barrier);
     }
 
     /// Removes all participants from the round and wakes them.
-    fn dismiss(&mut self, barrier: &mut BarrierRecord, broken: bool) {
-        barrier.broken = broken;
+    fn dismiss(&mut self, barrier: &mut BarrierRecord) {
         barrier.acting = None;
         self.store.remove(&self.leases_key);
-        self.store.publish(self.target.channel(), 0);
+        self.store.publish(self.target.channel(), ROUND_CHANGED);
     }
 
     /// The number of participants in the current round.
@@ -297,11 +296,13 @@ impl BarrierContext<'_, '_> {
         Some(self.store.now.until(first))
     }
 
-    /// Stores the hash, and makes it last for at least `lease` plus `BARRIER_IDLE_TTL`.
-    ///
-    /// A step that renews no participant's lease passes 0.
-    fn write(&mut self, barrier: &BarrierRecord, lease: u64) {
+    fn write(&mut self, barrier: &BarrierRecord) {
         self.store.update(self.target.key(), Value::Hash(barrier.fields()));
+        self.store.extend(self.target.key(), BARRIER_IDLE_TTL);
+    }
+
+    fn write_outlasting(&mut self, barrier: &BarrierRecord, lease: u64) {
+        self.write(barrier);
         self.store.extend(self.target.key(), lease + BARRIER_IDLE_TTL);
     }
 
@@ -311,7 +312,7 @@ impl BarrierContext<'_, '_> {
     /// so only while their seats last, so the hash need not last longer.
     fn vacate(&mut self) {
         let key = self.target.key();
-        // The hash's TTL is the longest lease plus `BARRIER_IDLE_TTL` (see `write`). Cut it to that lease plus
+        // The hash's TTL is the longest lease plus `BARRIER_IDLE_TTL`. Cut it to that lease plus
         // `IDEMPOTENCY_TTL`, which is how long the seats last.
         let lease_left = self.store.ttl(key).unwrap_or(0).saturating_sub(BARRIER_IDLE_TTL);
         self.store.clamp_ttl(key, 0, lease_left + IDEMPOTENCY_TTL);

@@ -38,6 +38,9 @@ const MAX_BROKEN_ROUNDS: usize = 32;
 /// retry, and only reports the state of that seat's round. Here that is round 0, which always counts as broken.
 const REVOKED_SEAT: &str = "0 0";
 
+/// The message that makes the participants ask again. They ignore its value.
+const ROUND_CHANGED: i64 = 0;
+
 /// Implements the barrier's embedded steps and its script calls.
 pub(super) struct BarrierSteps;
 

@@ -4,7 +4,7 @@
 
 use redis::Value;
 
-use super::{BARRIER_IDLE_TTL, BarrierSteps, MAX_BROKEN_ROUNDS, REVOKED_SEAT};
+use super::{BARRIER_IDLE_TTL, BarrierSteps, MAX_BROKEN_ROUNDS, REVOKED_SEAT, ROUND_CHANGED};
 use crate::backend::recipes::calls::{Calls, Window};
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
@@ -40,6 +40,7 @@ const BARRIER_LUA: LuaLibrary = library!(
     BARRIER_IDLE_TTL,
     MAX_BROKEN_ROUNDS,
     REVOKED_SEAT,
+    ROUND_CHANGED,
     WAITING,
     ACTING,
     OPENED,

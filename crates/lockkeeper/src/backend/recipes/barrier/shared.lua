@@ -80,7 +80,7 @@ end
 -- Removes all participants from the round and wakes them.
 local function dismiss()
   call('UNLINK', KEYS.participants)
-  publish(KEYS.channel, '0')
+  publish(KEYS.channel, '${ROUND_CHANGED}')
 end
 
 -- Breaks the current round, and wakes its participants.

@@ -2,8 +2,7 @@
 //!
 //! Its permits have no owner, so the counter cannot show whether an acquire has already run. Each grant therefore
 //! writes a key with the acquire's owner id, which lasts for as long as a retry may arrive. That key has the number of
-//! permits granted. With it, a retry takes no further permits, and a cancelled acquire can be undone. The value 0 marks
-//! an owner id as revoked.
+//! permits granted. With it, a retry takes no further permits, and a cancelled acquire can be undone.
 
 use super::CountingSemaphoreSteps;
 use crate::backend::recipes::number::read_counter;
@@ -12,6 +11,9 @@ use crate::backend::recipes::steps::Steps;
 use crate::backend::recipes::store::Store;
 use crate::backend::recipes::turns::priority::check_priority;
 use crate::engine::{Acquire, Acquired, Busy, IDEMPOTENCY_TTL, Operation, Outcome, Release, Released, StepError};
+
+/// Stored in place of the number of permits once an owner id is revoked.
+const REVOKED: i64 = 0;
 
 impl Steps for CountingSemaphoreSteps {
     /// Acquires permits, all or none. A retry gets the same reply, and a revoked owner id gets nothing.
@@ -41,8 +43,8 @@ impl Steps for CountingSemaphoreSteps {
     fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
         let (target, key) = (&*step.target, step.target.result_key(&step.owner));
         let exists = read_counter(store, target)?.is_some();
-        let granted = store.number(&key).filter(|granted| *granted != 0);
-        store.put_text(&key, "0", IDEMPOTENCY_TTL);
+        let granted = store.number(&key).filter(|granted| *granted != REVOKED);
+        store.put_text(&key, &REVOKED.to_string(), IDEMPOTENCY_TTL);
         // Return the permits, unless the semaphore has been removed. `add` says how many subscribers it has signalled.
         let receivers = granted.map(|granted| if exists { add(store, target, granted) } else { 0 });
         Ok(Released::of(receivers))

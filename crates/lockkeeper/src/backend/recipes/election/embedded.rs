@@ -6,7 +6,7 @@
 //! A message is published when a term starts, and when a release ends it. A term that expires ends without a message.
 
 use super::{ElectionSteps, TERM_ENDED, TERM_STARTED};
-use crate::backend::recipes::steps::{HeldBy, Steps, held_by};
+use crate::backend::recipes::steps::{HeldBy, Steps, held_by, is_held};
 use crate::backend::recipes::store::{Store, Value, token};
 use crate::backend::recipes::stored::{ELECTION_MODE, grant_field};
 use crate::backend::recipes::turns::priority::check_priority;
@@ -24,8 +24,12 @@ impl Steps for ElectionSteps {
         {
             return Ok(Acquired::Busy(busy));
         }
-        // The fencing token is the number of the term. A retry by the leader gets its existing grant record.
-        let grant_record = token::grant(store, step, leader == HeldBy::Caller)?;
+        // The fencing token is the number of the term.
+        let grant_record = if leader == HeldBy::Caller {
+            token::grant_again(store, step)?
+        } else {
+            token::grant(store, step)?
+        };
         if leader == HeldBy::Nobody {
             let candidate = step.candidate.as_deref().unwrap_or_default();
             let fields = [
@@ -46,8 +50,7 @@ impl Steps for ElectionSteps {
     }
 
     fn force_release(&self, store: &mut Store<'_>, target: &Target) -> Result<bool, StepError> {
-        // No owner id is empty, so this only asks whether there is any leader.
-        let has_leader = held_by(store, target, "")? != HeldBy::Nobody;
+        let has_leader = is_held(store, target)?;
         if has_leader {
             end_term(store, target);
         }

@@ -11,11 +11,11 @@
 //!
 //! Both libraries remove a head whose timeout has passed. But in each process only one waiter polls, so the timeouts of
 //! the others may pass while they are alive. Steps therefore call `extend_front`, which extends the timeout of the
-//! Lockkeeper waiter that comes next. Its argument is the TTL of a lock that the step has handed off, or else 0.
+//! Lockkeeper waiter that comes next.
 
 use super::FairMutexSteps;
 use super::queue::{FAIR_POLL_INTERVAL, FairQueue, WOKEN_TTL, handoff_ttl, process_of};
-use crate::backend::recipes::message::Message;
+use crate::backend::recipes::message::{Message, RELEASED};
 use crate::backend::recipes::mutex::{self, MutexSteps};
 use crate::backend::recipes::steps::{HeldBy, Steps, held_by};
 use crate::backend::recipes::store::{Store, token};
@@ -30,7 +30,7 @@ impl Steps for FairMutexSteps {
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
         let (target, owner) = (&*step.target, step.owner.as_str());
         // `None` for a caller that will not wait.
-        let grace = step.if_busy.entry.map(|waiting| span(Some(waiting.grace)).max(1));
+        let grace = step.if_busy.entry.map(|waiting| span(waiting.grace).max(1));
         let mut busy = Busy::until(None);
         busy.retry_after = grace.and(Some(FAIR_POLL_INTERVAL));
         let mut queue = FairQueue::new(store, target);
@@ -53,16 +53,16 @@ impl Steps for FairMutexSteps {
             let granted = MutexSteps.acquire(queue.store, step)?;
             queue.remove(owner);
             // The caller has left the queue, so keep the next waiter from being removed as dead.
-            queue.extend_front(0);
+            queue.extend_front();
             return Ok(granted);
         }
-        let left = span(busy.time_left);
+        let left = busy.time_left.map_or(0, span);
         if let Some(grace) = grace {
             queue.enqueue(owner, grace, left);
         }
         // Keep the next waiter alive too, if the caller waits or `prune` has removed a head.
         if grace.is_some() || queue.has_new_head {
-            queue.extend_front(0);
+            queue.extend_front();
         }
         if let Some((grace, head)) = grace.zip(other_head) {
             if holder == HeldBy::Nobody {
@@ -93,12 +93,12 @@ impl Steps for FairMutexSteps {
             return Ok(Released::Freed { receivers: 0 });
         }
         if queue.check_kinds().is_ok() && queue.prune().is_some() {
-            queue.extend_front(0);
+            queue.extend_front();
         }
         // Signal after a release. Also signal if a waiter gives up while the lock is free: that waiter may have been
         // woken as the head, and the new head must be woken in its place.
         let signals = was_held || store.get(target.key()).is_none();
-        let receivers = signals.then(|| mutex::signal(store, target, Message::Number(0)));
+        let receivers = signals.then(|| mutex::signal(store, target, Message::Number(RELEASED)));
         Ok(Released::of(receivers.filter(|_| was_held)))
     }
 
@@ -149,13 +149,13 @@ fn hand_off(queue: &mut FairQueue<'_, '_>, owner: &str) -> Option<()> {
     queue.remove(&head);
     let message = mutex::grant_remotely(queue.store, target, &Owner::from_text(&head), ttl, block);
     queue.store.publish(&channel, Message::Handoff(message));
-    queue.extend_front(span(Some(ttl)));
+    queue.extend_front_behind(span(ttl));
     Some(())
 }
 
-/// Converts milliseconds to the signed numbers that the queue uses. `None`, as for a lock without expiry, becomes 0.
+/// Converts milliseconds to the signed numbers that the queue uses.
 ///
 /// A value that does not fit becomes `i64::MAX / 4`, so that adding other times to it cannot overflow.
-fn span(milliseconds: Option<u64>) -> i64 {
-    i64::try_from(milliseconds.unwrap_or(0)).unwrap_or(i64::MAX / 4)
+fn span(milliseconds: u64) -> i64 {
+    i64::try_from(milliseconds).unwrap_or(i64::MAX / 4)
 }

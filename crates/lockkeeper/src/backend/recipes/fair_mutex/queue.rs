@@ -28,6 +28,7 @@
 //! In both cases, the process gets no further hand-off while the key exists.
 
 use crate::backend::recipes::library::{LuaLibrary, library};
+use crate::backend::recipes::message::RELEASED;
 use crate::backend::recipes::store::{Store, Value, signed};
 use crate::backend::recipes::stored::is_digits;
 use crate::engine::{Holder, StepError, Target};
@@ -91,6 +92,12 @@ pub(super) fn handoff_ttl(waiter: &str) -> Option<u64> {
     ttl.parse().ok().filter(|_| is_valid)
 }
 
+struct LastWaiter {
+    owner: String,
+    timeout: i64,
+    is_ours: bool,
+}
+
 /// Access to the queue during one step.
 pub(super) struct FairQueue<'a, 'b> {
     pub(super) store: &'a mut Store<'b>,
@@ -140,19 +147,22 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         self.store.add_score(&self.timeouts, waiter.into(), timeout, i64::max);
     }
 
-    /// Wakes a waiter by publishing 0, the signal for a release, on its own channel. Returns whether it is subscribed.
+    /// Wakes a waiter, and returns whether it is subscribed.
     fn wake(&mut self, waiter: &str) -> bool {
-        self.store.publish(&self.target.waiter_channel(waiter), 0) > 0
+        self.store.publish(&self.target.waiter_channel(waiter), RELEASED) > 0
     }
 
     pub(super) fn len(&mut self) -> usize {
         self.store.list(self.waiters).map_or(0, |waiters| waiters.len())
     }
 
-    /// The last waiter, its timeout, and whether it is a Lockkeeper waiter.
-    fn tail(&mut self) -> Option<(String, i64, bool)> {
-        let tail = self.store.list(self.waiters)?.back()?.clone();
-        Some((tail.clone(), self.timeout(&tail)?, process_of(&tail).is_some()))
+    fn tail(&mut self) -> Option<LastWaiter> {
+        let owner = self.store.list(self.waiters)?.back()?.clone();
+        Some(LastWaiter {
+            timeout: self.timeout(&owner)?,
+            is_ours: process_of(&owner).is_some(),
+            owner,
+        })
     }
 
     /// Appends a waiter. As in Redisson, its timeout is no earlier than that of the waiter before it.
@@ -160,7 +170,7 @@ impl<'a, 'b> FairQueue<'a, 'b> {
     /// `lock_left` is the time until the current hold expires. As in Redisson, the keys of the list and of the timeouts
     /// get no expiry.
     fn append(&mut self, owner: &str, grace: i64, lock_left: i64) {
-        let (_, inherited, is_ours) = self.tail().unwrap_or_default();
+        let tail = self.tail();
         match self.store.list(self.waiters) {
             Some(waiters) => waiters.push_back(owner.into()),
             None => self.store.update(self.waiters, Value::List([owner.into()].into())),
@@ -170,7 +180,7 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         // - Behind a Redisson waiter, it is one grace after that waiter's timeout, as Redisson computes it.
         // - Behind a Lockkeeper waiter, it equals that waiter's timeout. So these timeouts do not grow with the length
         //   of the queue.
-        let earliest = inherited - self.now + if is_ours { 0 } else { grace };
+        let earliest = tail.map_or(0, |tail| tail.timeout - self.now + if tail.is_ours { 0 } else { grace });
         self.extend(owner, earliest.max(lock_left + grace));
     }
 
@@ -188,9 +198,8 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         };
         if is_queued {
             self.extend(owner, lock_left + grace);
-            // Extend the last waiter's timeout too, if it is another Lockkeeper waiter (the `true`).
-            if let Some((tail, _, true)) = self.tail().filter(|(tail, ..)| tail != owner) {
-                self.extend(&tail, FRONT_GRACE);
+            if let Some(tail) = self.tail().filter(|tail| tail.is_ours && tail.owner != owner) {
+                self.extend(&tail.owner, FRONT_GRACE);
             }
         } else if self.len() < MAX_QUEUE_LEN {
             self.append(owner, grace, lock_left);
@@ -246,8 +255,7 @@ impl<'a, 'b> FairQueue<'a, 'b> {
     /// The new timeout is the sum of these times, counted from the present:
     ///
     /// - `FRONT_GRACE`, for the waiter itself;
-    /// - `PEER_GRACE` for each Redisson waiter ahead of it;
-    /// - `handoff_ttl`: the short TTL of the lock if this step has handed it off, and otherwise 0.
+    /// - `PEER_GRACE` for each Redisson waiter ahead of it.
     ///
     /// The holder's lease is not added. If it were, and the holder released early, Redisson would wait for a dead
     /// waiter until the end of that lease.
@@ -260,15 +268,20 @@ impl<'a, 'b> FairQueue<'a, 'b> {
     ///
     /// If the new head is such a waiter, each subscribed Redisson waiter ahead of the first Lockkeeper waiter gets a
     /// new timeout too.
-    pub(super) fn extend_front(&mut self, handoff_ttl: i64) {
-        // `is_stale` becomes true if the new head is a Redisson waiter whose timeout has already passed.
-        let (mut span, mut is_stale) = (handoff_ttl + FRONT_GRACE, false);
+    pub(super) fn extend_front(&mut self) {
+        self.extend_front_behind(0);
+    }
+
+    /// Like [`extend_front`](Self::extend_front), but adds the short TTL of a lock that this step has handed off.
+    pub(super) fn extend_front_behind(&mut self, handoff_ttl: i64) {
+        let mut span = handoff_ttl + FRONT_GRACE;
+        let mut head_is_expired_peer = false;
         for position in 0..MAX_PEER_SCAN {
             let Some(waiter) = self.at(position) else { return };
             if process_of(&waiter).is_none() {
                 span += PEER_GRACE;
-                is_stale |= self.has_new_head && position == 0 && self.is_expired(&waiter);
-                if is_stale && self.wake(&waiter) {
+                head_is_expired_peer |= self.has_new_head && position == 0 && self.is_expired(&waiter);
+                if head_is_expired_peer && self.wake(&waiter) {
                     self.extend(&waiter, span);
                 }
             } else if self.has_new_head || position > 0 {

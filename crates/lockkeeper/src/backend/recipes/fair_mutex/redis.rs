@@ -13,6 +13,9 @@ scripts! { "fair_mutex" with [MUTEX_LUA, FAIR_LUA];
     RELEASE = "release";
 }
 
+/// Sent in place of the grace of a waiter.
+const DOES_NOT_WAIT: u64 = 0;
+
 impl Calls for FairMutexSteps {
     fn scripts(&self) -> Vec<&'static Script> {
         [SCRIPTS, &[&RENEW, &FORCE_RELEASE]].concat()
@@ -24,8 +27,7 @@ impl Calls for FairMutexSteps {
         // `timeouts` says when each waiter counts as dead. `queue_key` is the queue of an ordinary mutex of this name,
         // and here only the prefix of the wake-up records, which say which processes were woken.
         let keys = [queue, &timeouts, target.channel(), target.queue_key()];
-        // How long the waiter may stay silent before it loses its position. 0 says that the caller will not wait.
-        let grace = step.if_busy.entry.map_or(0, |waiting| waiting.grace.max(1));
+        let grace = step.if_busy.entry.map_or(DOES_NOT_WAIT, |waiting| waiting.grace.max(1));
         Ok(grant_call(&ACQUIRE, step, window, &keys, &grace))
     }
 

@@ -28,7 +28,7 @@ end
 -- If LRANGE fails, `unpack` finds no elements in its error, and there is no head.
 local head, second = unpack(pcall('LRANGE', KEYS.fair_queue, '0', '1'))
 if was_held and not head then
-  return {${DONE}, now, publish(KEYS.channel, '0')}
+  return {${DONE}, now, publish(KEYS.channel, '${RELEASED}')}
 end
 
 -- Grants the lock to the head and notifies it. Returns nothing if the head must acquire the lock by itself.
@@ -83,5 +83,6 @@ end
 if not wrong_kind then
   extend_front(prune_queue(not was_held and head == owner))
 end
-local receivers = (was_held or call('EXISTS', KEYS.lock) == 0) and signal(KEYS.channel, KEYS.fair_queue, '0') or 0
+local receivers = (was_held or call('EXISTS', KEYS.lock) == 0)
+  and signal(KEYS.channel, KEYS.fair_queue, '${RELEASED}') or 0
 return was_held and {${DONE}, now, receivers} or {${NOT_THERE}, now}

@@ -26,7 +26,7 @@ end
 
 -- Wakes a waiter, and returns whether it is subscribed.
 local function wake(waiter)
-  return publish(KEYS.channel .. ':' .. waiter, '0') > 0
+  return publish(KEYS.channel .. ':' .. waiter, '${RELEASED}') > 0
 end
 
 -- Whether the timeout of a waiter has passed.

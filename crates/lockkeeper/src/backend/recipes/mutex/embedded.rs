@@ -7,8 +7,8 @@
 
 use super::key::{busy, end_hold, signal, write_hold};
 use super::{MutexSteps, hand_off};
-use crate::backend::recipes::message::Message;
-use crate::backend::recipes::steps::{HeldBy, Steps, held_by};
+use crate::backend::recipes::message::{Message, RELEASED};
+use crate::backend::recipes::steps::{HeldBy, Steps, held_by, is_held};
 use crate::backend::recipes::store::{Store, signed, token};
 use crate::backend::recipes::turns::priority::check_priority;
 use crate::backend::recipes::turns::yielding;
@@ -49,8 +49,11 @@ impl Steps for MutexSteps {
             }
             return Ok(Acquired::Busy(busy_reply));
         }
-        // Reserve the fencing tokens. A retry by the holder gets its existing grant record.
-        let grant_record = token::grant(store, step, holder == HeldBy::Caller)?;
+        let grant_record = if holder == HeldBy::Caller {
+            token::grant_again(store, step)?
+        } else {
+            token::grant(store, step)?
+        };
         write_hold(store, target, &step.owner, step.lease, grant_record);
         // A waiter that has acquired the free lock leaves the queue. If it held the lock already, the hand-off or its
         // earlier request has removed the entry.
@@ -67,8 +70,7 @@ impl Steps for MutexSteps {
             if !end_hold(store, target, owner)? {
                 return Ok(Released::NotThere);
             }
-            // 0 is the message for a release.
-            let receivers = signal(store, target, Message::Number(0));
+            let receivers = signal(store, target, Message::Number(RELEASED));
             // Start a yield if one is due. `None` says that no waiter is queued, because this layout has no queue.
             yielding::start(store, target, None);
             return Ok(Released::Freed { receivers });
@@ -84,24 +86,21 @@ impl Steps for MutexSteps {
             }
             return Ok(Released::NotThere);
         }
-        // `hand_off` returns `None` if it has granted the lock to a queued waiter, and the lock's channel then gets no
-        // message. Otherwise it returns the message for all waiters.
-        let receivers = hand_off::hand_off(store, target).map_or(0, |message| signal(store, target, message));
+        let receivers = hand_off::hand_off_or_signal(store, target);
         Ok(Released::Freed { receivers })
     }
 
     fn force_release(&self, store: &mut Store<'_>, target: &Target) -> Result<bool, StepError> {
-        // No owner id is empty, so this only asks whether there is any holder.
-        let is_held = held_by(store, target, "")? != HeldBy::Nobody;
+        let is_held = is_held(store, target)?;
         if is_held {
             // `busy` is called only for its check. It fails if the key is application data or the counter of a
             // semaphore or latch, which a forced release must not destroy.
             busy(store, target)?;
             store.remove(target.key());
-            // A grant record in the hash is gone with the hash. But a plain mutex has its grant record in a helper key.
-            // The owner id only selects a field of the hash, so it can be empty here.
-            token::remove_grant_record(store, target, "");
-            signal(store, target, Message::Number(0));
+            if let Some(key) = target.grant_key_if_used() {
+                store.remove(key);
+            }
+            signal(store, target, Message::Number(RELEASED));
         }
         Ok(is_held)
     }

@@ -17,4 +17,4 @@ if kind ~= 'hash' or call('PTTL', KEYS.lock) == -1 and is_data(KEYS.lock) then
   return {${WRONG_KIND}, now, kind}
 end
 call('UNLINK', KEYS.lock)
-return {${DONE}, now, signal(KEYS.channel, KEYS.fair_queue, '0')}
+return {${DONE}, now, signal(KEYS.channel, KEYS.fair_queue, '${RELEASED}')}

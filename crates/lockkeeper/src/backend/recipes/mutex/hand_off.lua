@@ -35,7 +35,7 @@ end
 local function hand_off()
   -- After a release, the hash still exists only if another client has added a field. The lock is then not free.
   if call('EXISTS', KEYS.lock) == 1 then
-    return '0'
+    return '${RELEASED}'
   end
   for _ = 1, ${MAX_ENTRIES_PER_RELEASE} do
     local entry, since = unpack(pcall('ZRANGE', KEYS.queue, '0', '0', 'WITHSCORES'))
@@ -54,7 +54,7 @@ local function hand_off()
     if subscribers and subscribers[2] > 0 then
       local length = start_yield(KEYS.yield_record, tonumber(since))
       if not length then
-        return not serve(entry, ttl, size, owner, key_process) and '0'
+        return not serve(entry, ttl, size, owner, key_process) and '${RELEASED}'
       end
       publish(key_process, 'retry-after ' .. length)
       return '${OUTSIDE_TURN}'
@@ -64,5 +64,5 @@ local function hand_off()
     end
   end
   start_yield(KEYS.yield_record)
-  return '0'
+  return '${RELEASED}'
 end

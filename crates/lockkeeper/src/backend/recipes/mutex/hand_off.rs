@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
-use super::key::write_hold;
+use super::key::{signal, write_hold};
 use crate::backend::recipes::library::{LuaLibrary, library};
-use crate::backend::recipes::message::{Message, OUTSIDE_TURN, remote_grant};
+use crate::backend::recipes::message::{Message, OUTSIDE_TURN, RELEASED, remote_grant};
 use crate::backend::recipes::store::token::{self, FreeBlock};
 use crate::backend::recipes::store::{Store, signed};
 use crate::backend::recipes::turns::yielding::{self, QUEUE_TTL};
@@ -61,18 +61,14 @@ fn is_reachable(store: &Store<'_>, target: &Target, owner: &Owner) -> bool {
     store.subscribers(&target.process_channel(owner.process())) > 0
 }
 
-/// Hands a released lock off to the first connected process in the queue.
+/// Hands a released lock off to the first connected process in the queue, or else signals on the lock's channel.
 ///
-/// Returns the message that the release must publish on the lock's channel, to which any waiter may subscribe:
-///
-/// - `None` if the lock was handed off. The other waiters need not wake.
-/// - `OutsideTurn` if a yield begins, so that only clients outside the queue can have the lock.
-/// - `Number(0)` otherwise. This is the ordinary signal of a release, and wakes all waiters.
-pub(super) fn hand_off(store: &mut Store<'_>, target: &Target) -> Option<Message> {
+/// Returns the number of that signal's receivers. After a hand-off there are none, because no other waiter need wake.
+pub(super) fn hand_off_or_signal(store: &mut Store<'_>, target: &Target) -> u64 {
     // The release has removed its own fields, and Redis deletes an empty hash. If the hash still exists, another client
     // has added a field to it. The lock is then not free, and cannot be handed off.
     if store.get(target.key()).is_some() {
-        return Some(Message::Number(0));
+        return signal(store, target, Message::Number(RELEASED));
     }
     for _ in 0..MAX_ENTRIES_PER_RELEASE {
         let Some((since, stored)) = head(store, target) else {
@@ -86,12 +82,12 @@ pub(super) fn hand_off(store: &mut Store<'_>, target: &Target) -> Option<Message
         // If a yield is due, the lock stays free, and the first waiter is told to retry when the yield ends.
         if let Some(length) = yielding::start(store, target, Some(since)) {
             notify(store, target, &owner, retry_after(length));
-            return Some(Message::OutsideTurn);
+            return signal(store, target, Message::OutsideTurn);
         }
         // Find the fencing tokens for the grant; `entry.block` is how many the waiter wants. If that fails, as when the
         // tokens are exhausted, wake all waiters. Their own acquires then report the error.
         let Ok(block) = token::next_block(store, target, entry.block) else {
-            return Some(Message::Number(0));
+            return signal(store, target, Message::Number(RELEASED));
         };
         store.remove_score(target.queue_key(), &stored);
         // `entry.life` is the provisional lease, in milliseconds.
@@ -103,12 +99,12 @@ pub(super) fn hand_off(store: &mut Store<'_>, target: &Target) -> Option<Message
         if entry.life < QUEUE_POLL_INTERVAL {
             notify_head(store, target, entry.life);
         }
-        return None;
+        return 0;
     }
     // No connected process was found, so the lock stays free and there is no queue entry to pass. The call still keeps
     // the yields going for clients that poll outside the queue, or deletes the yield key if none does.
     yielding::start(store, target, None);
-    Some(Message::Number(0))
+    signal(store, target, Message::Number(RELEASED))
 }
 
 /// Grants a free lock to a waiter for `ttl` milliseconds. Returns the message that tells the waiter of its grant.

@@ -4,7 +4,7 @@
 //! counterparts for the scripts of Redisson's layout.
 
 use crate::backend::recipes::library::{LuaLibrary, library};
-use crate::backend::recipes::message::Message;
+use crate::backend::recipes::message::{Message, RELEASED};
 use crate::backend::recipes::number;
 use crate::backend::recipes::steps::{HeldBy, held_by};
 use crate::backend::recipes::store::{Store, Value, token, wrong_kind};
@@ -77,7 +77,7 @@ pub(crate) fn signal(store: &mut Store<'_>, target: &Target, message: Message) -
         .take(MAX_FAIR_WAKE_UPS)
         .map(|waiter| target.waiter_channel(waiter))
         .collect();
-    // The iterator is lazy, so publishing stops at the first waiter that receives the message (0, for a release).
-    let mut woken = channels.iter().map(|channel| store.publish(channel, 0));
+    // The iterator is lazy, so publishing stops at the first waiter that receives the message.
+    let mut woken = channels.iter().map(|channel| store.publish(channel, RELEASED));
     receivers + woken.find(|woken| *woken > 0).unwrap_or(0)
 }

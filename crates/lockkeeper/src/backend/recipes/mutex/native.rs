@@ -4,8 +4,9 @@
 //! script serves them in a second request (see `backend/redis/uncontended.rs`). The embedded engine does not need this
 //! shortcut. Only the differential test and the simulation use this model, to behave as the Redis engine does.
 
-use super::hand_off::hand_off;
-use super::key::{end_hold, signal};
+use super::hand_off::hand_off_or_signal;
+use super::key::end_hold;
+use crate::backend::recipes::message::RELEASED;
 use crate::backend::recipes::store::Store;
 use crate::engine::{Layout, Release, Target};
 
@@ -27,8 +28,8 @@ pub(crate) fn is_native(step: &Release) -> bool {
 pub(crate) fn release(store: &mut Store<'_>, step: &Release) -> Option<NativeReplies> {
     let target = &*step.target;
     let was_held = end_hold(store, target, &step.owner) == Ok(true);
-    // A pipeline has no conditions, so the message for a release (0) is published even if no hold has ended.
-    let receivers = store.publish(target.channel(), 0);
+    // A pipeline has no conditions, so the message is published even if no hold has ended.
+    let receivers = store.publish(target.channel(), RELEASED);
     // The keys that `EXISTS` checks: what is left of the hash, the queue of waiting processes, the yield record, and
     // the queue of a fair mutex of the same name.
     let keys = [
@@ -48,6 +49,5 @@ pub(crate) fn release(store: &mut Store<'_>, step: &Release) -> Option<NativeRep
 /// Returns `None` if another owner has acquired the lock since the native release.
 pub(crate) fn serve_waiters(store: &mut Store<'_>, target: &Target) -> Option<u64> {
     let is_free = store.get(target.key()).is_none();
-    // After a hand-off there is no message for the other waiters, and so there are 0 receivers.
-    is_free.then(|| hand_off(store, target).map_or(0, |message| signal(store, target, message)))
+    is_free.then(|| hand_off_or_signal(store, target))
 }

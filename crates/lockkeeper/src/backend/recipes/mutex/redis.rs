@@ -7,7 +7,8 @@ use redis::{Cmd, Pipeline};
 use super::hand_off::HANDOFF_LUA;
 use super::{MUTEX_LUA, MutexSteps};
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call, uncontended_call};
-use crate::backend::recipes::script::{Script, ScriptCall, scripts};
+use crate::backend::recipes::message::RELEASED_PAYLOAD;
+use crate::backend::recipes::script::{PubSubKind, Script, ScriptCall, scripts};
 use crate::backend::recipes::stored::grant_field;
 use crate::backend::recipes::turns::priority::priority_terms;
 use crate::backend::recipes::turns::yielding::yield_terms;
@@ -42,7 +43,7 @@ impl Calls for MutexSteps {
                 step,
                 window,
                 &[yield_key],
-                &(yield_terms(step), priority_terms(step)),
+                &(yield_terms(step).arguments(), priority_terms(step)),
             ),
         })
     }
@@ -52,8 +53,7 @@ impl Calls for MutexSteps {
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
-        let has_ended = false;
-        Ok(release_call(step, has_ended))
+        Ok(release_call(step, HoldEndedBy::Script))
     }
 
     fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
@@ -65,8 +65,13 @@ impl Calls for MutexSteps {
     }
 }
 
-/// Builds the call of `release.lua`. `has_ended` says that a [`native_release`] has already ended the hold.
-fn release_call(step: &Release, has_ended: bool) -> ScriptCall {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum HoldEndedBy {
+    Script,
+    NativeRelease,
+}
+
+fn release_call(step: &Release, ended_by: HoldEndedBy) -> ScriptCall {
     let target = &*step.target;
     // A release may hand the lock off, which is a new grant with a new fencing token. That token depends on two keys:
     //
@@ -84,21 +89,25 @@ fn release_call(step: &Release, has_ended: bool) -> ScriptCall {
         target.fair_queue_key(),
     ];
     let entry = step.queue_entry.map(|entry| entry.entry(&step.owner));
+    let has_ended = ended_by == HoldEndedBy::NativeRelease;
     RELEASE.call(&keys, &[&step.owner, &entry.unwrap_or_default(), &has_ended])
 }
 
 /// Builds the pipeline that releases an uncontended mutex without a script.
 ///
 /// - `HDEL` ends the hold, by removing the owner id and its grant record.
-/// - `PUBLISH` wakes the subscribers with `0`, the message for a release. `sharded` selects `SPUBLISH` instead.
+/// - `PUBLISH` wakes the subscribers.
 /// - `EXISTS` looks for the helper keys that waiters create. If it finds any, the caller must follow up with
 ///   `serve_waiters_call`.
-pub(crate) fn native_release(step: &Release, sharded: bool) -> Pipeline {
+pub(crate) fn native_release(step: &Release, pub_sub: PubSubKind) -> Pipeline {
     let (target, owner) = (&*step.target, step.owner.as_str());
-    let publish = if sharded { "SPUBLISH" } else { "PUBLISH" };
+    let publish = match pub_sub {
+        PubSubKind::Ordinary => "PUBLISH",
+        PubSubKind::Sharded => "SPUBLISH",
+    };
     let mut commands = Pipeline::with_capacity(3);
     commands.add_command(command_of(&["HDEL", target.key(), owner, &grant_field(owner)]));
-    commands.add_command(command_of(&[publish, target.channel(), "0"]));
+    commands.add_command(command_of(&[publish, target.channel(), RELEASED_PAYLOAD]));
     // The lock's own key is listed too, and comes first. A sharding proxy routes a command by its first key, so the
     // command then reaches the lock's server.
     commands.add_command(command_of(&[
@@ -122,8 +131,7 @@ fn command_of(words: &[&str]) -> Cmd {
 ///
 /// The script does nothing if another owner has acquired the lock in between.
 pub(crate) fn serve_waiters_call(step: &Release) -> ScriptCall {
-    let has_ended = true;
-    release_call(step, has_ended)
+    release_call(step, HoldEndedBy::NativeRelease)
 }
 
 /// Builds the call of a `raise_token` script, in either layout.

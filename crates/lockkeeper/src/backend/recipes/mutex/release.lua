@@ -27,7 +27,7 @@ end
 local was_held, removed = end_hold(KEYS.lock, ARGV.owner)
 if was_held or ARGV.has_ended == '1' and call('EXISTS', KEYS.lock) == 0 then
   if pcall('EXISTS', KEYS.queue, KEYS.yield_record, KEYS.fair_queue) == 0 then
-    return {${DONE}, now, publish(KEYS.channel, '0')}
+    return {${DONE}, now, publish(KEYS.channel, '${RELEASED}')}
   end
   local message = hand_off()
   return {${DONE}, now, message and signal(KEYS.channel, KEYS.fair_queue, message) or 0}

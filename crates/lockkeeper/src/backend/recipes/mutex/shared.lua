@@ -56,7 +56,7 @@ local function signal(key_channel, key_fair_queue, message)
   local receivers = publish(key_channel, message)
   -- If LRANGE fails, `ipairs` finds no elements in its error, and the loop is skipped.
   for _, waiter in ipairs(pcall('LRANGE', key_fair_queue, 0, ${MAX_FAIR_WAKE_UPS} - 1)) do
-    local woken = pcall('PUBLISH', key_channel .. ':' .. waiter, '0')
+    local woken = pcall('PUBLISH', key_channel .. ':' .. waiter, '${RELEASED}')
     if woken ~= 0 then
       return receivers + (tonumber(woken) or 0)
     end

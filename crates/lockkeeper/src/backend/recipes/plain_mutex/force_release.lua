@@ -23,4 +23,4 @@ if kind then
   return {${WRONG_KIND}, now, kind}
 end
 call('DEL', KEYS.lock, KEYS.grant_record)
-return {${DONE}, now, publish(KEYS.channel, '0')}
+return {${DONE}, now, publish(KEYS.channel, '${RELEASED}')}

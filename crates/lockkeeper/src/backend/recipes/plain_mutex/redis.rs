@@ -35,7 +35,7 @@ impl Calls for PlainMutexSteps {
             step,
             window,
             &keys,
-            &(yield_terms(step), priority_terms(step)),
+            &(yield_terms(step).arguments(), priority_terms(step)),
         ))
     }
 

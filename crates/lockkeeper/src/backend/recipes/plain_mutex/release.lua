@@ -16,7 +16,7 @@ local holder = pcall('GETRANGE', KEYS.lock, '0', '255')
 if holder == ARGV.owner then
   call('DEL', KEYS.lock, KEYS.grant_record)
   start_yield(KEYS.yield_record)
-  return {${DONE}, now, publish(KEYS.channel, '0')}
+  return {${DONE}, now, publish(KEYS.channel, '${RELEASED}')}
 end
 if type(holder) == 'table' then
   return is_failure(holder) and holder or {${WRONG_KIND}, now, kind_of(KEYS.lock)}

@@ -14,6 +14,6 @@
 -- Cost     4 commands, O(1) and O(subscribers). Works when the server is out of memory.
 local is_holder = pcall('GETRANGE', KEYS.lock, '0', '255') == ARGV.owner
 if is_holder and pcall('EXISTS', KEYS.yield_record) == 0 and tonumber(pcall('DEL', KEYS.lock, KEYS.grant_record)) then
-  return publish(KEYS.channel, '0')
+  return publish(KEYS.channel, '${RELEASED}')
 end
 return ${DECLINED}

@@ -21,10 +21,11 @@
 //! in each process, and is sent when the last reader has left.
 
 use super::fairness::{self, READER_PRIORITY_AFTER, READER_PRIORITY_EXTRA_TTL, WRITER_POLL_INTERVAL};
-use super::hash::{RwLockHash, load_hash};
-use super::{RwLockSteps, WAKE_ALL, WAKE_ONE};
+use super::hash::{ReadHolds, RwLockHash, load_hash};
+use super::{RwLockSteps, RwSide, WAKE_ALL, WAKE_ONE};
 use crate::backend::recipes::steps::{HeldBy, Steps, held_by, renew_lock};
 use crate::backend::recipes::store::{Store, Value, token};
+use crate::backend::recipes::stored::{READ_MODE, WRITE_MODE};
 use crate::backend::recipes::turns::priority::check_priority;
 use crate::base::owner::Owner;
 use crate::engine::{
@@ -35,19 +36,17 @@ impl Steps for RwLockSteps {
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
         let lock = load_hash(store, &step.target)?;
         let lock = lock.as_ref();
-        // The first value is true for a reader, and false for a writer.
-        match (step.target.spec == &READER, &step.from) {
-            (true, None) => Ok(read(store, step, lock)),
-            (true, Some(from)) => downgrade(store, step, from, lock.ok_or_else(not_held)?),
+        match (RwSide::of(&step.target), &step.from) {
+            (RwSide::Reader, None) => Ok(read(store, step, lock)),
+            (RwSide::Reader, Some(from)) => downgrade(store, step, from, lock.ok_or_else(not_held)?),
             // A retry by the writer gets the same tokens.
-            (false, _) if lock.is_some_and(|lock| lock.writes && lock.holds(&step.owner)) => {
-                let is_holder = true;
-                let grant_record = token::grant(store, step, is_holder)?;
+            (RwSide::Writer, _) if lock.is_some_and(|lock| lock.writes && lock.holds(&step.owner)) => {
+                let grant_record = token::grant_again(store, step)?;
                 store.extend(step.target.key(), step.lease);
                 Ok(grant_record.into())
             }
-            (false, None) => write(store, step, lock),
-            (false, Some(from)) => upgrade(store, step, from, lock.ok_or_else(not_held)?),
+            (RwSide::Writer, None) => write(store, step, lock),
+            (RwSide::Writer, Some(from)) => upgrade(store, step, from, lock.ok_or_else(not_held)?),
         }
     }
 
@@ -126,7 +125,7 @@ fn read(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Acq
     if let Some(fields) = store.hash(target.key()) {
         fields.entry(step.owner.as_str().to_owned()).or_insert("1".to_owned());
     } else {
-        store.update(target.key(), new_hash(step));
+        store.update(target.key(), new_hash(READ_MODE, step));
     }
     store.extend(target.key(), step.lease);
     set_flag(store, &target.hold_key(&step.owner), step.lease);
@@ -144,8 +143,8 @@ fn set_flag(store: &mut Store<'_>, key: &str, ttl: u64) {
 }
 
 /// A hash in which the caller is the only holder.
-fn new_hash(step: &Acquire) -> Value {
-    Value::hash(&[("mode", step.target.spec.mode()), (step.owner.as_str(), "1")])
+fn new_hash(mode: &str, step: &Acquire) -> Value {
+    Value::hash(&[("mode", mode), (step.owner.as_str(), "1")])
 }
 
 /// Acquires the write hold. The new hash replaces the old one, with any fields of expired readers.
@@ -153,32 +152,26 @@ fn new_hash(step: &Acquire) -> Value {
 /// If the lock is busy and the writer will wait, it stores a write intent.
 fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Result<Acquired, StepError> {
     let target = &*step.target;
-    // Three things block this writer:
-    // - Another writer.
-    // - A read hold that has not expired. `longest_read_ttl` returns `Some(0)` if it is certain that there is none.
-    // - The readers' turn, which lasts until the reader priority expires.
-    //
-    // `busy_for` is `None` if nothing blocks it, `Some(Some(ms))` if it is blocked for that time, and `Some(None)` if
-    // the lock has no expiry.
-    let busy_for = if let Some(lock) = lock.filter(|lock| lock.writes) {
-        Some(lock.time_left)
+    let busy_reply = if let Some(lock) = lock.filter(|lock| lock.writes) {
+        Some(Busy::until(lock.time_left))
     } else {
-        let reader_priority = fairness::limit_reader_priority(store, target);
-        let read = lock.filter(|lock| lock.longest_read_ttl(store, target, None) != Some(0));
-        read.map(|lock| lock.time_left).or(reader_priority.map(Some))
+        let readers_turn = fairness::limit_reader_priority(store, target);
+        match lock.filter(|lock| lock.read_holds(store, target, None) != ReadHolds::AllExpired) {
+            Some(lock) => Some(Busy::until(lock.time_left)),
+            None => readers_turn.map(|left| Busy::until(Some(left))),
+        }
     };
     // Next comes the priority among the writers. If one process keeps losing to other writers, it goes first, and the
     // others get a busy reply even for a free lock.
-    if let Some(mut busy) = check_priority(store, step, busy_for.map(Busy::until)) {
+    if let Some(mut busy) = check_priority(store, step, busy_reply) {
         if step.if_busy.entry.is_some() {
             fairness::store_intent(store, target, &step.owner);
             busy.retry_after = Some(WRITER_POLL_INTERVAL);
         }
         return Ok(Acquired::Busy(busy));
     }
-    let is_holder = false;
-    let granted = token::grant(store, step, is_holder)?;
-    store.put(target.key(), new_hash(step), Some(step.lease));
+    let granted = token::grant(store, step)?;
+    store.put(target.key(), new_hash(WRITE_MODE, step), Some(step.lease));
     store.remove_score(&target.writers_key(), step.owner.as_str());
     Ok(granted.into())
 }
@@ -190,14 +183,11 @@ fn upgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockHas
     if lock.writes || !lock.holds(from) || store.ttl(&key).is_none() {
         return Err(not_held());
     }
-    // `Some(0)` means that all other read holds have expired. `None` means that there are too many to examine, so they
-    // count as held.
-    if lock.longest_read_ttl(store, target, Some(from)) != Some(0) {
+    if lock.read_holds(store, target, Some(from)) != ReadHolds::AllExpired {
         return Ok(Acquired::Busy(Busy::until(lock.time_left)));
     }
-    let is_holder = false;
-    let granted = token::grant(store, step, is_holder)?;
-    store.put(target.key(), new_hash(step), Some(step.lease));
+    let granted = token::grant(store, step)?;
+    store.put(target.key(), new_hash(WRITE_MODE, step), Some(step.lease));
     store.remove(&key);
     Ok(granted.into())
 }
@@ -210,7 +200,7 @@ fn downgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockH
     let key = target.hold_key(&step.owner);
     if lock.writes && lock.holds(from) {
         store.remove_field(target.key(), from.as_str());
-        set_field(store, target, "mode", READER.mode());
+        set_field(store, target, "mode", READ_MODE);
         set_field(store, target, step.owner.as_str(), "1");
         store.put_text(&key, "1", lock.time_left.unwrap_or(0).max(step.lease));
         store.remove(target.grant_key());
@@ -250,9 +240,9 @@ fn release_read(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result
     // Set the hash's TTL from the remaining read holds, unless a writer holds the lock. Redisson lets a writer have
     // read holds too, and the TTL must then remain the writer's lease.
     if !lock.writes || lock.holders.is_empty() {
-        let longest = lock.longest_read_ttl(store, target, None);
-        expire_with(store, target, longest);
-        if longest == Some(0) {
+        let remaining = lock.read_holds(store, target, None);
+        expire_with(store, target, remaining);
+        if remaining == ReadHolds::AllExpired {
             receivers = store.publish(target.channel(), WAKE_ONE);
         }
     }
@@ -274,21 +264,19 @@ fn release_write(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Resul
     store.remove(target.grant_key());
     // Redisson lets a writer acquire read holds too. If any are left, the hash stays for them, in read mode. Otherwise
     // `expire_with` deletes it, and the two changes of fields do nothing.
-    let longest = lock.longest_read_ttl(store, target, Some(owner));
-    expire_with(store, target, longest);
+    let remaining = lock.read_holds(store, target, Some(owner));
+    expire_with(store, target, remaining);
     store.remove_field(target.key(), owner.as_str());
-    set_field(store, target, "mode", READER.mode());
+    set_field(store, target, "mode", READ_MODE);
     let receivers = store.publish(target.channel(), WAKE_ALL);
     Ok(Released::Freed { receivers })
 }
 
-/// Sets the TTL of the hash to that of the longest read hold.
-///
-/// `Some(0)` means that all have expired, and `None` that there were too many holds to examine.
-fn expire_with(store: &mut Store<'_>, target: &Target, longest: Option<u64>) {
-    match longest {
-        Some(0) => store.remove(target.key()),
-        Some(ttl) => _ = store.clamp_ttl(target.key(), ttl, ttl),
-        None => {}
+/// Makes the hash expire with its longest read hold.
+fn expire_with(store: &mut Store<'_>, target: &Target, holds: ReadHolds) {
+    match holds {
+        ReadHolds::AllExpired => store.remove(target.key()),
+        ReadHolds::Live { longest_ttl } => _ = store.clamp_ttl(target.key(), longest_ttl, longest_ttl),
+        ReadHolds::TooMany => {}
     }
 }

@@ -23,6 +23,16 @@ use crate::engine::{StepError, Target};
 /// one script could then block the server for a long time.
 pub(super) const MAX_READ_HOLDS: u64 = 1_000;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReadHolds {
+    AllExpired,
+    Live {
+        longest_ttl: u64,
+    },
+    /// There are too many to examine, so they count as held until the hash expires.
+    TooMany,
+}
+
 /// A snapshot of a held lock.
 pub(super) struct RwLockHash {
     /// Whether the lock is in write mode.
@@ -39,25 +49,21 @@ impl RwLockHash {
         self.holders.contains_key(owner.as_str())
     }
 
-    /// The longest TTL among the read holds, in milliseconds. It is 0 if all have expired.
+    /// Examines the read holds.
     ///
     /// The holds of the owner `except` are ignored. For example, a reader that wants to become the writer asks only
     /// about the other readers.
-    ///
-    /// Returns `None` if there are too many holds to examine. They then count as held until the hash expires.
-    pub(super) fn longest_read_ttl(
-        &self,
-        store: &mut Store<'_>,
-        target: &Target,
-        except: Option<&Owner>,
-    ) -> Option<u64> {
+    pub(super) fn read_holds(&self, store: &mut Store<'_>, target: &Target, except: Option<&Owner>) -> ReadHolds {
         let except = except.map(Owner::as_str);
         let others = self.holders.iter().filter(|(owner, _)| Some(owner.as_str()) != except);
         if self.holders.len() as u64 > MAX_READ_HOLDS || are_too_many(others.clone().map(|(_, holds)| *holds)) {
-            return None;
+            return ReadHolds::TooMany;
         }
         let ttls = others.map(|(owner, holds)| reader_ttl(store, target, owner, *holds));
-        Some(ttls.max().unwrap_or(0))
+        match ttls.max() {
+            None | Some(0) => ReadHolds::AllExpired,
+            Some(longest_ttl) => ReadHolds::Live { longest_ttl },
+        }
     }
 }
 

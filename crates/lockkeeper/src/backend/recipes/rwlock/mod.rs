@@ -16,15 +16,30 @@ use std::collections::BTreeMap;
 
 pub(crate) use self::fairness::{RWLOCK_LUA, waiting_writers};
 pub(crate) use self::hash::read_hold_ttls;
-use crate::backend::recipes::stored::StoredKeys;
+use crate::backend::recipes::stored::{StoredKeys, WRITE_MODE};
 use crate::base::kind::ObjectKind;
 use crate::base::owner::is_writing;
-use crate::engine::{Holder, Inspection, Layout, WRITER};
+use crate::engine::{Holder, Inspection, Layout, Target, WRITER};
 
 /// Redisson's message that wakes one waiter in each process.
 const WAKE_ONE: i64 = 0;
 /// Redisson's message that wakes all waiters.
 const WAKE_ALL: i64 = 1;
+
+enum RwSide {
+    Reader,
+    Writer,
+}
+
+impl RwSide {
+    fn of(target: &Target) -> Self {
+        if target.spec == &WRITER {
+            Self::Writer
+        } else {
+            Self::Reader
+        }
+    }
+}
 
 /// Implements the embedded steps and the script calls, for both readers and writers.
 pub(super) struct RwLockSteps;
@@ -34,7 +49,7 @@ pub(super) struct RwLockSteps;
 /// `fields` is the lock's hash, and `stored` has what was read from its other keys. Returns `None` if `mode` is missing
 /// or a hold count is not a number.
 pub(super) fn inspect(fields: &BTreeMap<String, String>, stored: &StoredKeys) -> Option<Inspection> {
-    let is_written = fields.get("mode")? == WRITER.mode();
+    let is_written = fields.get("mode")? == WRITE_MODE;
     let holders = fields.iter().filter(|(field, _)| *field != "mode");
     let holder = |(owner, holds): (&String, &String)| {
         // A Redisson writer can also have read holds, so a hash in write mode may list readers too. The suffix of the

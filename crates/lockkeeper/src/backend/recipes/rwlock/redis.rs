@@ -18,12 +18,15 @@
 //!   this key, hence the name.
 //! - `grant_key`: the writer's grant record.
 
-use super::{RWLOCK_LUA, RwLockSteps, WAKE_ALL, WAKE_ONE};
+use super::{RWLOCK_LUA, RwLockSteps, RwSide, WAKE_ALL, WAKE_ONE};
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call, renew_locks_call, renewal_call};
-use crate::backend::recipes::script::{Script, ScriptCall, scripts};
+use crate::backend::recipes::script::{NO_ARGUMENTS, Script, ScriptCall, scripts};
 use crate::backend::recipes::store::signed;
 use crate::backend::recipes::turns::priority::priority_terms;
 use crate::engine::{Acquire, ObjectSpec, READER, Release, Renew, StepError, Target};
+
+/// Sent in place of the time for which a reader has waited.
+const DOES_NOT_WAIT: i64 = -1;
 
 scripts! { "rwlock" with [RWLOCK_LUA];
     ACQUIRE_READ = "acquire_read";
@@ -45,16 +48,16 @@ impl Calls for RwLockSteps {
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let (target, owner, grant_record) = (&*step.target, &step.owner, step.target.grant_key());
         let (intents, reader_priority) = (target.writers_key(), target.reader_priority_key());
-        // The first value is true for a reader, and false for a writer.
-        Ok(match (target.spec == &READER, &step.from) {
-            (true, None) => {
+        Ok(match (RwSide::of(&step.target), &step.from) {
+            (RwSide::Reader, None) => {
                 let keys = [target.key(), &target.hold_key(owner), &intents, &reader_priority];
-                // For how many milliseconds the reader has waited, which decides whether it gets the reader priority.
-                // -1 tells the script that the caller does not wait.
-                let waited = step.if_busy.entry.map_or(-1, |waiting| signed(waiting.waited));
+                let waited = step
+                    .if_busy
+                    .entry
+                    .map_or(DOES_NOT_WAIT, |waiting| signed(waiting.waited));
                 ACQUIRE_READ.call(&keys, &[owner, &step.lease, &waited, &window])
             }
-            (true, Some(from)) => {
+            (RwSide::Reader, Some(from)) => {
                 let keys = [
                     target.key(),
                     &target.hold_key(owner),
@@ -64,7 +67,7 @@ impl Calls for RwLockSteps {
                 ];
                 DOWNGRADE.call(&keys, &[owner, &step.lease, from, &window])
             }
-            (false, None) => {
+            (RwSide::Writer, None) => {
                 let keys = [
                     &*target.hold_key_prefix(),
                     &intents,
@@ -78,7 +81,7 @@ impl Calls for RwLockSteps {
                 let terms = (step.if_busy.entry.is_some(), priority_terms(step));
                 grant_call(&ACQUIRE_WRITE, step, window, &keys, &terms)
             }
-            (false, Some(from)) => {
+            (RwSide::Writer, Some(from)) => {
                 let keys = [&*target.hold_key_prefix(), &target.hold_key(from), grant_record];
                 grant_call(&UPGRADE, step, window, &keys, from)
             }
@@ -98,8 +101,7 @@ impl Calls for RwLockSteps {
         let holds: Vec<_> = batch.iter().map(hold_key).collect();
         let mut keys: Vec<_> = batch.iter().map(|entry| entry.target.key()).collect();
         keys.extend(holds.iter().map(String::as_str));
-        // The last parameter is for a script's additional arguments, and this script has none.
-        renewal_call(&RENEW_READ, batch, window, &keys, &None::<&str>)
+        renewal_call(&RENEW_READ, batch, window, &keys, NO_ARGUMENTS)
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {

@@ -38,6 +38,7 @@ use redis::{Arg, Cmd, ToRedisArgs};
 
 use self::status::{BUSY, DECLINED, DONE, LATE, NAME_DECLINED, NOT_HELD, NOT_THERE, WRONG_KIND};
 use crate::backend::recipes::library::{LuaLibrary, library};
+use crate::backend::recipes::message::RELEASED;
 use crate::backend::recipes::store::token::{MAX_HIGH_WATER_MARK_STEP, MAX_NAMES_AHEAD, MAX_PRUNED_BLOCKS, MIN_BLOCK};
 use crate::backend::recipes::stored::{GRANT_SUFFIX, MAX_MODE_LEN, NUMBER_LIMIT, TOKENS_EXHAUSTED};
 use crate::backend::recipes::turns::priority::PRIORITY_LUA;
@@ -68,6 +69,7 @@ const COMMON: &[LuaLibrary] = &[
         IDEMPOTENCY_TTL,
         MAX_MODE_LEN,
         NUMBER_LIMIT,
+        RELEASED,
         DONE,
         BUSY,
         NOT_THERE,
@@ -101,6 +103,8 @@ pub(crate) trait ScriptArg {
     fn add_to(&self, command: &mut Cmd);
 }
 
+pub(crate) const NO_ARGUMENTS: &dyn ScriptArg = &None::<&str>;
+
 impl<T: ToRedisArgs> ScriptArg for T {
     fn add_to(&self, command: &mut Cmd) {
         self.write_redis_args(command);
@@ -113,14 +117,30 @@ impl ScriptArg for Owner {
     }
 }
 
+/// The kind of pub/sub that a server is used with.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum PubSubKind {
+    #[default]
+    Ordinary,
+    /// `SPUBLISH` and `SSUBSCRIBE`, which a cluster has from Redis 7 on.
+    Sharded,
+}
+
+/// A script as the server gets it.
+#[derive(PartialEq, Eq)]
+pub(crate) struct ScriptText {
+    pub(crate) source: String,
+    pub(crate) hash: String,
+}
+
 /// A Lua script. It is assembled and hashed on first use.
 pub(crate) struct Script {
     name: &'static str,
     libraries: &'static [LuaLibrary],
     /// The content of the script's own file: its header and its body.
     file: &'static str,
-    /// The assembled source and its hash, once for ordinary and once for sharded pub/sub.
-    variants: [OnceLock<(String, String)>; 2],
+    ordinary: OnceLock<ScriptText>,
+    sharded: OnceLock<ScriptText>,
 }
 
 impl Script {
@@ -129,7 +149,8 @@ impl Script {
             name,
             libraries,
             file,
-            variants: [OnceLock::new(), OnceLock::new()],
+            ordinary: OnceLock::new(),
+            sharded: OnceLock::new(),
         }
     }
 
@@ -144,19 +165,26 @@ impl Script {
         libraries.map(|library| library.source).chain([self.file])
     }
 
-    /// Returns the source and its hash. The `sharded` variant uses sharded pub/sub, for a cluster that has it.
-    pub(crate) fn variant(&self, sharded: bool) -> (&str, &str) {
-        let (source, hash) = self.variants[usize::from(sharded)].get_or_init(|| {
-            let mut source = self.assemble();
-            if sharded {
-                source = source
-                    .replace("'PUBLISH'", "'SPUBLISH'")
-                    .replace("'NUMSUB'", "'SHARDNUMSUB'");
-            }
-            let hash = redis::Script::new(&source).get_hash().to_owned();
-            (source, hash)
-        });
-        (source, hash)
+    pub(crate) fn text(&self, pub_sub: PubSubKind) -> &ScriptText {
+        let hashed = |source: String| ScriptText {
+            hash: redis::Script::new(&source).get_hash().to_owned(),
+            source,
+        };
+        match pub_sub {
+            PubSubKind::Ordinary => self.ordinary.get_or_init(|| hashed(self.assemble())),
+            PubSubKind::Sharded => self.sharded.get_or_init(|| {
+                let source = self.assemble().replace("'PUBLISH'", "'SPUBLISH'");
+                hashed(source.replace("'NUMSUB'", "'SHARDNUMSUB'"))
+            }),
+        }
+    }
+
+    pub(crate) fn ordinary_source(&self) -> &str {
+        &self.text(PubSubKind::Ordinary).source
+    }
+
+    pub(crate) fn ordinary_hash(&self) -> &str {
+        &self.text(PubSubKind::Ordinary).hash
     }
 
     /// Builds the complete source, as the module's documentation describes.
@@ -189,8 +217,7 @@ impl Script {
 
     /// The commands that the script runs, spelled as in an ACL rule.
     pub(crate) fn commands(&self) -> Vec<String> {
-        // `false` selects the variant with ordinary pub/sub, and `.0` is its source.
-        commands_in(self.variant(false).0)
+        commands_in(self.ordinary_source())
     }
 
     /// Builds the `EVALSHA` command.
@@ -205,9 +232,8 @@ impl Script {
         // The room for 10 more words and 288 more bytes is enough for the rest of an acquire or a release. A batch of
         // renewals needs more, and the buffers then grow.
         let mut command = Cmd::with_capacity(count + 10, key_bytes + 288);
-        // This is the hash of the variant with ordinary pub/sub. A connection that uses sharded pub/sub puts in the
-        // other variant's hash before it sends the command.
-        command.arg("EVALSHA").arg(self.variant(false).1).arg(count);
+        // A connection that uses sharded pub/sub replaces the hash before it sends the command.
+        command.arg("EVALSHA").arg(self.ordinary_hash()).arg(count);
         command.arg(keys).arg(more);
         for argument in arguments {
             argument.add_to(&mut command);
@@ -216,17 +242,17 @@ impl Script {
     }
 
     /// Converts an `EVALSHA` call into an `EVAL` that carries the whole source.
-    pub(crate) fn whole_call(&self, call: &Cmd, sharded: bool) -> Cmd {
+    pub(crate) fn whole_call(&self, call: &Cmd, pub_sub: PubSubKind) -> Cmd {
         let mut command = redis::cmd("EVAL");
-        command.arg(self.variant(sharded).0);
+        command.arg(&self.text(pub_sub).source);
         // Skips `EVALSHA` and the hash. The rest is the same for both commands.
         words_of(call).skip(2).for_each(|word| _ = command.arg(word));
         command
     }
 
     /// Builds the `SCRIPT LOAD` command for this script.
-    pub(crate) fn load_command(&self, sharded: bool) -> Cmd {
-        redis::cmd("SCRIPT").arg("LOAD").arg(self.variant(sharded).0).take()
+    pub(crate) fn load_command(&self, pub_sub: PubSubKind) -> Cmd {
+        redis::cmd("SCRIPT").arg("LOAD").arg(&self.text(pub_sub).source).take()
     }
 }
 

@@ -146,7 +146,7 @@ fn count(store: &mut Store<'_>, target: &Target) -> Result<Outcome, StepError> {
     // Without a counter the semaphore does not exist, so any leased permits that are left over do not count.
     let permits = available.and(leased_permits(store, target)).unwrap_or_default();
     Ok(Outcome::Permits {
-        available: available.unwrap_or(0) + permits.ended,
+        available: available.unwrap_or(0) + permits.expired,
         acquired: permits.held,
     })
 }
@@ -161,7 +161,7 @@ pub(crate) fn leased_permits(store: &mut Store<'_>, target: &Target) -> Option<L
     let holders = held.map(|(id, expiry)| Holder::new(id.clone(), (*expiry < NEVER).then(|| now.until(*expiry))));
     Some(LeasedPermits {
         held: signed(ids.len() - expired),
-        ended: signed(expired),
+        expired: signed(expired),
         holders: holders.collect(),
     })
 }

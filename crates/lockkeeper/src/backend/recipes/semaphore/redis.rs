@@ -15,7 +15,7 @@ use super::permits::OUT_OF_RANGE;
 use crate::backend::recipes::calls::{Calls, Window, counter_call, renewal_call};
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::number::NUMBER_LUA;
-use crate::backend::recipes::script::{Script, ScriptArg, ScriptCall, scripts};
+use crate::backend::recipes::script::{NO_ARGUMENTS, Script, ScriptArg, ScriptCall, scripts};
 use crate::backend::recipes::stored::NEVER;
 use crate::backend::recipes::turns::priority::priority_terms;
 use crate::engine::{Acquire, Action, ObjectSpec, Operation, Release, Renew, StepError};
@@ -25,6 +25,8 @@ use crate::engine::{Acquire, Action, ObjectSpec, Operation, Release, Renew, Step
 /// - `NEVER` is the expiry time that Redisson stores for a permit without a lease.
 /// - `OUT_OF_RANGE` is the error for too large a number of permits.
 pub(crate) const SEMAPHORE_LUA: LuaLibrary = library!("shared.lua", NEVER, OUT_OF_RANGE);
+
+const KEEP_STORED_TOTAL: i64 = -1;
 
 scripts! { "semaphore" with [NUMBER_LUA, SEMAPHORE_LUA];
     ACQUIRE = "acquire";
@@ -47,9 +49,7 @@ impl Calls for SemaphoreSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        // An acquire may also set the semaphore's total number of permits. -1 tells the script to keep the stored
-        // total.
-        let (target, total) = (&*step.target, step.total_permits.map_or(-1, i64::from));
+        let (target, total) = (&*step.target, step.total_permits.map_or(KEEP_STORED_TOTAL, i64::from));
         // The last argument concerns the priority, which keeps free permits for a process that has long been losing to
         // others. It says whether this caller claims the priority, respects another's, or ignores it. The script stores
         // the priority under `yield_key`. That key is named after the yield of a mutex, but serves both purposes.
@@ -69,8 +69,7 @@ impl Calls for SemaphoreSteps {
     fn renew(&self, batch: &[&Renew], window: Window) -> ScriptCall {
         let keys: Vec<_> = batch.iter().map(|entry| entry.target.permits_key()).collect();
         let keys: Vec<_> = keys.iter().map(String::as_str).collect();
-        // The last parameter is for an extra argument of the script. This script has none, and `None` adds nothing.
-        renewal_call(&RENEW, batch, window, &keys, &None::<&str>)
+        renewal_call(&RENEW, batch, window, &keys, NO_ARGUMENTS)
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
@@ -81,9 +80,6 @@ impl Calls for SemaphoreSteps {
     fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
         let (target, kind) = (&*step.target, step.target.spec.kind.name());
         // Builds the call of a script that changes the semaphore. The script stores its result under `result_key`, so
-        // that a retry returns that result instead of making the change twice.
-        //
-        // In `arguments`, a tuple adds one script argument for each element, and `None` adds none.
         let change = |script, arguments: &dyn ScriptArg| {
             let keys = [target.channel(), &target.result_key(&step.idempotency_key)];
             counter_call(script, target, &keys, &[&window, &kind, arguments])
@@ -96,8 +92,8 @@ impl Calls for SemaphoreSteps {
             Action::SetPermits(permits) => change(&SET, &permits),
             // With `if_there`, the script does not create a missing semaphore.
             Action::AddPermits { permits, if_there } => change(&ADD, &(permits, if_there)),
-            Action::DrainPermits => change(&DRAIN, &None::<&str>),
-            Action::RemovePermits => change(&REMOVE, &None::<&str>),
+            Action::DrainPermits => change(&DRAIN, NO_ARGUMENTS),
+            Action::RemovePermits => change(&REMOVE, NO_ARGUMENTS),
             Action::CountPermits => counter_call(&COUNT, target, &[], &[&kind]),
             _ => return Err(StepError::not_offered(target)),
         })

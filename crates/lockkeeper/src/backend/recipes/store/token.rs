@@ -71,21 +71,11 @@ pub(crate) struct FreeBlock {
 ///
 /// If the grant record has a key of its own, this function stores it. Otherwise the caller must write it into the
 /// lock's hash.
-///
-/// `is_holder` means that the acquire is a retry by the current holder, which gets the block in its grant record again.
-/// If the grant record was lost, the holder gets a new block. The new block counts as used, but no grant record is
-/// written for it.
-pub(crate) fn grant(store: &mut Store<'_>, step: &Acquire, is_holder: bool) -> Result<GrantRecord, StepError> {
+pub(crate) fn grant(store: &mut Store<'_>, step: &Acquire) -> Result<GrantRecord, StepError> {
     let target = &*step.target;
-    if is_holder && let Some(known) = known_grant(store, target, &step.owner) {
-        extend_grant_record(store, target, step.lease);
-        return Ok(known);
-    }
     let block = next_block(store, target, step.block)?;
     let grant_record = take_block(store, target, block);
-    if is_holder {
-        extend_grant_record(store, target, step.lease);
-    } else if let Some(key) = target.grant_key_if_used() {
+    if let Some(key) = target.grant_key_if_used() {
         store.put_text(key, &grant_record.to_string(), step.lease);
     } else if target.spec == &FENCED_MUTEX {
         // This mutex shares its tokens with Redisson's fenced lock, so it creates the key of Redisson's token.
@@ -95,6 +85,22 @@ pub(crate) fn grant(store: &mut Store<'_>, step: &Acquire, is_holder: bool) -> R
             None,
         );
     }
+    Ok(grant_record)
+}
+
+/// Answers a retry by the current holder, which gets the block in its grant record again.
+///
+/// If the grant record was lost, the holder gets a new block. The new block counts as used, but no grant record is
+/// written for it.
+pub(crate) fn grant_again(store: &mut Store<'_>, step: &Acquire) -> Result<GrantRecord, StepError> {
+    let target = &*step.target;
+    let grant_record = if let Some(known) = known_grant(store, target, &step.owner) {
+        known
+    } else {
+        let block = next_block(store, target, step.block)?;
+        take_block(store, target, block)
+    };
+    extend_grant_record(store, target, step.lease);
     Ok(grant_record)
 }
 

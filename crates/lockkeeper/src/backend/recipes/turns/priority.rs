@@ -95,16 +95,14 @@ fn claim(store: &mut Store<'_>, step: &Acquire, starving: Starving) -> bool {
     // Server times are in microseconds, while `waited` and `PRIORITY_TTL` are in milliseconds.
     let (now, mut yield_record) = (store.now.server_time, YieldRecord::read(store, &step.target));
     let (id, since) = (u64::from(starving.id), now.saturating_sub(starving.waited * 1_000));
-    // `turn_ends` is 0 until the turn has started. Until then, the same process may renew its priority, and one that
-    // has waited longer may take it.
-    let may_replace = |other: Priority| other.turn_ends == 0 && (other.id == id || since < other.since);
+    let may_replace = |other: Priority| other.turn_ends.is_none() && (other.id == id || since < other.since);
     let is_first = yield_record.priority.is_none_or(may_replace);
     if is_first {
         yield_record.priority = Some(Priority {
             id,
             since,
             expires: now + PRIORITY_TTL * 1_000,
-            turn_ends: 0,
+            turn_ends: None,
         });
         yield_record.extend(store, &step.target, PRIORITY_TTL);
     }
@@ -118,16 +116,17 @@ fn turn_left(store: &mut Store<'_>, step: &Acquire, starving: Option<Starving>) 
     let (now, mut yield_record) = (store.now.server_time, YieldRecord::read(store, &step.target));
     let mut priority = yield_record.priority.take()?;
     if starving.is_some_and(|starving| u64::from(starving.id) == priority.id) {
-        // `take` has removed the priority from `yield_record`, so writing that back ends the priority. The key keeps
-        // its TTL, because `extend` uses the longer of that TTL and the 1 ms given here.
-        yield_record.extend(store, &step.target, 1);
+        // `take` has removed the priority, so writing the record back ends it.
+        yield_record.update(store, &step.target);
         return None;
     }
     // This caller is the first to find the object free, so the turn starts now.
-    if priority.turn_ends == 0 {
-        (priority.expires, priority.turn_ends) = (now + PRIORITY_TTL * 1_000, now + TURN_US);
+    if priority.turn_ends.is_none() {
+        priority.expires = now + PRIORITY_TTL * 1_000;
+        priority.turn_ends = Some(now + TURN_US);
         yield_record.priority = Some(priority);
         yield_record.extend(store, &step.target, PRIORITY_TTL);
     }
-    (priority.turn_ends > now).then(|| (priority.turn_ends - now).div_ceil(1_000))
+    let turn_ends = priority.turn_ends?;
+    (turn_ends > now).then(|| (turn_ends - now).div_ceil(1_000))
 }

@@ -7,7 +7,8 @@
 //! - The priority (`priority.rs`) does so for one process that keeps losing. That time is the process's *turn*.
 //!
 //! The key's value is a string of numbers, which are the fields of `YieldRecord` and `Priority`. It is `<ends>
-//! <polled>`, or `<ends> <polled> <id> <since> <expires> <turn_ends>` while a process has the priority.
+//! <polled>`, or `<ends> <polled> <id> <since> <expires> <turn_ends>` while a process has the priority. A missing
+//! time is stored as 0.
 //!
 //! This file is the Rust model for the embedded engine. `record.lua` reads and writes the same format on Redis.
 
@@ -42,8 +43,8 @@ pub(crate) const YIELD_RECORD_LUA: LuaLibrary =
 /// The yield record. All times are microseconds of server time.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct YieldRecord {
-    /// When the latest yield ends or has ended. 0 if there was none.
-    pub(super) ends: u64,
+    /// When the latest yield ends or has ended.
+    pub(super) ends: Option<u64>,
     /// Until when a client that polls counts as waiting.
     pub(super) polled: u64,
     pub(super) priority: Option<Priority>,
@@ -71,15 +72,16 @@ impl YieldRecord {
                 id,
                 since,
                 expires,
-                turn_ends,
+                turn_ends: (turn_ends > 0).then_some(turn_ends),
             });
         let priority = priority.filter(|priority| priority.is_current(now));
+        let ends = (ends > 0).then_some(ends);
         Self { ends, polled, priority }
     }
 
     /// Writes the yield record with a TTL of `ttl` milliseconds, or until its priority expires if that is later.
     pub(super) fn write(&self, store: &mut Store<'_>, target: &Target, mut ttl: u64) {
-        let mut text = format!("{} {}", self.ends, self.polled);
+        let mut text = format!("{} {}", self.ends.unwrap_or(0), self.polled);
         if let Some(Priority {
             id,
             since,
@@ -87,7 +89,7 @@ impl YieldRecord {
             turn_ends,
         }) = self.priority
         {
-            text = format!("{text} {id} {since} {expires} {turn_ends}");
+            text = format!("{text} {id} {since} {expires} {}", turn_ends.unwrap_or(0));
             ttl = ttl.max((expires - store.now.server_time).div_ceil(1_000));
         }
         store.put_text(target.yield_key(), &text, ttl);
@@ -97,6 +99,12 @@ impl YieldRecord {
     pub(super) fn extend(&self, store: &mut Store<'_>, target: &Target, ttl: u64) {
         let ttl = store.ttl(target.yield_key()).unwrap_or(0).max(ttl);
         self.write(store, target, ttl);
+    }
+
+    /// Writes the yield record with the TTL that its key has.
+    pub(super) fn update(&self, store: &mut Store<'_>, target: &Target) {
+        const SHORTEST_TTL: u64 = 1;
+        self.extend(store, target, SHORTEST_TTL);
     }
 }
 
@@ -109,15 +117,17 @@ pub(super) struct Priority {
     pub(super) since: u64,
     /// When the priority lapses, unless it is renewed.
     pub(super) expires: u64,
-    /// When the turn of the process ends. 0 until the turn has started.
-    pub(super) turn_ends: u64,
+    /// When the turn of the process ends, once it has started.
+    pub(super) turn_ends: Option<u64>,
 }
 
 impl Priority {
     /// Whether the priority is valid: it has not expired, and its times are not too far ahead.
     ///
     /// A time beyond the maximum duration can only have been written before the server's clock stepped back.
-    const fn is_current(&self, now: u64) -> bool {
-        now < self.expires && self.expires <= now + PRIORITY_TTL * 1_000 && self.turn_ends <= now + TURN_US
+    fn is_current(&self, now: u64) -> bool {
+        now < self.expires
+            && self.expires <= now + PRIORITY_TTL * 1_000
+            && self.turn_ends.is_none_or(|ends| ends <= now + TURN_US)
     }
 }

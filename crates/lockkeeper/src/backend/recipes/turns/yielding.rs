@@ -38,43 +38,59 @@ pub(crate) const QUEUE_TTL: u64 = 10 * 60 * 1000;
 /// The same rules in Lua. Each of the constants above replaces its placeholder `${NAME}` there.
 pub(crate) const YIELD_LUA: LuaLibrary = library!("yielding.lua", MIN_YIELD_US, YIELD_RATIO, QUEUE_TTL);
 
-/// Returns how an acquire takes part in yields.
-///
-/// The first value says whether the caller gets a busy reply during a yield. The second says for how many milliseconds
-/// the caller counts as polling after it has found the lock held.
-pub(crate) fn yield_terms(step: &Acquire) -> (bool, u64) {
+/// How an acquire takes part in yields.
+pub(crate) struct YieldTerms {
+    /// Whether the caller gets a busy reply during a yield.
+    yields: bool,
+    /// For how many milliseconds the caller counts as polling after it has found the lock held.
+    polls_for: u64,
+}
+
+impl YieldTerms {
+    #[cfg(feature = "redis")]
+    pub(crate) fn arguments(&self) -> impl redis::ToRedisArgs + use<> {
+        (self.yields, self.polls_for)
+    }
+}
+
+pub(crate) fn yield_terms(step: &Acquire) -> YieldTerms {
     if step.queue_entry().is_some() {
         // A queued waiter always respects a yield, and its entry already shows that it waits.
-        (true, 0)
+        YieldTerms {
+            yields: true,
+            polls_for: 0,
+        }
     } else if step.target.hands_off_locally() {
-        // A mutex, but the caller has no queue entry. The client has then chosen both values.
-        (
-            step.if_busy.yields,
-            step.if_busy.polls_for.unwrap_or(0).min(MAX_POLLS_FOR),
-        )
+        YieldTerms {
+            yields: step.if_busy.yields,
+            polls_for: step.if_busy.polls_for.unwrap_or(0).min(MAX_POLLS_FOR),
+        }
     } else {
         // Other objects have no hand-offs, and so need no yields.
-        (false, 0)
+        YieldTerms {
+            yields: false,
+            polls_for: 0,
+        }
     }
 }
 
 /// The milliseconds left of the current yield, if there is one.
 pub(crate) fn time_left(store: &mut Store<'_>, target: &Target) -> Option<u64> {
     let left = YieldRecord::read(store, target)
-        .ends
+        .ends?
         .saturating_sub(store.now.server_time);
     (left > 0).then(|| left.div_ceil(1_000))
 }
 
 /// The milliseconds for which a yield keeps this caller from acquiring the free lock. `None` if it may acquire now.
 pub(crate) fn blocks_for(store: &mut Store<'_>, step: &Acquire) -> Option<u64> {
-    time_left(store, &step.target).filter(|_| yield_terms(step).0)
+    time_left(store, &step.target).filter(|_| yield_terms(step).yields)
 }
 
 /// Stores in the yield record that a caller polls for the lock, which it has found held. Does nothing if the caller
 /// does not poll.
 pub(crate) fn store_poll(store: &mut Store<'_>, step: &Acquire) {
-    if let (_, ttl @ 1..) = yield_terms(step) {
+    if let ttl @ 1.. = yield_terms(step).polls_for {
         let mut yield_record = YieldRecord::read(store, &step.target);
         yield_record.polled = yield_record.polled.max(store.now.server_time + ttl * 1_000);
         yield_record.extend(store, &step.target, ttl);
@@ -90,7 +106,7 @@ pub(crate) fn store_poll(store: &mut Store<'_>, step: &Acquire) {
 pub(crate) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u64>) -> Option<u64> {
     let (now, mut yield_record) = (store.now.server_time, YieldRecord::read(store, target));
     let YieldRecord { ends, polled, .. } = yield_record;
-    // The yield record must last as long as the queue, or else as long as a client polls. 0 means that no client waits.
+    // The yield record must last as long as the queue, or else as long as a client polls.
     let ttl = head_since.map_or(polled.saturating_sub(now).div_ceil(1_000), |_| QUEUE_TTL);
     if ttl == 0 {
         if yield_record.priority.is_none() {
@@ -98,10 +114,10 @@ pub(crate) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u
         }
         return None;
     }
-    // `ends` is 0 at the first release under contention. There is no earlier yield from which to compute a length, so
-    // this release does not yield. It only stores the current time as `ends`.
+    // The first release under contention has no earlier yield from which to compute a length, so it does not yield. It
+    // only stores the current time as `ends`.
     let mut length = 0;
-    if ends > 0 {
+    if let Some(ends) = ends {
         length = (now.saturating_sub(ends) / YIELD_RATIO).min(MAX_YIELD_US);
         // There is no yield in these cases:
         // - It would be too short to be of use.
@@ -111,7 +127,7 @@ pub(crate) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u
             return None;
         }
     }
-    yield_record.ends = now + length;
+    yield_record.ends = Some(now + length);
     yield_record.write(store, target, ttl);
     (length > 0).then(|| length.div_ceil(1_000))
 }

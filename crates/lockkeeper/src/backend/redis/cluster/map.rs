@@ -12,8 +12,12 @@ use crate::backend::redis::{RedisConfig, connecting_error};
 use crate::engine::{Cause, StepError};
 use crate::error::Error;
 
-/// A range of slots: the first slot, the last slot, and the master that serves them.
-type SlotRange = (u16, u16, HostAndPort);
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SlotRange {
+    first: u16,
+    last: u16,
+    master: HostAndPort,
+}
 
 /// The slot ranges as one node reported them, in ascending order.
 #[derive(Default, PartialEq, Eq)]
@@ -49,17 +53,17 @@ impl SlotMap {
 
     /// The index of the range that contains a slot.
     fn range_of(&self, slot: u16) -> Option<usize> {
-        let index = self.0.partition_point(|(first, ..)| *first <= slot).checked_sub(1)?;
-        (slot <= self.0[index].1).then_some(index)
+        let index = self.0.partition_point(|range| range.first <= slot).checked_sub(1)?;
+        (slot <= self.0[index].last).then_some(index)
     }
 
     pub(crate) fn master_of(&self, slot: u16) -> Option<&HostAndPort> {
-        Some(&self.0[self.range_of(slot)?].2)
+        Some(&self.0[self.range_of(slot)?].master)
     }
 
     /// The masters, sorted and without duplicates.
     pub(crate) fn masters(&self) -> Vec<HostAndPort> {
-        let mut masters: Vec<_> = self.0.iter().map(|(.., master)| master.clone()).collect();
+        let mut masters: Vec<_> = self.0.iter().map(|range| range.master.clone()).collect();
         masters.sort_unstable();
         masters.dedup();
         masters
@@ -68,12 +72,27 @@ impl SlotMap {
     /// Assigns one slot to another master, splitting its range.
     pub(super) fn move_slot(&mut self, slot: u16, to: HostAndPort) {
         if let Some(index) = self.range_of(slot) {
-            let (first, last, master) = self.0.remove(index);
-            // The parts of the range before and after the slot stay with the old master.
-            self.0.extend((first < slot).then(|| (first, slot - 1, master.clone())));
-            self.0.extend((slot < last).then(|| (slot + 1, last, master)));
+            let SlotRange { first, last, master } = self.0.remove(index);
+            if first < slot {
+                self.0.push(SlotRange {
+                    first,
+                    last: slot - 1,
+                    master: master.clone(),
+                });
+            }
+            if slot < last {
+                self.0.push(SlotRange {
+                    first: slot + 1,
+                    last,
+                    master,
+                });
+            }
         }
-        self.0.push((slot, slot, to));
+        self.0.push(SlotRange {
+            first: slot,
+            last: slot,
+            master: to,
+        });
         self.0.sort_unstable();
     }
 }
@@ -87,7 +106,11 @@ fn parse_range(range: &Value, source: &RedisConfig) -> Option<SlotRange> {
     let as_u16 = |value| u16::try_from(number(value)?).ok();
     let host = text(host).filter(|host| !matches!(*host, "" | "?"));
     let address = (host.unwrap_or(host_of(source)).to_owned(), as_u16(port)?);
-    Some((as_u16(first)?, as_u16(last)?, address))
+    Some(SlotRange {
+        first: as_u16(first)?,
+        last: as_u16(last)?,
+        master: address,
+    })
 }
 
 /// The host of a node. It is used where a reply of that node leaves out a host.
@@ -133,7 +156,8 @@ mod tests {
 
     #[test]
     fn a_slot_that_moved_is_taken_out_of_its_range() {
-        let mut map = SlotMap(vec![(0, 99, at(1)), (100, 199, at(2))]);
+        let range = |first, last, master| SlotRange { first, last, master };
+        let mut map = SlotMap(vec![range(0, 99, at(1)), range(100, 199, at(2))]);
         map.move_slot(50, at(2));
         map.move_slot(100, at(1));
         let master = |slot| map.master_of(slot).unwrap().1;

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::map::{Redirect, SlotMap, host_of};
 use super::not_ready;
+use crate::backend::recipes::script::PubSubKind;
 use crate::backend::redis::reply::HostAndPort;
 use crate::backend::redis::server::Server;
 use crate::backend::redis::{RedisConfig, RedisEngine};
@@ -51,9 +52,8 @@ pub(super) struct Shards {
     /// may have restarted without its data.
     pub(super) disconnections: Arc<Notify>,
     seeds: Vec<HostAndPort>,
-    /// Whether the servers have sharded pub/sub (`SPUBLISH`, `SSUBSCRIBE`), which came with Redis 7. It is set before
-    /// the first slot map is installed, so every master's engine is created with the right value.
-    is_sharded: OnceLock<bool>,
+    /// Set before the first slot map is installed, so every master's engine is created with the right value.
+    pub_sub: OnceLock<PubSubKind>,
     table: RwLock<RoutingTable>,
     /// Counts the changes of the slot map, so that tasks can wait for the next one (see `changes`).
     generation: watch::Sender<u64>,
@@ -83,6 +83,12 @@ struct RoutingTable {
     past_round_trips: u64,
 }
 
+impl RoutingTable {
+    fn has_first_map(&self) -> bool {
+        self.seed_engines.is_empty()
+    }
+}
+
 impl Shards {
     /// Starts without a slot map. The settings of the first seed apply to all masters.
     pub(super) fn new(seeds: &[RedisConfig], clock: &Arc<dyn Clock>, keeper: &Handle) -> Arc<Self> {
@@ -98,7 +104,7 @@ impl Shards {
             keeper: keeper.clone(),
             disconnections: Arc::default(),
             seeds: addresses.map(|(host, port)| (host.to_owned(), port)).collect(),
-            is_sharded: OnceLock::new(),
+            pub_sub: OnceLock::new(),
             table: RwLock::new(table),
             generation: watch::Sender::new(0),
             refresh_wanted: Notify::new(),
@@ -115,8 +121,8 @@ impl Shards {
             let mut errors = Vec::new();
             while let Some(reply) = replies.next().await {
                 match reply {
-                    Ok((map, is_sharded)) => {
-                        self.is_sharded.get_or_init(|| is_sharded);
+                    Ok((map, pub_sub)) => {
+                        self.pub_sub.get_or_init(|| pub_sub);
                         self.install(map);
                         return Ok(());
                     }
@@ -149,9 +155,7 @@ impl Shards {
             if let Some(engine) = self.known_master(slot) {
                 return Ok(engine);
             }
-            // `seed_engines` is emptied when the first map is installed. If it is empty, there is a map that lacks this
-            // slot, and it needs a refresh. Otherwise the first map has yet to be read.
-            if self.read().seed_engines.is_empty() {
+            if self.read().has_first_map() {
                 self.refresh_wanted.notify_one();
             } else {
                 self.discover(until).await?;
@@ -206,7 +210,7 @@ impl Shards {
     fn new_engine(&self, route: &SlotRoute) -> Arc<RedisEngine> {
         let (SlotRoute::Master((host, port)) | SlotRoute::Importing((host, port))) = route;
         let mut config = self.template.at(host, *port);
-        config.sharded = self.is_sharded.get() == Some(&true);
+        config.pub_sub = self.pub_sub.get().copied().unwrap_or_default();
         config.asking = matches!(route, SlotRoute::Importing(_));
         let mut server = Server::new(config, Arc::clone(&self.clock));
         server.disconnections = Arc::clone(&self.disconnections);
@@ -290,13 +294,12 @@ async fn read_map(engine: &RedisEngine, until: Instant) -> Result<SlotMap, StepE
     SlotMap::parse(&reply, &engine.server.config)
 }
 
-/// Returns the slot map, and whether the seed has sharded pub/sub.
-async fn query_seed(seed: &RedisEngine, until: Instant) -> Result<(SlotMap, bool), StepError> {
+async fn query_seed(seed: &RedisEngine, until: Instant) -> Result<(SlotMap, PubSubKind), StepError> {
     let map = read_map(seed, until).await?;
-    // This tests for sharded pub/sub. Only a server that has it accepts the command.
     match seed.ask(cmd("PUBSUB").arg("SHARDNUMSUB"), until).await {
         Err(error) if error.is_transient() => Err(error),
-        reply => Ok((map, reply.is_ok())),
+        Err(_) => Ok((map, PubSubKind::Ordinary)),
+        Ok(_) => Ok((map, PubSubKind::Sharded)),
     }
 }
 

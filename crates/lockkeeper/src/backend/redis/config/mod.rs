@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use redis::{ConnectionAddr, ConnectionInfo, ProtocolVersion, RedisConnectionInfo};
 
+use crate::backend::recipes::script::PubSubKind;
 use crate::base::name::Prefix;
 use crate::base::process::ProcessId;
 use crate::connect::url::{Login, is_loopback};
@@ -99,8 +100,7 @@ pub(crate) struct RedisConfig {
     pub(crate) of_cluster: bool,
     /// How many replicas must confirm each grant and renewal.
     pub(crate) replicas: u32,
-    /// Whether to use sharded pub/sub (`SPUBLISH`, `SSUBSCRIBE`).
-    pub(super) sharded: bool,
+    pub(super) pub_sub: PubSubKind,
     /// Whether to send `ASKING` before each request, for a slot that is migrating to this server.
     pub(super) asking: bool,
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo};
 
 use super::{Deployment, QuorumConfig, RedisConfig, SentinelConfig};
+use crate::backend::recipes::script::PubSubKind;
 use crate::base::name::Prefix;
 use crate::base::process::ProcessId;
 use crate::connect::url::{Login, ServerUrl, UrlParameters, decode, invalid, quorum_urls, unknown_scheme};
@@ -168,9 +169,7 @@ impl RedisConfig {
             durable: parameters.flag("durable")?,
             of_cluster: false,
             replicas: (parameters.read("replicas", "a number", |count| count.parse().ok())?).unwrap_or(0),
-            // `sharded` selects sharded pub/sub, and `asking` sends `ASKING` before each request. Only the cluster
-            // engine turns them on.
-            sharded: false,
+            pub_sub: PubSubKind::Ordinary,
             asking: false,
         })
     }

@@ -18,7 +18,7 @@ use redis::{PushInfo, PushKind, Value};
 use tokio::sync::Notify;
 use tokio::time::{self, Instant};
 
-use super::{Connection, MASTER_CHANGED, ReplyFuture, Server};
+use super::{Connection, MASTER_CHANGED, ReplyFuture, SKIP_NO_REPLY, Server};
 use crate::backend::redis::RedisConfig;
 use crate::backend::redis::endpoint::{Endpoint, PushHandler, connect};
 use crate::backend::redis::naming::connection_name;
@@ -116,10 +116,9 @@ impl Connection {
         }
         server.count_request();
         let sent = server.now();
-        // 0 is the number of replies to skip, so all of them are returned.
         let replies = driver
             .multiplexed
-            .send_packed_commands(&commands, 0, commands.len())
+            .send_packed_commands(&commands, SKIP_NO_REPLY, commands.len())
             .await;
         let received = server.now();
         let replies = replies.map_err(|error| not_connected(config, &error))?;

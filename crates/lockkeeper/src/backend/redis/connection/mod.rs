@@ -35,12 +35,16 @@ use crate::error::Refusal;
 /// How many times one call tries `SCRIPT LOAD` for a missing script, before it falls back to `EVAL`.
 const MAX_SCRIPT_LOADS: u32 = 3;
 
+const SKIP_NO_REPLY: usize = 0;
+
 const MASTER_CHANGED: &str = "the master has changed";
 
 /// Builds the *follow-ups* of a script: commands such as `WAIT` that are sent right behind it in the same pipeline.
 ///
 /// It is called again each time that the script is sent, because the commands may contain the time that is left.
 pub(super) type FollowUps<'a> = dyn Fn() -> Vec<Cmd> + Send + Sync + 'a;
+
+pub(super) const NO_FOLLOW_UPS: &FollowUps<'static> = &Vec::new;
 
 /// The reply to a command, and the replies to its follow-ups. A follow-up that failed has its error as its value.
 type RepliesResult = Result<(Value, Vec<Value>), StepError>;
@@ -113,9 +117,7 @@ impl Connection {
         let keys = keys_of(call);
         let mut copy = Cmd::with_capacity(call.args_iter().len(), words_of(call).map(<[u8]>::len).sum());
         copy.arg("EVALSHA");
-        // A script has two variants with different SHA-1 hashes, for ordinary and for sharded pub/sub. `.1` is the hash
-        // of the variant that this server needs.
-        copy.arg(script.variant(self.server.config.sharded).1).arg(keys.len());
+        copy.arg(&script.text(self.server.config.pub_sub).hash).arg(keys.len());
         for key in &keys {
             // What follows `CLOCK_KEY` in the key is the keeper's prefix for its names, which the new key keeps.
             match key.strip_prefix(CLOCK_KEY) {
@@ -139,7 +141,7 @@ impl Connection {
             let config = &self.server.config;
             tracing::debug!(script = script.name(), "loading a script");
             for _ in 0..MAX_SCRIPT_LOADS {
-                match self.send(&script.load_command(config.sharded), Vec::new()).await {
+                match self.send(&script.load_command(config.pub_sub), Vec::new()).await {
                     // Only the loading has failed. The script itself has not run, so the step had no effect.
                     Err(error) if error.is_transient() => return Err(StepError::none(error.cause)),
                     Err(_) => break,
@@ -155,7 +157,7 @@ impl Connection {
             // - The login lacks the permission for `SCRIPT`.
             // - A proxy sends `SCRIPT LOAD` to another server than the call.
             // - The script cache keeps being flushed.
-            let whole_call = script.whole_call(command, config.sharded);
+            let whole_call = script.whole_call(command, config.pub_sub);
             match self.send(&whole_call, follow_ups()).await {
                 Err(error) if is_script_missing(&error) => Err(not_loaded(script)),
                 result => result,
@@ -236,8 +238,10 @@ impl Connection {
     pub(super) fn send_all<'a>(&'a self, commands: &'a Pipeline) -> ReplyFuture<'a, Vec<Value>> {
         let mut driver = self.driver.multiplexed.clone();
         let count = commands.len();
-        // 0 is the number of replies to skip, so all of them are returned.
-        Box::pin(async move { self.round_trip(driver.send_packed_commands(commands, 0, count)).await })
+        Box::pin(async move {
+            self.round_trip(driver.send_packed_commands(commands, SKIP_NO_REPLY, count))
+                .await
+        })
     }
 
     /// Waits for the driver's reply. Behind sentinels, it fails early if another server becomes the master.

@@ -54,8 +54,9 @@ pub(crate) const PROBE_PREFIX: &str = "lockkeeper_probe:";
 /// leads to it is about 1 in 20,000.
 const ROUTES: usize = 1_000;
 
-/// The script's reply on a server that has the probe's key.
+// The replies of the script.
 const FOUND: Value = Value::Int(1);
+const NOT_FOUND: Value = Value::Int(0);
 
 /// How the keys behind one address are spread over servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,12 +124,11 @@ impl Connection {
             self.has_refused_slots.store(true, Ordering::Relaxed);
             return Ok(Sharding::BySlot);
         }
-        // A lookup may have found no key (reply 0), or a server that lacks the script (`NOSCRIPT`). That alone does not
-        // prove a second server, because the key could have expired, or the script cache could have been flushed. The
-        // final removal rules that out. If it has run and found the key, then the key's server still had the script and
-        // the key after all lookups. So the failed lookup has run on another server.
-        if replies.last() == Some(&FOUND) && (replies.contains(&Value::Int(0)) || errors.iter().any(is_script_missing))
-        {
+        // A lookup may have found no key, or a server that lacks the script. That alone does not prove a second server,
+        // because the key could have expired, or the script cache could have been flushed. The final removal rules that
+        // out. If it has run and found the key, then the key's server still had the script and the key after all
+        // lookups. So the failed lookup has run on another server.
+        if replies.last() == Some(&FOUND) && (replies.contains(&NOT_FOUND) || errors.iter().any(is_script_missing)) {
             self.server.note_spread();
             return Ok(Sharding::ByProxy);
         }

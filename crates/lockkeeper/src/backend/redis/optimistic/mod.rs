@@ -12,7 +12,7 @@ use std::time::Duration;
 use redis::{Cmd, ToRedisArgs, cmd};
 use tokio::runtime::Handle;
 
-use self::transaction::Transaction;
+use self::transaction::{CommitOutcome, Transaction};
 use super::pool::Pool;
 use super::server::Server;
 use crate::base::lease::whole_milliseconds;
@@ -125,8 +125,7 @@ impl Updates {
             let transaction = Transaction::begin(&self.pool, &keys).await?;
             let mut changes = Changes(Vec::new());
             let outcome = decide(&transaction.values, &mut changes);
-            // `commit` returns `false` after a conflict, when a watched key has changed.
-            if transaction.commit(&self.pool, changes.0).await? {
+            if transaction.commit(&self.pool, changes.0).await? == CommitOutcome::Done {
                 return Ok(outcome);
             }
             if attempt < self.attempts {

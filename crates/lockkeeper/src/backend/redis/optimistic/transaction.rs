@@ -29,6 +29,13 @@ pub(super) struct Transaction {
     pub(super) values: Vec<Option<Vec<u8>>>,
 }
 
+#[derive(PartialEq, Eq)]
+pub(super) enum CommitOutcome {
+    Done,
+    /// A watched key has changed, and nothing was written.
+    Conflict,
+}
+
 impl Transaction {
     /// Watches and reads the keys. If a pooled connection turns out to be broken, retries once on a new one.
     #[inline]
@@ -72,11 +79,9 @@ impl Transaction {
         Ok(this)
     }
 
-    /// Writes the changes, and returns `true`. Returns `false` without writing if a watched key has changed.
-    ///
-    /// Without changes, it returns `true` and does not check the watched keys.
+    /// Writes the changes. If there are none, it does not check the watched keys.
     #[inline]
-    pub(super) fn commit(self, pool: &Pool, changes: Vec<Cmd>) -> BoxFuture<'_, Result<bool, Error>> {
+    pub(super) fn commit(self, pool: &Pool, changes: Vec<Cmd>) -> BoxFuture<'_, Result<CommitOutcome, Error>> {
         Box::pin(async move {
             if changes.is_empty() {
                 // There is nothing to write, and the values were current when they were read. So the update has
@@ -84,7 +89,7 @@ impl Transaction {
                 if self.send(redis::pipe().cmd("UNWATCH"), Effect::None).await.is_ok() {
                     pool.put_back(self.connection);
                 }
-                return Ok(true);
+                return Ok(CommitOutcome::Done);
             }
             let mut commands = redis::pipe();
             commands.cmd("MULTI");
@@ -92,13 +97,12 @@ impl Transaction {
                 commands.add_command(change);
             }
             let replies = self.send(commands.cmd("EXEC"), Effect::Possible).await?;
-            let is_written = match replies.last() {
-                // `EXEC` replies with nil if a watched key has changed.
-                Some(Value::Nil) => false,
+            let outcome = match replies.last() {
+                Some(Value::Nil) => CommitOutcome::Conflict,
                 Some(Value::Array(results)) => match first_error(results) {
                     // One command failed, but the others ran.
                     Some(error) => return Err(self.refused(error, Effect::Possible)),
-                    None => true,
+                    None => CommitOutcome::Done,
                 },
                 // The server refused a command while it queued them after `MULTI`, and so ran none. `EXEC` then replies
                 // only `EXECABORT`, so report the error of that earlier command, which names the cause.
@@ -108,7 +112,7 @@ impl Transaction {
                 _ => return Err(not_understood(Effect::Possible)),
             };
             pool.put_back(self.connection);
-            Ok(is_written)
+            Ok(outcome)
         })
     }
 

@@ -26,6 +26,11 @@ const FAILOVER_CHANNEL: &str = "+switch-master";
 /// The most lookups that one announcement triggers.
 const MAX_LOOKUPS: u32 = 30;
 
+enum SubscriptionEnd {
+    NeverBegan,
+    ConnectionLost,
+}
+
 impl Sentinels {
     /// Starts one subscriber for each sentinel, and one task that verifies their announcements. They run on `keeper`,
     /// the runtime of the keeper's thread.
@@ -75,17 +80,17 @@ impl Sentinels {
         let mut backoff = Backoff::new();
         loop {
             match self.subscribe(&sentinel).await {
-                Some(()) => backoff.reset(),
-                None => tracing::debug!(sentinel = %sentinel.server(), "cannot subscribe to a sentinel"),
+                SubscriptionEnd::ConnectionLost => backoff.reset(),
+                SubscriptionEnd::NeverBegan => {
+                    tracing::debug!(sentinel = %sentinel.server(), "cannot subscribe to a sentinel");
+                }
             }
             sleep(backoff.next()).await;
         }
     }
 
     /// Subscribes to one sentinel, and notes its announcements for as long as the connection lasts.
-    ///
-    /// Returns `None` if subscribing failed, and `Some(())` when a working subscription has lost its connection.
-    async fn subscribe(self: &Arc<Self>, sentinel: &RedisConfig) -> Option<()> {
+    async fn subscribe(self: &Arc<Self>, sentinel: &RedisConfig) -> SubscriptionEnd {
         let disconnected = Arc::new(Notify::new());
         let sentinels = Arc::downgrade(self);
         let on_disconnect = Arc::clone(&disconnected);
@@ -105,7 +110,9 @@ impl Sentinels {
             let reply = driver.multiplexed.send_packed_command(&command).await.ok()?;
             (!matches!(reply, Value::ServerError(_))).then_some(driver)
         };
-        let mut driver = timeout(self.query_timeout(), subscribing).await.ok()??;
+        let Ok(Some(mut driver)) = timeout(self.query_timeout(), subscribing).await else {
+            return SubscriptionEnd::NeverBegan;
+        };
         // A failover may have been announced before the subscription took effect, so look up the master again.
         self.recheck.notify_one();
         // A connection can also die silently, as when a firewall drops it. So ping the sentinel regularly, and treat a
@@ -120,7 +127,7 @@ impl Sentinels {
                 break;
             }
         }
-        Some(())
+        SubscriptionEnd::ConnectionLost
     }
 }
 

@@ -175,7 +175,7 @@ async fn slow_script(connection: &mut MultiplexedConnection) -> Option<&'static 
         let words: Vec<String> = redis::from_redis_value_ref(&entry[3]).unwrap();
         let script = scripts
             .iter()
-            .find(|script| words.iter().any(|word| word == script.variant(false).1))?;
+            .find(|script| words.iter().any(|word| word == script.ordinary_hash()))?;
         Some(script.name())
     })
 }

@@ -7,8 +7,8 @@ use crate::backend::redis::loading::all;
 async fn the_server_gives_the_same_hashes() {
     let stage = Stage::new().await;
     for script in all() {
-        let hash: String = stage.ask(&["SCRIPT", "LOAD", script.variant(false).0]).await;
-        assert_eq!(hash, script.variant(false).1, "{}", script.name());
+        let hash: String = stage.ask(&["SCRIPT", "LOAD", script.ordinary_source()]).await;
+        assert_eq!(hash, script.ordinary_hash(), "{}", script.name());
     }
 }
 

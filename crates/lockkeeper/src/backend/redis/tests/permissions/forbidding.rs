@@ -98,7 +98,7 @@ impl Forbidding {
         let commands: BTreeSet<_> = script.commands().iter().map(whole).collect();
 
         if !lock(&self.scripts).contains_key(script.name()) {
-            let source = script.variant(false).0.replace(ROUNDED_TIME.0, ROUNDED_TIME.1);
+            let source = script.ordinary_source().replace(ROUNDED_TIME.0, ROUNDED_TIME.1);
             let loaded = self.send(vec![cmd("SCRIPT").arg(("LOAD", source)).take()]).await;
             lock(&self.scripts).insert(script.name(), redis::from_redis_value_ref(&loaded[0]).unwrap());
         }
