@@ -22,7 +22,6 @@ pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
     let stored = StoredKeys {
         time_left: store.ttl(target.key()),
         grant: store.text(target.grant_key()).and_then(|text| GrantRecord::parse(text)),
-        // The fencing token that Redisson keeps in a key of its own.
         peer_token: store.text(target.peer_token_key()).and_then(|text| parse_token(text)),
         server_time: store.now.server_time,
         number_kind: recipes::read_kind_record(store, &target),

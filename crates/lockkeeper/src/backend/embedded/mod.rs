@@ -154,7 +154,6 @@ impl EmbeddedEngine {
         self.run(step.into(), at)?.of::<S>()
     }
 
-    /// Calls [`run_due_work`](Self::run_due_work), and then performs a step at the time that it returns.
     pub(crate) fn perform_now<S: TypedStep>(&self, step: S) -> Result<Answer<S::Reply>, StepError> {
         self.run(step.into(), self.run_due_work())?.of::<S>()
     }

@@ -112,7 +112,6 @@ impl Timeline {
             return true;
         }
         let mut scheduled = self.live_work();
-        // The time of the previous round, and how many rounds in a row have run at that time.
         let (mut moment, mut rounds_at_once) = (None, 0);
         for _ in 0..MAX_ROUNDS {
             let due = scheduled
@@ -123,8 +122,6 @@ impl Timeline {
             let Some((due, index)) = due.filter(|(due, _)| *due <= now) else {
                 break;
             };
-            // Move the engine's time forward to `due`. That time never moves back, so if it is already later than
-            // `due`, the work runs as of that later time.
             let at = engine.reach(due);
             scheduled[index].run_due(at, engine);
             rounds_at_once = if moment == Some(at) { rounds_at_once + 1 } else { 1 };

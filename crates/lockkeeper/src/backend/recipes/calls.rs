@@ -103,13 +103,7 @@ pub(crate) trait Calls: Sync {
 
 /// Builds the call of a script that grants through the function `grant` in `grant.lua`.
 ///
-/// That function expects these first, and the script's own `keys` and `argument` follow:
-///
-/// - Three keys:
-///   - The main key.
-///   - The *clock key*, which remembers the latest time used for a fencing token, in case the clock steps back.
-///   - The key of the *peer token*, Redisson's own fencing token. If it exists, a new token must exceed its value.
-/// - Five arguments: the owner id, the lease, the number of tokens to reserve, the use-by and the timeout.
+/// The script's own `keys` and `argument` follow those that all such scripts have.
 pub(super) fn grant_call(
     script: &'static Script,
     step: &Acquire,
@@ -123,9 +117,6 @@ pub(super) fn grant_call(
 }
 
 /// Builds the call of a script that acquires an uncontended mutex through `uncontended.lua`.
-///
-/// The keys are the three of [`grant_call`], and then the key of the yield record. A plain mutex adds the key of its
-/// grant record. In Redisson's layout, the grant record is a field of the lock's hash, and needs no key.
 pub(super) fn uncontended_call(script: &'static Script, step: &Acquire, window: Window) -> ScriptCall {
     let target = &*step.target;
     let keys = [
@@ -139,8 +130,6 @@ pub(super) fn uncontended_call(script: &'static Script, step: &Acquire, window: 
 }
 
 /// Builds the call of a script that reads the counter of a semaphore or latch through `number.lua`.
-///
-/// The first three keys are the counter, the leased permits and the kind record. The script's own `keys` follow.
 pub(super) fn counter_call(
     script: &'static Script,
     target: &Target,
@@ -152,9 +141,6 @@ pub(super) fn counter_call(
 }
 
 /// Builds the call of a script that renews a batch through `renewal.lua`.
-///
-/// The arguments are the window, the lease and the longest lease. The script's own `arguments` follow, and then the
-/// owner ids.
 pub(super) fn renewal_call(
     script: &'static Script,
     batch: &[&Renew],

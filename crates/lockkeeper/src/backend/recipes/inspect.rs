@@ -18,14 +18,9 @@ use crate::engine::{Holder, Inspection, Layout, all_specs};
 
 /// Interprets the keys of one name.
 pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
-    // A mutex in Redisson's layout has its grant record in the lock's hash. A plain mutex and a writer have it in a
-    // helper key, which is `stored.grant`.
     let grant = take_grant(&mut stored.content).or(stored.grant);
-    // The latest fencing token is the higher of two: the last one that the hold has reserved, and `peer_token`, the
-    // counter from which Redisson's fenced lock takes its tokens.
     let token = grant.map(GrantRecord::last).max(stored.peer_token).map(Token::new);
     let age = grant.and_then(|grant| stored.server_time.checked_sub(grant.since));
-    // If the name belongs to a scheduled job, its mark says which time has last run successfully.
     let mark = stored.mark;
     let mut found = match &stored.content {
         KeyContent::Nothing => waited_for(stored),

@@ -21,7 +21,7 @@ const REVEALING_PREFIXES: [&str; 2] = ["redisson_lock_queue:", "lockkeeper_mark:
 
 /// The start of the *clock key*, which remembers the latest time that was used for a fencing token.
 ///
-/// Tokens come from the server's clock, and this key keeps them rising if that clock steps back.
+/// `store/token.rs` explains how it keeps the tokens rising.
 ///
 /// A keeper may have a *prefix*, a text that it puts before all its names. That prefix completes the key, as in
 /// `lockkeeper_clock:{aaaa}:shop:`. So all names with the same prefix share one clock key.
@@ -82,7 +82,6 @@ impl Target {
     /// holds the lock, so a signal would wake the waiters in vain.
     pub(crate) fn without_signal(&self) -> Self {
         let quiet = Self::new(self.spec, self.name.clone());
-        // Fill the copy's cache of keys in advance, with another channel.
         quiet.derived(|| ObjectKeys {
             channel: self.name.prefixed("lockkeeper_quiet"),
             ..ObjectKeys::new(self.spec, &self.name)
@@ -100,7 +99,6 @@ impl Target {
         &self.keys().channel
     }
 
-    /// The clock key, from which the fencing tokens of all names with this prefix come (see `store/token.rs`).
     pub(in crate::backend) fn clock_key(&self) -> &str {
         &self.keys().clock
     }

@@ -18,7 +18,6 @@ use crate::engine::{OwnerIds, StepError, Target};
 /// TTL of the kind record in milliseconds, from the last time the counter was set, added to or counted down.
 const KIND_RECORD_TTL: u64 = 24 * 60 * 60 * 1000;
 
-/// The Lua version of this file. `MAX_KIND_LEN` is the length of the longest valid kind record.
 pub(super) const NUMBER_LUA: LuaLibrary = library!("number.lua", KIND_RECORD_TTL, MAX_KIND_LEN);
 
 /// Returns the counter, or `None` if there is none. Fails if the keys hold another kind of object.

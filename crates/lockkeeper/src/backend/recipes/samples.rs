@@ -109,7 +109,6 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
     let mut steps = vec![Step::Inspect(Inspect(target.name.clone()))];
     // Building the call fails for an object that cannot be acquired, such as a latch.
     if calls.acquire(&asking, WINDOW).is_ok() {
-        // `grace` is for how many milliseconds the server keeps the waiter's queue entry without a further request.
         let waiting = |waited| EntryRequest { waited, grace: 2_000 };
         // Three acquires, which differ in how many milliseconds their caller has waited: a try (`None`), a caller that
         // has just begun to wait, and one that has waited long. The two waiters also state that the semaphore has 3
@@ -180,7 +179,6 @@ pub(crate) fn call_of(step: &Step) -> Option<(&'static Script, Cmd)> {
         Step::Renew(entries) => Ok(calls_of(entries[0].target.spec).renew(&[&entries[0]], WINDOW)),
         Step::Inspect(_) => return None,
     };
-    // Building a call fails if the object does not support the step, and `steps` creates no such sample.
     Some(call.expect("a sample is offered"))
 }
 

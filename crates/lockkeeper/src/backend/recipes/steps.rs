@@ -74,8 +74,6 @@ pub(crate) fn renew_lock(store: &mut Store<'_>, target: &Target, entry: &Renew) 
     if held_by(store, target, entry.owner.as_str()) != Ok(HeldBy::Caller) {
         return Renewed::Gone;
     }
-    // The TTL rises to the lease. It is cut to the longest lease ever requested for this hold, which it can exceed only
-    // after the clock has stepped back.
     store.clamp_ttl(target.key(), entry.lease, entry.longest);
     // A grant record that has a key of its own must last as long as the lock.
     token::extend_grant_record(store, target, entry.lease);

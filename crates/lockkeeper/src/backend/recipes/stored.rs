@@ -122,7 +122,6 @@ pub(crate) fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Parses the mark of a job: the latest scheduled time whose run has succeeded, in Unix milliseconds.
 pub(crate) fn parse_mark(text: &str) -> Option<i64> {
     parse_counter(text).filter(|mark| (0..MARK_LIMIT).contains(mark))
 }

@@ -74,7 +74,6 @@ impl ConfirmingPool {
             };
             Ok(self.wrap(connection, slot))
         };
-        // `missing` goes into the message of the timeout error, as the thing that the step has waited for.
         let missing = "free connection on which replicas could confirm";
         let timed_out = |_| StepError::none(Cause::NoReply(missing.to_owned(), began.elapsed()));
         timeout_at(until, checkout).await.map_err(timed_out)?

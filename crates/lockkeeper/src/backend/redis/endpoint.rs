@@ -1,7 +1,7 @@
 //! The address of a server, and the opening of a raw connection to it.
 //!
-//! *The driver* is the `redis` crate. For TCP, Lockkeeper opens the stream itself, including TLS, and passes it to the
-//! driver, which logs in and speaks the protocol.
+//! For TCP, Lockkeeper opens the stream itself, including TLS, and passes it to the driver, which logs in and speaks
+//! the protocol.
 //!
 //! The result is *raw*: it is logged in, and nothing more. That is enough to query a sentinel. Before a connection
 //! carries steps, `connection/handshake.rs` also checks the server's version and reads its clock.
@@ -76,8 +76,6 @@ pub(super) fn connect<'a>(
         });
     let failed = move |error| not_connected(deployment, &error);
     Box::pin(async move {
-        // Lockkeeper opens the stream for a TCP address. The exception is an address with `tls_params`, the
-        // certificates from a user's `redis::Client`, which only the driver can read.
         let hosts = match target.info.addr() {
             ConnectionAddr::Tcp(host, port)
             | ConnectionAddr::TcpTls {
@@ -90,7 +88,6 @@ pub(super) fn connect<'a>(
         };
         let settings = &settings;
         let attempt = |address| async move { open(target, &address, settings.clone()).await.map_err(failed) }.boxed();
-        // A host name can resolve to several addresses. The search tries them, and takes the first that connects.
         HostSearch::of(&hosts).run(attempt).await
     })
 }

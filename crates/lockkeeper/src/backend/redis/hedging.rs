@@ -58,7 +58,6 @@ pub(super) async fn perform(
     let connection = if let (None, Some(connection)) = (confirming, reconnecting.current()) {
         StepConnection::Shared(Checkout::new(reconnecting, connection))
     } else {
-        // `None` means that no connection has been found silent yet.
         let connection = hedge.connect(None).boxed().await?;
         sent = Instant::now();
         connection
@@ -112,7 +111,6 @@ struct HedgedStep<'a> {
     reconnecting: &'a Arc<ReconnectingConnection>,
     /// Set if replicas must confirm the step: the pool of such connections, and the semaphore that limits their use.
     confirming: Option<(&'a ConfirmingPool, &'a Semaphore)>,
-    /// The hedge delay.
     delay: Duration,
     until: Instant,
 }

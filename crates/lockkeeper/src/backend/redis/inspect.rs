@@ -26,8 +26,6 @@ pub(super) async fn inspect(connection: &Connection, name: &Name) -> Result<Answ
     let call = inspect_call(name.clone());
     let sent = connection.server.now();
     run(connection, &call, sent, &|reply| {
-        // This closure returns `None` for a malformed reply. The script always replies `Done`, so any other status is
-        // malformed too.
         (reply.status == status::DONE).then_some(())?;
         let stored = read(reply.rest, reply.server_time)?;
         Some(Reply::Inspected(Box::new(recipes::inspect(stored))))
@@ -147,7 +145,6 @@ fn timed(pairs: &Value, now: u64, member: fn(&Value) -> String) -> Option<Vec<Ho
             let moment = text(moment).and_then(|moment| moment.parse::<f64>().ok());
             // Formatting and parsing turns the float into an integer, and fails for one that is too large.
             let moment = moment.and_then(|moment| format!("{:.0}", moment.max(0.0)).parse::<u64>().ok());
-            // Redisson can acquire a permit that never expires, and gives it the score `NEVER`.
             let moment = moment.filter(|moment| *moment < NEVER.unsigned_abs());
             let left = moment.map(|moment| moment.saturating_sub(now));
             Some(Holder::new(member(name), left))

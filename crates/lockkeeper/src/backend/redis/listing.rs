@@ -81,8 +81,6 @@ pub(super) fn list<'a>(
 ) -> BoxFuture<'a, Result<Page, StepError>> {
     Box::pin(async move {
         let connection = reconnecting.checkout(until).await?;
-        // The current count of failovers, which is `None` without Sentinel. The first page has no earlier count to
-        // compare it with.
         let failovers = connection.server.failovers().map(|failovers| *failovers.borrow());
         if at.failovers.is_some() && at.failovers != failovers {
             return Err(master_replaced());

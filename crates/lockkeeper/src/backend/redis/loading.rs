@@ -21,8 +21,6 @@ use crate::error::Error;
 
 /// All scripts, without duplicates.
 pub(super) fn all() -> Vec<&'static Script> {
-    // Start with the scripts that belong to no single object: the inspection, the test for a sharding proxy, and the
-    // renewal that several kinds of lock share.
     let mut scripts = vec![&INSPECT, &PROBE, &RENEW];
     for script in all_specs().flat_map(|spec| calls_of(spec).scripts()) {
         if scripts.iter().all(|known| known.name() != script.name()) {
@@ -96,7 +94,7 @@ pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Res
         let masters = match &deployment {
             Deployment::Cluster(seeds) => {
                 // The URL lists only some nodes, the seeds. Ask them all for the map of slots, which has the addresses
-                // of all masters, and use the first reply. `masters_like` gives each master the seed's settings.
+                // of all masters, and use the first reply.
                 let masters = |seed| async move { Ok(SlotMap::read(seed).await?.masters_like(seed)) }.boxed();
                 select_ok::<Vec<BoxFuture<'_, Result<_, Error>>>>(seeds.iter().map(masters).collect())
                     .await?

@@ -12,7 +12,7 @@
 //! [`server`] holds the state that all connections share. Its [`endpoint`] is a fixed address, or comes from
 //! [`sentinel`]. [`confirming`] has the connections that wait for replicas, and [`signals`] has the pub/sub connection.
 //!
-//! A parameter named `keeper` is the tokio runtime on the keeper's own thread.
+//! A parameter named `keeper` is the tokio runtime on the keeper's own thread. *The driver* is the `redis` crate.
 
 pub(crate) mod cluster;
 mod config;
@@ -180,8 +180,7 @@ impl RedisEngine {
         find(&all)
     }
 
-    /// Connects if necessary, and returns which *run* of the server it has reached. A run is the life of one server
-    /// process, from its start to its exit.
+    /// Connects if necessary, and returns which *run* of the server it has reached.
     ///
     /// A quorum uses this to notice that a node has restarted, and may have lost locks. See `known_run` for the result.
     pub(crate) async fn run(
@@ -208,8 +207,7 @@ impl RedisEngine {
     /// `WAIT` would reach only one of those servers, perhaps not the one with the lock. It could then confirm a grant
     /// that no replica has.
     ///
-    /// To find out, a *probe* writes a key, and looks for it with requests that a proxy would route to different
-    /// servers. If the probe ends with an error, the question stays open, and the next acquire probes again.
+    /// If the probe ends with an error, the question stays open, and the next acquire probes again.
     async fn check_not_sharded(&self, timeout: Duration) -> Result<(), StepError> {
         if !self.needs_sharding_check.load(Ordering::Relaxed) {
             return Ok(());
@@ -222,7 +220,6 @@ impl RedisEngine {
             Ok(timeout_at(until, connection.probe()).await)
         });
         let timed_out = |_| StepError::none(Cause::no_reply("reply", config.server(), timeout));
-        // The three errors are a failure to connect, the probe's timeout, and the probe's own failure.
         if sharding.await?.map_err(timed_out)?? != Sharding::ByProxy {
             self.needs_sharding_check.store(false, Ordering::Relaxed);
             return Ok(());
@@ -234,10 +231,7 @@ impl RedisEngine {
         Err(StepError::refused(Refusal::Unsupported, detail))
     }
 
-    /// Logs a warning if a network partition could leave two masters that both grant locks.
-    ///
-    /// The sentinels promote a replica, while some clients still reach the old master. That master keeps granting
-    /// locks, unless its `min-replicas-*` settings make it refuse writes without its replicas.
+    /// Logs a warning if a network partition could leave two masters that both grant locks (see [`isolation`]).
     fn warn_of_split_brain(&self) {
         let (server, background) = (Arc::clone(&self.server), Arc::clone(&self.background));
         spawn(&self.background.runtime, async move {

@@ -22,7 +22,6 @@ pub(super) struct Pool {
     /// The runtime on the keeper's thread, which drives the connections.
     keeper: Handle,
     idle: Mutex<Vec<Connection>>,
-    /// The maximum number of idle connections to keep.
     max_idle: usize,
 }
 
@@ -56,7 +55,6 @@ impl Pool {
         }
     }
 
-    /// Opens a new connection.
     pub(super) async fn open(&self) -> Result<Connection, StepError> {
         let server = Arc::clone(&self.server);
         // Later callers on any runtime may use the connection. So the keeper's runtime drives it, which outlives

@@ -48,7 +48,6 @@ struct ReconnectState {
     attempt: Weak<Instant>,
     /// Shows whether a `probe` task is pinging the connection, so that no second one starts. That task owns the `Arc`.
     probe: Weak<()>,
-    /// Computes the growing pauses between the attempts to connect.
     backoff: Backoff,
     /// `None` if an attempt may start at once.
     pause: Option<ReconnectPause>,
@@ -164,11 +163,8 @@ impl ReconnectingConnection {
                 }
                 let pause = capped(due.min(pace.until) - now, pace.stalled_after);
                 if timeout(pause, last_error.changed()).await.is_ok() {
-                    // An attempt has ended, or a failover has reset the state.
-                    //
-                    // - If the attempt has failed, return its error.
-                    // - Otherwise accept any open connection from here on, even the one that was silent. An attempt
-                    //   keeps that connection only if it has replied after all.
+                    // An attempt has ended, or a failover has reset the state. Even the connection that was silent will
+                    // do from here on, because an attempt keeps it only if it has replied after all.
                     last_error.borrow().clone().map_or(Ok(()), Err)?;
                     silent = None;
                 }

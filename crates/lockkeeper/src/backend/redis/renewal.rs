@@ -103,14 +103,7 @@ impl BatchScope {
 
 /// The key by which holds are sorted into batches.
 ///
-/// A script call has only one set of arguments for all of its holds. So two holds can share a batch only if the `scope`
-/// allows it, and if they agree in all of these:
-///
-/// - The renewal script.
-/// - The `mode` field that the object's hash must have.
-/// - The lease.
-/// - The longest lease ever requested for the hold. A key can have a higher TTL only if the server's clock has stepped
-///   back, and the script then cuts the TTL to this value.
+/// A script call has only one set of arguments for all of its holds, so they must agree in those (see `Calls::renew`).
 fn batch_key(entry: &Renew, scope: BatchScope) -> impl Ord {
     let (spec, key) = (entry.target.spec, entry.target.key());
     let group = match scope {
@@ -165,11 +158,9 @@ fn renew_once<'a>(
             .iter()
             .map(|entry| entry.requests.sending_until(sent, window.use_by))
             .collect();
-        // The `WAIT` that follows the script, if replicas must confirm.
         let wait = || wait_command(&connection.server.config, until).into_iter().collect();
         let parse = |reply: &ScriptReply<'_>| {
             let mut results = vec![Ok(Renewed::Held); batch.len()];
-            // The script lists the lost holds by their positions in the batch, counted from 1.
             for lost in reply.rest {
                 *results.get_mut(place(lost)?)? = Ok(Renewed::Gone);
             }
@@ -182,8 +173,6 @@ fn renew_once<'a>(
             requests.into_iter().for_each(|request| request.answered());
         }
         let (answer, confirmed) = result?;
-        // Unwrap the `Reply` enum. The type argument names the step, a list of renewals, whose reply is one result for
-        // each hold.
         let mut answer = answer.of::<Vec<Renew>>()?;
         if let Err(cause) = check_confirmed(&connection.server.config, confirmed.first()) {
             for result in answer.reply.iter_mut().filter(|result| **result == Ok(Renewed::Held)) {

@@ -24,7 +24,6 @@ pub(super) struct Server {
     /// The server's restarts. They are tracked only for a node of a quorum that may lose its locks in a restart (see
     /// [`RedisConfig::learns_uptime`]).
     pub(super) uptime: Uptime,
-    /// The mutexes that were recently contended. Their steps skip the cheap requests for an uncontended mutex.
     pub(super) contention: Contention,
     /// How long the last attempt to connect took. After a slow attempt, the next one gets a longer timeout.
     pub(super) connect_pace: ReplyPace,
@@ -38,7 +37,6 @@ pub(super) struct Server {
     ///
     /// One script cannot reach keys on different servers, so the holds of different names are then renewed separately.
     is_spread: AtomicBool,
-    /// The number of requests sent so far.
     round_trips: AtomicU64,
     /// Counts the error replies that have shown the server to be a replica, as an old master is after a failover.
     demotions: AtomicU64,
@@ -61,7 +59,6 @@ impl Server {
         }
     }
 
-    /// The client for the sentinels, or `None` if the server has a fixed address.
     pub(super) const fn sentinels(&self) -> Option<&Arc<Sentinels>> {
         self.sentinels.as_ref()
     }
@@ -82,7 +79,6 @@ impl Server {
         }
     }
 
-    /// Returns a receiver for the number of failovers so far. It is `None` for a fixed address.
     pub(super) fn failovers(&self) -> Option<watch::Receiver<u64>> {
         Some(self.sentinels()?.failovers.subscribe())
     }
@@ -93,9 +89,7 @@ impl Server {
 
     /// Notes that the server has replied as a replica.
     ///
-    /// The signal connection compares this count with the one from when it connected, and reconnects if it has risen.
-    /// Otherwise it would stay subscribed on the replica. The new master would not see that subscription, and would
-    /// skip this process in remote hand-offs.
+    /// The signal connection reconnects when this count rises.
     pub(super) fn note_demotion(&self) {
         self.demotions.fetch_add(1, Ordering::Release);
     }

@@ -125,7 +125,6 @@ impl Subscriber {
         }
     }
 
-    /// Notes that a channel has got its first local subscriber (`First`), or has lost its last one (`Last`).
     fn apply(&mut self, change: SignalChange) {
         let (SignalChange::First(channel) | SignalChange::Last(channel)) = &change;
         self.dirty.insert(Arc::clone(channel.name()));
@@ -138,8 +137,7 @@ impl Subscriber {
     /// Keeps the subscriptions of one connection up to date. It returns only when the connection must be replaced, or
     /// when the table is dropped.
     ///
-    /// `demotions` is the value of `Server::demotions` from before this connection was opened. That counter rises
-    /// whenever an error reply on another connection shows that the server has become a replica.
+    /// `demotions` is the value of `Server::demotions` from before this connection was opened.
     async fn serve(&mut self, connection: &Connection, pushes: &PushState, demotions: u64) -> Option<Infallible> {
         let mut next_heartbeat = Instant::now() + PING_INTERVAL;
         self.subscribed.clear();
@@ -165,7 +163,6 @@ impl Subscriber {
                     if demotions != self.server.demotions() {
                         return None;
                     }
-                    // If nothing has arrived since the last heartbeat, check that the connection still works.
                     if !pushes.had_traffic.swap(false, Ordering::AcqRel) {
                         connection.request(&redis::cmd("PING"), next_heartbeat).await.ok()?;
                     }
@@ -181,7 +178,6 @@ impl Subscriber {
     fn next_batch(&mut self) -> Vec<Arc<str>> {
         let now = Instant::now();
         let mut batch = Vec::new();
-        // The closure returns true to keep a channel dirty for a later batch, and false once it is dealt with.
         self.dirty.retain(|name| {
             if batch.len() == MAX_BATCH {
                 return true;
@@ -190,7 +186,6 @@ impl Subscriber {
                 // The last waiter left and a new one came before any `UNSUBSCRIBE` was sent. The old subscription
                 // serves the new waiter.
                 (Some(channel), true) => channel.set_live(true),
-                // The server has refused this subscription, and its retry is not due yet.
                 (Some(_), false) if self.refused.get(name).is_some_and(|refused| refused.retry_at > now) => {}
                 (Some(_), false) | (None, true) => batch.push(Arc::clone(name)),
                 (None, false) => drop(self.refused.remove(name)),
@@ -271,7 +266,6 @@ impl PushState {
         self.had_traffic.store(true, Ordering::Release);
         match push.kind {
             PushKind::Message | PushKind::SMessage => {
-                // The parts of a message are the channel's name and the payload.
                 let part = |index| push.data.get(index).and_then(text);
                 if let (Some(table), Some(name)) = (table.upgrade(), part(0)) {
                     Message::parse(part(1).unwrap_or_default()).deliver(&table, name);

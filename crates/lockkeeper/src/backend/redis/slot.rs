@@ -1,11 +1,8 @@
 //! Computes the cluster slot of a key or a step, and the name of each slot's clock key.
 //!
 //! A cluster divides all keys into 16,384 slots, and one script may use only the keys of one slot. A script that grants
-//! a lock also uses the *clock key*. Fencing tokens come from the server's clock, and this shared key remembers the
-//! latest time that was used, in case the clock steps back. So on a cluster each slot needs its own clock key, with a
-//! hash tag that puts it into that slot.
-//!
-//! A keeper may put a *prefix* before all its names. Each prefix has its own clock keys.
+//! a lock also uses the *clock key*. So on a cluster each slot needs its own clock key, with a hash tag that puts it
+//! into that slot.
 
 use std::sync::LazyLock;
 

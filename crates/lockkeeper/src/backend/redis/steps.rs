@@ -29,9 +29,7 @@ use crate::engine::{
 impl Window {
     /// Computes the *window* of a request that is sent at `sent`: its use-by and its timeout, both in microseconds.
     ///
-    /// The use-by is the estimated server time at `until`, when the caller stops waiting for the reply. The timeout
-    /// lets the script check that estimate. A correct use-by is at most one timeout ahead of the server's clock, so the
-    /// script rejects one that is more than two timeouts ahead.
+    /// The use-by is the estimated server time at `until`, when the caller stops waiting for the reply.
     pub(super) fn of(connection: &Connection, sent: Moment, until: Instant) -> Self {
         let left = until.saturating_duration_since(Instant::now());
         let timeout = u64::try_from(left.as_micros()).unwrap_or(0);
@@ -61,17 +59,12 @@ fn sending_time(connection: &Connection, requests: &InFlightRequests) -> Result<
 pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Instant) -> Result<Answer, StepError> {
     let sent = sending_time(connection, &step.requests)?;
     let window = Window::of(connection, sent, until);
-    // Note the request as in flight. This fails if the revocation of the owner id has already begun.
     let request = step.requests.acquiring(sent, UseBy::At(window.use_by))?;
     let wait = || wait_command(&connection.server.config, until).into_iter().collect();
-    // Try the cheap script first. `None` means that it was skipped or has declined. The second element of the result
-    // has the reply to `WAIT`. It is empty for the cheap script, which is never followed by `WAIT`.
     let result = match uncontended::acquire(connection, step, window, sent).await.transpose() {
         Some(result) => result.map(|answer| (answer, Vec::new())),
         None => acquire_in_general(connection, step, window, &wait, sent).await,
     };
-    // An error is *final* if the server replied with it, or if the request was never sent. The request then cannot run
-    // any more. After any other error, such as a timeout, it may still run, so it still counts as unanswered.
     match &result {
         Ok(_) => request.answered(),
         Err(error) if error.is_final() => request.ended_with_error(error.effect),
@@ -88,8 +81,7 @@ pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Inst
     Ok(answer)
 }
 
-/// Runs the object's general acquire script. Also returns the replies to the `follow_ups`, the commands such as `WAIT`
-/// that are pipelined behind the script.
+/// Runs the object's general acquire script. Also returns the replies to the `follow_ups`.
 async fn acquire_in_general(
     connection: &Connection,
     step: &Acquire,
@@ -101,7 +93,6 @@ async fn acquire_in_general(
     let parse = |reply: &ScriptReply<'_>| parse_acquired(reply).map(Reply::Acquired);
     let (answer, after) = run_with(connection, &call, follow_ups, sent, &parse).await?;
     if let Reply::Acquired(Acquired::Busy(_)) = answer.reply {
-        // Remember that the name is contended, so that its next steps skip the cheap requests.
         connection.server.contention.note(&step.target.name, sent);
     }
     Ok((answer, after))
@@ -109,14 +100,11 @@ async fn acquire_in_general(
 
 fn parse_acquired(reply: &ScriptReply<'_>) -> Option<Acquired> {
     Some(match (reply.status, reply.rest) {
-        // Granted, with the first fencing token and the number of reserved tokens.
         (status::DONE, [first, size]) => Acquired::granted(number(first)?, number(size)?.try_into().ok()?),
         // Granted without a token: a read hold, or permits.
         (status::DONE, []) => Acquired::WITHOUT_TOKEN,
         // A semaphore whose number of permits is not set.
         (status::BUSY, []) => Acquired::Busy(Busy::UNSET),
-        // Busy. `left` is the milliseconds that the current hold has left. An optional second number tells the waiter
-        // to retry within that many milliseconds.
         (status::BUSY, [left, optional @ ..]) if optional.len() <= 1 => Acquired::Busy(Busy {
             retry_after: optional.first().and_then(time_left),
             ..Busy::until(time_left(left))
@@ -190,7 +178,6 @@ pub(super) async fn operate(connection: &Connection, step: &Operation, until: In
     let (config, must_confirm) = (&connection.server.config, needs_confirmation(step));
     let wait = || Vec::from_iter(wait_command(config, until).filter(|_| must_confirm));
     let result = run_with(connection, &call, &wait, sent, &parse).await;
-    // After a reply or a final error, the request cannot run any more.
     if result.as_ref().err().is_none_or(StepError::is_final) {
         request.answered();
     }

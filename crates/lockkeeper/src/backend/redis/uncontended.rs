@@ -32,10 +32,7 @@ pub(super) async fn acquire(
     sent: Moment,
 ) -> Result<Option<Answer>, StepError> {
     let (contention, name) = (&connection.server.contention, &step.target.name);
-    // `step.is_uncontended()` is false if the step itself shows contention: for example, it registers a waiter, or
-    // reserves tokens for local hand-offs. Only the general script can do that.
-    //
-    // The small script is also skipped in two cases in which the lock may well be uncontended:
+    // The small script is skipped in two cases in which the lock may well be uncontended:
     // - Replicas must confirm grants. Each request is then followed by `WAIT`, so even a declined one would have to
     //   wait for the replicas.
     // - An earlier request of this owner id went unanswered, and may have acquired the lock. The small script declines
@@ -55,8 +52,7 @@ pub(super) async fn acquire(
         Value::Int(status::NAME_DECLINED) => contention.note(name, now),
         Value::Int(status::DECLINED) => contention.note_for_all_acquires(now),
         _ => {
-            // Granted. The reply is the server's time, which corrects the client's estimate of that clock. The same
-            // number is the hold's fencing token. The `1` says that no further tokens were reserved.
+            // The server's time is also the hold's only fencing token.
             let server_time = number(&reply).ok_or_else(not_understood)?;
             connection.offset.learn(server_time, sent, now);
             let granted = Reply::Acquired(Acquired::granted(server_time, 1));
@@ -68,10 +64,9 @@ pub(super) async fn acquire(
 
 /// Releases a hold that seems to have no waiters. Returns `None` if the general script must follow.
 ///
-/// The cheap requests do not read the server's clock, so the returned `Answer` has 0 as its server time. That is not
-/// enough if an earlier request of the owner id is unanswered. The client must then know whether the release ran after
-/// that request's use-by (see "Revocation" in `ARCHITECTURE.md`). For such a release, `step.may_skip_general_script()`
-/// is false, and the general script runs.
+/// The cheap requests do not read the server's clock. That time is needed if an earlier request of the owner id is
+/// unanswered. The client must then know whether the release ran after that request's use-by (see "Revocation" in
+/// `ARCHITECTURE.md`). For such a release, `step.may_skip_general_script()` is false, and the general script runs.
 pub(super) async fn release(connection: &Connection, step: &Release) -> Result<Option<Answer>, StepError> {
     let (server, sent) = (&connection.server, connection.server.now());
     // `config.asking` is set while a cluster moves the lock's slot to this server. The server then accepts a command
@@ -82,10 +77,9 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<O
     {
         return Ok(None);
     }
-    // How many subscribers got the release's signal, or `None` if the general script must follow. The plain layout's
-    // script declines with -1, for which `number` returns `None`.
     let receivers = if step.target.spec == &PLAIN_MUTEX {
         let (script, command) = plain_mutex::release_uncontended_call(step);
+        // `status::DECLINED` is negative, and so becomes `None`.
         number(&connection.evaluate(script, &command, NO_FOLLOW_UPS).await?.0)
     } else {
         release_natively(connection, step).await?
@@ -99,8 +93,7 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<O
 async fn release_natively(connection: &Connection, step: &Release) -> Result<Option<u64>, StepError> {
     let commands = mutex::native_release(step, connection.server.config.pub_sub);
     let replies = connection.send_all(&commands).await?;
-    // The replies are those of `HDEL`, `PUBLISH` and `EXISTS`. `HDEL` has ended the hold if it has removed a field.
-    // `EXISTS` counts the keys that would be a sign of waiters, such as the server's queue.
+    // The replies are those of `HDEL`, `PUBLISH` and `EXISTS`.
     let (receivers, keys_of_waiters) = match &replies[..] {
         [Value::Int(1..), receivers, keys_of_waiters] => (number(receivers).unwrap_or(0), keys_of_waiters),
         [Value::ServerError(error), ..] if error.code() != "WRONGTYPE" => {

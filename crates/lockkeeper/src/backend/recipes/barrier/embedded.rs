@@ -71,13 +71,6 @@ struct BarrierContext<'a, 'b> {
 impl BarrierContext<'_, '_> {
     /// Adds the participant to the current round. If it already has a seat, the request is a retry and acts as a
     /// heartbeat.
-    ///
-    /// The participant gets no seat in these cases:
-    ///
-    /// - `OtherParties`: the barrier was set up for another number of participants than `parties`.
-    /// - `Broken`: the round is broken.
-    /// - `Full`: the round is complete, and its last participant is running its action. The caller must arrive again,
-    ///   for the next round.
     fn arrive(&mut self, parties: u64, lease: u64, acts: bool) -> ParticipantState {
         if self.seat().is_some() {
             return self.heartbeat(lease);
@@ -163,8 +156,6 @@ impl BarrierContext<'_, '_> {
     /// Removes the participant. That breaks its round, unless the round has already ended.
     fn leave(&mut self) -> ParticipantState {
         let Some(seat) = self.seat() else {
-            // The participant has no seat, but its request to arrive may still be on its way. So store a seat in round
-            // 0, which counts as broken. The delayed request then takes itself for a retry, and joins no round.
             self.store.put_text(&self.seat_key, REVOKED_SEAT, IDEMPOTENCY_TTL);
             return ParticipantState::Left;
         };
@@ -194,7 +185,6 @@ impl BarrierContext<'_, '_> {
         barrier.parties = parties;
         self.write(&barrier);
         self.vacate();
-        // A reset always succeeds, and replies 1.
         Outcome::Number(1)
     }
 
@@ -249,8 +239,6 @@ impl BarrierContext<'_, '_> {
     }
 
     fn start_next_round(&mut self, barrier: &mut BarrierRecord) {
-        // Round numbers follow the server time. A plain counter would restart if the hash were lost, and an old seat
-        // could then be taken for one in a new round with the same number.
         barrier.round = (barrier.round + 1).max(self.store.now.server_time);
         barrier.broken = false;
         self.dismiss(barrier);

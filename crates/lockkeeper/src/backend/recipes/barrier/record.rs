@@ -33,9 +33,7 @@ pub(crate) struct BarrierRecord {
 
 /// Reads the barrier, or returns `None` if it does not exist. Fails if one of its keys holds another kind of object.
 pub(crate) fn read(store: &mut Store<'_>, target: &Target) -> Result<Option<BarrierRecord>, StepError> {
-    // This helper key is a sorted set of the participants that have arrived in the current round.
     store.check_kind(&target.barrier_parties_key(), "zset")?;
-    // Other objects are hashes too, so this check compares the hash's field `mode` as well as the Redis type.
     store.check_kind(target.key(), &format!("hash {BARRIER_MODE}"))?;
     let barrier = store.hash(target.key()).map(|fields| parse(fields));
     barrier

@@ -1,6 +1,4 @@
 //! Builds the script calls of the barrier, and parses their replies.
-//!
-//! The header of each Lua file in this folder describes the keys, the arguments and the reply.
 
 use redis::Value;
 
@@ -13,10 +11,7 @@ use crate::engine::{
     Action, BarrierAction, BarrierSeat, BarrierState, Operation, Outcome, ParticipantState, StepError,
 };
 
-// The numbers by which the scripts' replies encode each variant of `ParticipantState`. Two are not obvious:
-//
-// - `OTHER_PARTIES`: the barrier was set up for another number of participants (*parties*) than the caller's.
-// - `FULL`: all participants of the round have arrived, and the last is acting. The caller must arrive again later.
+// The numbers by which the scripts' replies encode each variant of `ParticipantState`.
 const WAITING: u64 = 0;
 const ACTING: u64 = 1;
 const OPENED: u64 = 2;
@@ -25,15 +20,6 @@ const LEFT: u64 = 4;
 const OTHER_PARTIES: u64 = 5;
 const FULL: u64 = 6;
 
-/// The functions that the barrier's scripts share, with the constants that the Lua code uses as `${NAME}`.
-///
-/// Besides the reply codes above, the constants are:
-///
-/// - `BARRIER_MODE`: the value of the field `mode`, which marks a hash as a barrier.
-/// - `BARRIER_IDLE_TTL`: how long the keys of a broken or abandoned barrier stay.
-/// - `MAX_BROKEN_ROUNDS`: how many broken rounds the barrier remembers.
-/// - `REVOKED_SEAT`: a dummy seat for a participant that leaves while its arrive request is still on its way. The
-///   delayed request finds this seat, and does not add the participant.
 const BARRIER_LUA: LuaLibrary = library!(
     "shared.lua",
     BARRIER_MODE,
@@ -73,9 +59,7 @@ impl Calls for BarrierSteps {
         let (target, id) = (&*step.target, &step.idempotency_key);
         let (participants, seat) = (target.barrier_parties_key(), target.result_key(id));
         let keys = &[target.key(), &participants, target.channel(), &seat];
-        // `window` becomes two arguments, the request's use-by and its timeout. `acts` says whether the participant has
-        // an action to run if it arrives last. `LEAVE` needs no id, because the key of the seat identifies the
-        // participant.
+        // `LEAVE` needs no id, because the key of the seat identifies the participant.
         Ok(match action {
             BarrierAction::Arrive { parties, lease, acts } => {
                 ARRIVE.call(keys, &[id, &lease, &window, &parties, &acts])
@@ -92,13 +76,10 @@ impl Calls for BarrierSteps {
         let number = |value| redis::from_redis_value_ref(value).ok();
         let numbers: Vec<u64> = reply.iter().map(number).collect::<Option<_>>()?;
         Some(match (action, &*numbers) {
-            // A reset always replies 1.
             (Action::Barrier(BarrierAction::Reset { .. }), [1]) => Outcome::Number(1),
             (Action::Barrier(BarrierAction::Query), &[parties, waiting, broken]) => {
                 Outcome::Barrier(BarrierState::new(parties, waiting, broken == 1))
             }
-            // The other actions reply with the participant's state. `time_left` is the time until the first lease of
-            // any participant expires, in milliseconds.
             (_, state) => Outcome::ParticipantState(match *state {
                 [WAITING, round, index, time_left] => ParticipantState::Waiting {
                     seat: BarrierSeat { round, index },

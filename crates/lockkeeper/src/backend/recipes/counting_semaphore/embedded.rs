@@ -30,7 +30,6 @@ impl Steps for CountingSemaphoreSteps {
         }
         let wanted = i64::from(step.permits);
         let busy_reply = (read_counter(store, target)?.unwrap_or(0) < wanted).then_some(busy);
-        // Even if enough permits are available, they may be kept for a process that has the priority.
         if let Some(busy) = check_priority(store, step, busy_reply) {
             return Ok(Acquired::Busy(busy));
         }
@@ -45,7 +44,7 @@ impl Steps for CountingSemaphoreSteps {
         let exists = read_counter(store, target)?.is_some();
         let granted = store.number(&key).filter(|granted| *granted != REVOKED);
         store.put_text(&key, &REVOKED.to_string(), IDEMPOTENCY_TTL);
-        // Return the permits, unless the semaphore has been removed. `add` says how many subscribers it has signalled.
+        // Return the permits, unless the semaphore has been removed.
         let receivers = granted.map(|granted| if exists { add(store, target, granted) } else { 0 });
         Ok(Released::of(receivers))
     }

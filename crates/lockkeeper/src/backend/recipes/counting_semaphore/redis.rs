@@ -8,7 +8,6 @@ use crate::backend::recipes::semaphore::{SEMAPHORE_LUA, SHARED_SCRIPTS, Semaphor
 use crate::backend::recipes::turns::priority::priority_terms;
 use crate::engine::{Acquire, Operation, Release, StepError};
 
-// The two libraries have the Lua functions that read the counter, and those that both semaphores share.
 scripts! { "counting_semaphore" with [NUMBER_LUA, SEMAPHORE_LUA];
     ACQUIRE = "acquire";
     RELEASE = "release";
@@ -20,8 +19,6 @@ impl Calls for CountingSemaphoreSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        // The result key stores how many permits were granted, so that a retry takes no further permits. The yield key
-        // says which process has the priority, and `terms` whether this caller ignores, respects or claims it.
         let keys = [&*step.target.result_key(&step.owner), step.target.yield_key()];
         let terms = priority_terms(step);
         Ok(counter_call(

@@ -1,8 +1,5 @@
 //! The embedded steps of the election. They do on the in-memory store what its Lua scripts do on Redis.
 //!
-//! A *term* is the hold of one leader. The election is a hash with the field `mode`, the grant record, and the leader's
-//! owner id, whose value is the description that the candidate gave of itself.
-//!
 //! A message is published when a term starts, and when a release ends it. A term that expires ends without a message.
 
 use super::{ElectionSteps, TERM_ENDED, TERM_STARTED};

@@ -1,4 +1,4 @@
-//! Builds the script calls of the election. Each Lua file's header describes its keys and arguments.
+//! Builds the script calls of the election.
 
 use super::{ElectionSteps, TERM_ENDED, TERM_STARTED};
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};
@@ -8,8 +8,6 @@ use crate::backend::recipes::stored::ELECTION_MODE;
 use crate::backend::recipes::turns::priority::priority_terms;
 use crate::engine::{Acquire, Release, StepError, Target};
 
-// The Lua code uses these constants as `${NAME}`: the value of the hash's field `mode`, and the messages that are
-// published when a leader's term ends or starts.
 scripts! { "election" with [library!("shared.lua", ELECTION_MODE, TERM_ENDED, TERM_STARTED)];
     ACQUIRE = "acquire";
     RELEASE = "release";
@@ -22,10 +20,7 @@ impl Calls for ElectionSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        // The candidate's description of itself, which observers see.
         let candidate = step.candidate.as_deref().unwrap_or_default();
-        // The yield key says which process has the priority, and `priority_terms` whether this caller ignores, respects
-        // or claims it.
         let keys = [step.target.channel(), step.target.yield_key()];
         Ok(grant_call(
             &ACQUIRE,

@@ -1,17 +1,6 @@
 //! The embedded steps of the fair mutex. They do on the in-memory store what its Lua scripts do on Redis.
 //!
-//! The waiters are in a queue that Lockkeeper shares with Redisson. `queue.rs` explains its rules, and these terms:
-//!
-//! - The *head* is the first waiter.
-//! - A waiter's *grace* is a duration: how long it may stay silent before it loses its position.
-//! - A waiter's *timeout* is a point in server time, from which it counts as dead. A waiter *polls* by sending its
-//!   acquire again, which moves its timeout to one grace after the end of the holder's lease.
-//! - A *wake-up record* is a key which says that a process was woken or handed the lock, and has sent no request since.
-//!   Such a process may be frozen, so it gets no further hand-off.
-//!
-//! Both libraries remove a head whose timeout has passed. But in each process only one waiter polls, so the timeouts of
-//! the others may pass while they are alive. Steps therefore call `extend_front`, which extends the timeout of the
-//! Lockkeeper waiter that comes next.
+//! `queue.rs` explains the rules and the terms of the queue, which Lockkeeper shares with Redisson.
 
 use super::FairMutexSteps;
 use super::queue::{FAIR_POLL_INTERVAL, FairQueue, WOKEN_TTL, handoff_ttl, process_of};
@@ -29,7 +18,6 @@ impl Steps for FairMutexSteps {
     /// A caller that will not wait is not enqueued, and cannot overtake the waiters either.
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
         let (target, owner) = (&*step.target, step.owner.as_str());
-        // `None` for a caller that will not wait.
         let grace = step.if_busy.entry.map(|waiting| span(waiting.grace).max(1));
         let mut busy = Busy::until(None);
         busy.retry_after = grace.and(Some(FAIR_POLL_INTERVAL));
@@ -44,10 +32,8 @@ impl Steps for FairMutexSteps {
         };
         queue.check_kinds()?;
         if queue.len() > 0 {
-            // This request shows that the caller's process is alive, so its wake-up record is deleted.
             queue.note_alive(owner);
         }
-        // `prune` removes dead waiters from the front, and returns the remaining head.
         let other_head = queue.prune().filter(|head| head != owner);
         if holder == HeldBy::Nobody && other_head.is_none() {
             let granted = MutexSteps.acquire(queue.store, step)?;
@@ -60,7 +46,6 @@ impl Steps for FairMutexSteps {
         if let Some(grace) = grace {
             queue.enqueue(owner, grace, left);
         }
-        // Keep the next waiter alive too, if the caller waits or `prune` has removed a head.
         if grace.is_some() || queue.has_new_head {
             queue.extend_front();
         }
@@ -112,8 +97,6 @@ impl Steps for FairMutexSteps {
 /// Returns `None` if no hand-off is possible. The head must then acquire the lock with a request of its own.
 fn hand_off(queue: &mut FairQueue<'_, '_>, owner: &str) -> Option<()> {
     let (target, head) = (queue.target, queue.at(0)?);
-    // A waiter asks for a hand-off with an owner id of the form `uuid:number:ttl`, where `ttl` is the TTL that the lock
-    // starts with. Redisson's waiters never do.
     let (ttl, woken) = (handoff_ttl(&head)?, queue.woken_key(&head)?);
     let (store, channel) = (&mut *queue.store, target.waiter_channel(&head));
     // There is no hand-off in these cases:

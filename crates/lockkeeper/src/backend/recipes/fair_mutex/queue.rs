@@ -60,7 +60,6 @@ const MAX_QUEUE_LEN: usize = 10_000;
 /// Bounds the length of the suffix `:ttl` of an owner id (see [`handoff_ttl`]).
 const MAX_SUFFIX_LEN: usize = 10;
 
-/// The Lua version of this file. It uses the constants above as `${NAME}`.
 pub(super) const FAIR_LUA: LuaLibrary = library!(
     "shared.lua",
     PEER_GRACE,
@@ -230,7 +229,6 @@ impl<'a, 'b> FairQueue<'a, 'b> {
         for _ in 0..MAX_WAITERS_PER_STEP {
             let head = self.at(0)?;
             let deadline = self.woken_key(&head).and_then(|key| self.store.number(&key));
-            // Whether the head's process has missed the reply deadline in its wake-up record.
             let is_silent = deadline.is_some_and(|deadline| deadline <= self.now);
             if !is_silent && !self.is_expired(&head) {
                 break;
@@ -303,9 +301,6 @@ impl<'a, 'b> FairQueue<'a, 'b> {
     }
 
     /// The key of the wake-up record of a waiter's process, or `None` for a Redisson waiter.
-    ///
-    /// The key holds the server time by which the process must send a request. If a hand-off has written it, it is
-    /// empty, and so sets no deadline.
     pub(super) fn woken_key(&self, waiter: &str) -> Option<String> {
         Some(format!("{}:woken:{}", self.target.queue_key(), process_of(waiter)?))
     }

@@ -7,7 +7,6 @@ use crate::backend::recipes::mutex::{FORCE_RELEASE, MUTEX_LUA, MutexSteps};
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::engine::{Acquire, Release, StepError, Target};
 
-// The two libraries have the Lua functions for the hash of a mutex, and for the fair mutex's queue.
 scripts! { "fair_mutex" with [MUTEX_LUA, FAIR_LUA];
     ACQUIRE = "acquire";
     RELEASE = "release";
@@ -24,8 +23,8 @@ impl Calls for FairMutexSteps {
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let target = &*step.target;
         let (queue, timeouts) = (target.fair_queue_key(), target.timeout_key());
-        // `timeouts` says when each waiter counts as dead. `queue_key` is the queue of an ordinary mutex of this name,
-        // and here only the prefix of the wake-up records, which say which processes were woken.
+        // `queue_key` is the queue of an ordinary mutex of this name, and here only the prefix of the wake-up records,
+        // which say which processes were woken.
         let keys = [queue, &timeouts, target.channel(), target.queue_key()];
         let grace = step.if_busy.entry.map_or(DOES_NOT_WAIT, |waiting| waiting.grace.max(1));
         Ok(grant_call(&ACQUIRE, step, window, &keys, &grace))

@@ -1,6 +1,4 @@
 //! Builds the script calls of the fenced mutex. It has its own acquire script, and uses the mutex's other scripts.
-//!
-//! The fenced mutex corresponds to Redisson's fenced lock. Its acquire also stores the fencing token in Redisson's key.
 
 use super::FencedMutexSteps;
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};
@@ -19,8 +17,6 @@ impl Calls for FencedMutexSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        // The yield key says which process has the priority, and `priority_terms` whether this caller ignores, respects
-        // or claims it.
         Ok(grant_call(
             &ACQUIRE,
             step,

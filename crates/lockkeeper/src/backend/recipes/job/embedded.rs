@@ -1,6 +1,4 @@
 //! The embedded steps that read, raise and clear the mark of a job. They do the same as the Lua scripts in this folder.
-//!
-//! The *mark* is the latest scheduled time whose run has succeeded, as a Unix time in milliseconds.
 
 use super::JobSteps;
 use crate::backend::recipes::steps::Steps;
@@ -33,7 +31,7 @@ impl Steps for JobSteps {
     }
 }
 
-/// Returns the mark, or [`NO_MARK`]. Fails if the key has other data.
+/// Returns the mark, if there is one. Fails if the key has other data.
 fn read_mark(store: &mut Store<'_>, key: &str) -> Result<Option<i64>, StepError> {
     store.check_kind(key, "string")?;
     (store.text(key))

@@ -1,6 +1,4 @@
 //! Builds the script calls that read, raise and clear the mark of a job. A forced release is the step that clears it.
-//!
-//! The *mark* is the latest scheduled time whose run has succeeded, as a Unix time in milliseconds.
 
 use super::JobSteps;
 use crate::backend::recipes::calls::{Calls, Window};
@@ -11,7 +9,6 @@ use crate::engine::{Action, MARK_LIMIT, Operation, StepError, Target};
 /// What the scripts read and reply for a missing mark. It is lower than every mark.
 const NO_MARK: i64 = -1;
 
-/// The function that reads a mark. It uses the upper bound of a valid mark, and the number that stands for no mark.
 const MARK_LUA: LuaLibrary = library!("shared.lua", MARK_LIMIT, NO_MARK);
 
 scripts! { "job" with [MARK_LUA];

@@ -1,10 +1,4 @@
 //! The embedded steps of the latch. They do on the in-memory store what its Lua scripts do on Redis.
-//!
-//! A latch is a counter that exists only while it is positive. During that time it is *closed*, and its waiters block.
-//! It can *end* in two ways: a count-down to zero *opens* it, or a caller *removes* it.
-//!
-//! Both delete the counter, so a waiter could not tell them apart. A helper key, the *end record*, therefore says how
-//! and when the latch last ended.
 
 use super::{CLOSED_MESSAGE, LATCH_END_TTL, LatchSteps, OPEN_MESSAGE};
 use crate::backend::recipes::number::{read_counter, refresh_kind, write_kind_record};

@@ -23,10 +23,6 @@ const OPEN_MESSAGE: i64 = 0;
 /// The message that the latch was set or removed.
 const CLOSED_MESSAGE: i64 = 1;
 
-/// The functions that the latch's scripts share, with the constants that the Lua code uses as `${NAME}`.
-///
-/// The first three replace the count in the reply to a waiter. They say that the latch was opened, was removed, or has
-/// vanished without an end record.
 const LATCH_LUA: LuaLibrary = library!(
     "shared.lua",
     LATCH_OPENED,

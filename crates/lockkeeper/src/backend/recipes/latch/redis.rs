@@ -1,4 +1,4 @@
-//! Builds the script calls of the latch. Each Lua file's header describes its keys and arguments.
+//! Builds the script calls of the latch.
 
 use super::{LATCH_LUA, LatchSteps};
 use crate::backend::recipes::calls::{Calls, Window, counter_call};
@@ -6,7 +6,6 @@ use crate::backend::recipes::number::NUMBER_LUA;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::engine::{Action, Operation, StepError};
 
-// The two libraries have the Lua functions that read a counter, and those that only the latch uses.
 scripts! { "latch" with [NUMBER_LUA, LATCH_LUA];
     SET_COUNT = "set_count";
     COUNT_DOWN = "count_down";
@@ -22,15 +21,12 @@ impl Calls for LatchSteps {
 
     fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
         let (target, channel) = (&*step.target, step.target.channel());
-        // `result` stores the reply for a retry. `end` is the end record, which says how and when the latch was last
-        // opened or removed. `window` is the request's use-by and its timeout.
         let (result, end) = (&target.result_key(&step.idempotency_key), &target.end_record_key());
         Ok(match step.action {
             Action::SetCount(count) => counter_call(&SET_COUNT, target, &[channel, result], &[&window, &count]),
             Action::CountDown => counter_call(&COUNT_DOWN, target, &[channel, result, end], &[&window]),
             Action::RemoveLatch => counter_call(&REMOVE, target, &[channel, result, end], &[&window]),
             Action::Count => counter_call(&COUNT, target, &[], &[]),
-            // `since` is when the waiter last saw the latch closed. The script reports any end after that.
             Action::AwaitLatch { since } => counter_call(&AWAIT, target, &[end], &[&since.unwrap_or(0)]),
             _ => return Err(StepError::not_offered(target)),
         })

@@ -1,9 +1,6 @@
 //! The embedded steps of the mutex in both layouts, and of the fenced mutex.
 //!
 //! They do on the in-memory store what the Lua scripts of these objects do on Redis.
-//!
-//! The *fenced mutex* is compatible with Redisson's fenced lock. It differs from the mutex only in that it also stores
-//! its fencing tokens in the key where Redisson keeps that lock's token.
 
 use super::key::{busy, end_hold, signal, write_hold};
 use super::{MutexSteps, hand_off};
@@ -22,18 +19,14 @@ impl Steps for MutexSteps {
     /// A retry by the holder gets the same reply and never shortens the lease, so a lost reply is harmless.
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
         let target = &*step.target;
-        // The text of the caller's entry in the server's queue. `None` unless the caller waits for a remote hand-off.
         let entry = step.queue_entry().map(|entry| entry.entry(&step.owner));
         let holder = held_by(store, target, step.owner.as_str())?;
         let busy_reply = match holder {
             HeldBy::Other => {
                 let busy_reply = busy(store, target)?;
-                // Some callers *poll*: they retry on a timer, and can only acquire a free lock. If this caller does,
-                // store that in the yield record, so that releases now and then leave the lock free for it (the yield).
-                // Do so only here, where another owner holds the lock. Otherwise a single process would keep yielding
-                // to itself.
+                // A poll is stored only here, where another owner holds the lock. Otherwise a single process would keep
+                // yielding to itself.
                 yielding::store_poll(store, step);
-                // The reply stays busy. But a caller that has been losing for long claims the priority here.
                 check_priority(store, step, Some(busy_reply))
             }
             // A free lock is still busy for this caller during a yield, or while another process has the priority.
@@ -71,7 +64,7 @@ impl Steps for MutexSteps {
                 return Ok(Released::NotThere);
             }
             let receivers = signal(store, target, Message::Number(RELEASED));
-            // Start a yield if one is due. `None` says that no waiter is queued, because this layout has no queue.
+            // This layout has no queue, and so no head.
             yielding::start(store, target, None);
             return Ok(Released::Freed { receivers });
         }
@@ -80,8 +73,6 @@ impl Steps for MutexSteps {
         }
         if !end_hold(store, target, owner)? {
             if step.queue_entry.is_some() {
-                // The caller was a waiter, and has given up. If the lock is free, it may have been the only one that
-                // was told so. The next waiter in the queue must then be woken in its place.
                 hand_off::advance(store, target);
             }
             return Ok(Released::NotThere);
@@ -107,9 +98,7 @@ impl Steps for MutexSteps {
 
     /// Performs the only operation of a mutex, which the quorum engine sends: `RaiseToken`.
     ///
-    /// Each server of a quorum grants with a fencing token of its own, and the client chooses one of them for the hold.
-    /// This step makes this server adopt the chosen token, so that its later tokens are higher. The step's idempotency
-    /// key is the owner id of that hold.
+    /// The step's idempotency key is the owner id of the hold.
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
         let Action::RaiseToken { token, granted_at } = step.action else {
             return Err(StepError::not_offered(&step.target));

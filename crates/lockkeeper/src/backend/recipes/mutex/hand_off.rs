@@ -21,10 +21,6 @@ use crate::engine::{Holder, Notice, QUEUE_POLL_INTERVAL, QueueEntry, Target};
 /// wakes all waiters.
 const MAX_ENTRIES_PER_RELEASE: usize = 16;
 
-/// The Lua version of this file, with the constants that fill its `${NAME}` placeholders.
-///
-/// `QUEUE_POLL_INTERVAL` is the longest time between two requests of a queued waiter that gets no signal.
-/// `OUTSIDE_TURN` is the message that announces a yield.
 pub(super) const HANDOFF_LUA: LuaLibrary = library!(
     "hand_off.lua",
     QUEUE_POLL_INTERVAL,
@@ -79,18 +75,15 @@ pub(super) fn hand_off_or_signal(store: &mut Store<'_>, target: &Target) -> u64 
             store.remove_score(target.queue_key(), &stored);
             continue;
         };
-        // If a yield is due, the lock stays free, and the first waiter is told to retry when the yield ends.
         if let Some(length) = yielding::start(store, target, Some(since)) {
             notify(store, target, &owner, retry_after(length));
             return signal(store, target, Message::OutsideTurn);
         }
-        // Find the fencing tokens for the grant; `entry.block` is how many the waiter wants. If that fails, as when the
-        // tokens are exhausted, wake all waiters. Their own acquires then report the error.
+        // If no tokens are left, all waiters are woken. Their own acquires then report the error.
         let Ok(block) = token::next_block(store, target, entry.block) else {
             return signal(store, target, Message::Number(RELEASED));
         };
         store.remove_score(target.queue_key(), &stored);
-        // `entry.life` is the provisional lease, in milliseconds.
         let message = grant_remotely(store, target, &owner, entry.life, block);
         notify(store, target, &owner, message);
         // The new holder may be frozen. Its lock would then expire with the provisional lease, and an expiry sends no
@@ -117,7 +110,6 @@ pub(crate) fn grant_remotely(
 ) -> Notice {
     let grant_record = token::take_block(store, target, block);
     write_hold(store, target, owner, ttl, grant_record);
-    // When the lock expires, in milliseconds of server time. `server_time` is in microseconds.
     let ends = store.now.server_time / 1_000 + ttl;
     let grant = remote_grant(block.first, block.size, ends, Duration::from_millis(ttl));
     Notice::Granted(owner.clone(), grant)
@@ -129,7 +121,6 @@ pub(crate) fn grant_remotely(
 /// know nothing of the free lock, and would sleep until their next poll.
 pub(super) fn advance(store: &mut Store<'_>, target: &Target) {
     if store.get(target.key()).is_none() {
-        // The head retries when the current yield ends, or at once if there is none.
         let left = yielding::time_left(store, target);
         notify_head(store, target, left.unwrap_or(0));
     }

@@ -15,7 +15,6 @@ use crate::engine::{Busy, Layout, StepError, Target};
 /// The maximum number of a fair mutex's waiters that a release tries to wake, in search of one that is subscribed.
 const MAX_FAIR_WAKE_UPS: usize = 64;
 
-/// The Lua version of this file.
 pub(crate) const MUTEX_LUA: LuaLibrary = library!("shared.lua", MAX_FAIR_WAKE_UPS);
 
 /// Returns the busy reply for a mutex that another owner holds.

@@ -30,8 +30,6 @@ pub(crate) fn release(store: &mut Store<'_>, step: &Release) -> Option<NativeRep
     let was_held = end_hold(store, target, &step.owner) == Ok(true);
     // A pipeline has no conditions, so the message is published even if no hold has ended.
     let receivers = store.publish(target.channel(), RELEASED);
-    // The keys that `EXISTS` checks: what is left of the hash, the queue of waiting processes, the yield record, and
-    // the queue of a fair mutex of the same name.
     let keys = [
         target.key(),
         target.queue_key(),

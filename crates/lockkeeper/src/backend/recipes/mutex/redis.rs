@@ -1,6 +1,4 @@
 //! Builds the script calls of the mutex in Redisson's layout, and the commands of its release without a script.
-//!
-//! The header of each Lua file in this folder describes the keys and arguments.
 
 use redis::{Cmd, Pipeline};
 
@@ -14,8 +12,6 @@ use crate::backend::recipes::turns::priority::priority_terms;
 use crate::backend::recipes::turns::yielding::yield_terms;
 use crate::engine::{Acquire, Action, Operation, Release, StepError, Target};
 
-// The scripts can call the functions of two Lua libraries: `MUTEX_LUA` for the lock's hash, and `HANDOFF_LUA` for the
-// remote hand-off.
 scripts! { "mutex" with [MUTEX_LUA, HANDOFF_LUA];
     ACQUIRE = "acquire";
     ACQUIRE_UNCONTENDED = "acquire_uncontended";
@@ -33,11 +29,7 @@ impl Calls for MutexSteps {
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let (queue_key, yield_key) = (step.target.queue_key(), step.target.yield_key());
         Ok(match step.queue_entry() {
-            // The caller waits for a remote hand-off, so the script enqueues it if the lock is busy.
             Some(entry) => grant_call(&WAIT, step, window, &[queue_key, yield_key], &entry.entry(&step.owner)),
-            // The caller does not join the queue. During a yield or a priority, the server keeps a free lock for
-            // certain callers, and the yield record says for which. `yield_terms` and `priority_terms` encode whether
-            // this caller must respect that, and whether it asks for a yield or a priority itself.
             None => grant_call(
                 &ACQUIRE,
                 step,
@@ -73,12 +65,8 @@ enum HoldEndedBy {
 
 fn release_call(step: &Release, ended_by: HoldEndedBy) -> ScriptCall {
     let target = &*step.target;
-    // A release may hand the lock off, which is a new grant with a new fencing token. That token depends on two keys:
-    //
-    // - The clock key remembers the latest server time that was used for a token, in case the clock steps back.
-    // - The peer token key is the counter of Redisson's fenced lock. If it exists, the new token must exceed it.
-    //
-    // The fair queue is there because a fair mutex may have the same name, and the release wakes its waiters too.
+    // A release may hand the lock off, so it needs the two keys from which fencing tokens come. The fair queue is there
+    // because a fair mutex may have the same name, and the release wakes its waiters too.
     let keys = [
         target.key(),
         target.channel(),
@@ -135,9 +123,6 @@ pub(crate) fn serve_waiters_call(step: &Release) -> ScriptCall {
 }
 
 /// Builds the call of a `raise_token` script, in either layout.
-///
-/// On a quorum, each server grants its own fencing token, and the client chooses one. This script makes a server adopt
-/// the chosen token, so that its later ones are higher.
 pub(crate) fn raise_call(script: &'static Script, step: &Operation) -> Result<ScriptCall, StepError> {
     // The script needs the owner id of the hold, which the quorum passes in place of an idempotency key.
     let (target, owner) = (&step.target, &step.idempotency_key);
@@ -145,7 +130,6 @@ pub(crate) fn raise_call(script: &'static Script, step: &Operation) -> Result<Sc
         return Err(StepError::not_offered(target));
     };
     let keys = [target.key(), target.clock_key()];
-    // Only the plain layout has a separate key for the grant record. `call_joined` appends it to `keys` if it exists.
     Ok(script.call_joined(
         &keys,
         target.grant_key_if_used().as_slice(),

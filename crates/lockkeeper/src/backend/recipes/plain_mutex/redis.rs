@@ -1,4 +1,4 @@
-//! Builds the script calls of the mutex in the plain layout. Each Lua file's header describes its keys and arguments.
+//! Builds the script calls of the mutex in the plain layout.
 
 use super::PlainMutexSteps;
 use crate::backend::recipes::calls::{Calls, Window, grant_call, uncontended_call};
@@ -27,8 +27,6 @@ impl Calls for PlainMutexSteps {
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let kind_record = step.target.kind_record_key();
-        // The token key has the grant record. The yield key stores yields and priorities, and the two `terms` say how
-        // this caller takes part in them.
         let keys = [&*kind_record, step.target.yield_key(), step.target.grant_key()];
         Ok(grant_call(
             &ACQUIRE,
@@ -63,7 +61,6 @@ impl Calls for PlainMutexSteps {
         ))
     }
 
-    /// The only operation makes this server adopt the fencing token that a quorum has chosen for a hold.
     fn operate(&self, step: &Operation, _: Window) -> Result<ScriptCall, StepError> {
         raise_call(&RAISE_TOKEN, step)
     }

@@ -3,22 +3,7 @@
 //! The target's spec, `READER` or `WRITER`, says whether the caller reads or writes. An acquire that replaces another
 //! hold (`from`) is an upgrade or a downgrade.
 //!
-//! Apart from the writer's grant record, the lock consists of these keys:
-//!
-//! - The main key is a hash with the field `mode`, and a field for each holder's owner id. That field's value counts
-//!   re-entries for Redisson. Lockkeeper always writes 1.
-//! - Each read hold has a *hold key*, whose TTL is its lease, because readers expire separately. A reader whose hold
-//!   key has expired no longer holds the lock, even if its field is still in the hash.
-//! - `writers_key` has a *write intent* for each waiting writer. Intents block new readers, which could otherwise
-//!   starve the writers.
-//! - `reader_priority_key` is the *reader priority*, which keeps writers from starving the readers. An *overdue*
-//!   reader, one that has waited long, sets it while a writer holds the lock. After that writer's release, it keeps
-//!   other writers out for a short time, the *readers' turn*. `fairness.rs` has the details.
-//! - `yield_key` stores which process has the *priority among the writers*. A process that keeps losing to the writers
-//!   of other processes claims it, and then goes before them (`turns/priority.rs`).
-//!
-//! There are two signals. `WAKE_ALL` wakes all waiters, and is sent when readers may enter. `WAKE_ONE` wakes one waiter
-//! in each process, and is sent when the last reader has left.
+//! `hash.rs` explains how the holds are stored, and `fairness.rs` explains write intents and the reader priority.
 
 use super::fairness::{self, READER_PRIORITY_AFTER, READER_PRIORITY_EXTRA_TTL, WRITER_POLL_INTERVAL};
 use super::hash::{ReadHolds, RwLockHash, load_hash};
@@ -51,9 +36,6 @@ impl Steps for RwLockSteps {
     }
 
     /// Renews a hold. A reader renews its hold key, and makes the hash last at least as long.
-    ///
-    /// `step.longest` is the longest lease ever requested for the hold. A TTL can exceed it only after the server's
-    /// clock has stepped back, and is then cut.
     fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
         let target = &*step.target;
         if target.spec == &WRITER {
@@ -95,12 +77,6 @@ fn read(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Acq
     let waited = step.if_busy.entry.map(|waiting| waiting.waited);
     let is_overdue = waited.is_some_and(|waited| waited > READER_PRIORITY_AFTER);
     if let Some(lock) = lock.filter(|lock| lock.writes) {
-        // An overdue reader sets the reader priority. That key must outlast the writer's lease, so that the readers get
-        // their turn even if the writer crashes.
-        //
-        // A test may give the engine a clock that moves only when the test advances it. The readers' turn would never
-        // end by itself there, and would keep the writers out. So `has_timed_turns` is false with such a clock, and the
-        // key is not set.
         if is_overdue && store.has_timed_turns {
             let ttl = lock.time_left.unwrap_or(0) + READER_PRIORITY_EXTRA_TTL;
             set_flag(store, &target.reader_priority_key(), ttl);
@@ -129,8 +105,6 @@ fn read(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Acq
     }
     store.extend(target.key(), step.lease);
     set_flag(store, &target.hold_key(&step.owner), step.lease);
-    // If the reader priority is set, it may still have the long TTL that was meant to outlast a writer's lease. That
-    // writer is gone, so cut the TTL to one readers' turn. Otherwise the key would keep other writers out for too long.
     fairness::limit_reader_priority(store, target);
     Acquired::WITHOUT_TOKEN
 }
@@ -161,8 +135,6 @@ fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Re
             None => readers_turn.map(|left| Busy::until(Some(left))),
         }
     };
-    // Next comes the priority among the writers. If one process keeps losing to other writers, it goes first, and the
-    // others get a busy reply even for a free lock.
     if let Some(mut busy) = check_priority(store, step, busy_reply) {
         if step.if_busy.entry.is_some() {
             fairness::store_intent(store, target, &step.owner);
@@ -246,7 +218,6 @@ fn release_read(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result
             receivers = store.publish(target.channel(), WAKE_ONE);
         }
     }
-    // If the hold key had already expired, the release reports that the hold was not there.
     Ok(Released::of(was_held.then_some(receivers)))
 }
 

@@ -42,10 +42,6 @@ const READER_TURN: u64 = 50;
 /// If that writer crashes and its lock expires, the reader priority is thus still set, and the readers get their turn.
 pub(super) const READER_PRIORITY_EXTRA_TTL: u64 = 1_000;
 
-/// The Lua functions that the lock's scripts share. Each listed constant replaces its placeholder `${NAME}` in Lua.
-///
-/// `MAX_READ_HOLDS` bounds how many read holds a script examines. `WAKE_ALL` and `WAKE_ONE` are the messages that wake
-/// all waiters, or one in each process.
 pub(crate) const RWLOCK_LUA: LuaLibrary = library!(
     "shared.lua",
     MAX_READ_HOLDS,
@@ -92,8 +88,7 @@ pub(super) fn store_intent(store: &mut Store<'_>, target: &Target, owner: &Owner
 /// lock. Otherwise an early release would leave the other writers blocked for the rest of that TTL.
 pub(super) fn limit_reader_priority(store: &mut Store<'_>, target: &Target) -> Option<u64> {
     let key = target.reader_priority_key();
-    // The key exists only while the reader priority is set. `clamp_ttl` with a minimum of 0 can only lower its TTL, so
-    // a later call does not restart the turn.
+    // The TTL can only fall, so a later call does not restart the turn.
     store.ttl(&key)?;
     store.clamp_ttl(&key, 0, READER_TURN)
 }

@@ -1,9 +1,6 @@
 //! The read-write lock, stored as in Redisson.
 //!
-//! The lock is a hash with the field `mode`, which is `read` or `write`, and one field for each holder, whose value is
-//! its hold count. Each read hold also has a key of its own, whose TTL is its lease.
-//!
-//! `hash` reads these keys, and `fairness` keeps readers and writers from starving each other. `redis` builds the
+//! `hash` reads the holds, and `fairness` keeps readers and writers from starving each other. `redis` builds the
 //! script calls, and `embedded` has the same steps in Rust.
 
 mod embedded;

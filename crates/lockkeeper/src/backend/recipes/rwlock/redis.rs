@@ -1,22 +1,4 @@
-//! Builds the script calls of the read-write lock. Each Lua file's header describes its keys and arguments.
-//!
-//! Readers and writers have separate specs, so a step's target says which of the two the caller is. If an acquire has
-//! `from`, it replaces the hold of that owner id: a write hold with a read hold (a *downgrade*), or the reverse (an
-//! *upgrade*). The parameter `window` is the request's use-by and timeout.
-//!
-//! Besides the lock's hash, the scripts use these helper keys:
-//!
-//! - `hold_key`: one key for each read hold, whose TTL is that hold's lease.
-//! - `hold_key_prefix`: the common start of all hold keys, which is passed like a key. A script that must examine all
-//!   read holds builds their keys from this prefix and the owner ids in the hash.
-//! - `writers_key`: the *intents*, a list of the waiting writers. They block new readers, which would otherwise starve
-//!   the writers.
-//! - `reader_priority_key`: the *reader priority*. While this key exists, readers that have waited long go before the
-//!   writers.
-//! - `yield_key`: stores which process has the *priority among the writers*. A process that keeps losing to the writers
-//!   of other processes claims it, and then goes before them (`turns/priority.rs`). A mutex also stores its yields in
-//!   this key, hence the name.
-//! - `grant_key`: the writer's grant record.
+//! Builds the script calls of the read-write lock.
 
 use super::{RWLOCK_LUA, RwLockSteps, RwSide, WAKE_ALL, WAKE_ONE};
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call, renew_locks_call, renewal_call};
@@ -41,7 +23,6 @@ scripts! { "rwlock" with [RWLOCK_LUA];
 
 impl Calls for RwLockSteps {
     fn scripts(&self) -> Vec<&'static Script> {
-        // `SCRIPTS` has the scripts listed above. Write holds also need `RENEW`, the mutex's renewal script.
         [SCRIPTS, &[&RENEW]].concat()
     }
 
@@ -75,9 +56,6 @@ impl Calls for RwLockSteps {
                     grant_record,
                     target.yield_key(),
                 ];
-                // The script's last two arguments:
-                // - Whether the writer will wait, and so stores an intent.
-                // - Whether it ignores, respects or claims the priority among the writers.
                 let terms = (step.if_busy.entry.is_some(), priority_terms(step));
                 grant_call(&ACQUIRE_WRITE, step, window, &keys, &terms)
             }

@@ -60,10 +60,7 @@ macro_rules! scripts {
 pub(crate) use scripts;
 
 /// The libraries that every script may use.
-///
-/// Each entry is a Lua file, with the Rust constants that replace its `${NAME}` placeholders.
 const COMMON: &[LuaLibrary] = &[
-    // Helpers for all objects.
     library!(
         "basics.lua",
         IDEMPOTENCY_TTL,
@@ -77,7 +74,6 @@ const COMMON: &[LuaLibrary] = &[
         WRONG_KIND,
         NOT_HELD
     ),
-    // Reserves fencing tokens. `recipes/store/token.rs` explains the rules.
     library!(
         "grant.lua",
         TOKENS_EXHAUSTED,
@@ -89,7 +85,6 @@ const COMMON: &[LuaLibrary] = &[
     ),
     library!("renewal.lua"),
     library!("uncontended.lua", DECLINED, NAME_DECLINED),
-    // The yield and the priority, and the key in which both are stored.
     YIELD_RECORD_LUA,
     YIELD_LUA,
     PRIORITY_LUA,
@@ -250,7 +245,6 @@ impl Script {
         command
     }
 
-    /// Builds the `SCRIPT LOAD` command for this script.
     pub(crate) fn load_command(&self, pub_sub: PubSubKind) -> Cmd {
         redis::cmd("SCRIPT").arg("LOAD").arg(&self.text(pub_sub).source).take()
     }

@@ -2,9 +2,6 @@
 //!
 //! A permit becomes available again when its lease expires. The owner id of a hold is the concatenation of its permit
 //! ids, and `step.owner.permits()` splits it into those ids again.
-//!
-//! The main key counts the available permits. The sorted set under `permits_key` has the id of each held permit, scored
-//! by its expiry. To *reclaim* is to move the expired permits from that set back to the counter.
 
 use super::SemaphoreSteps;
 use super::permits::{add, declare, leased, operate, reclaim, remove_expired};
@@ -20,18 +17,16 @@ impl Steps for SemaphoreSteps {
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
         let (target, key, now) = (&*step.target, step.target.permits_key(), store.now.milliseconds());
         // An acquire may *declare* the semaphore's total number of permits. That total is stored even if the acquire
-        // then finds too few permits. `is_raised` says whether storing it has created the semaphore or added permits.
+        // then finds too few permits.
         let is_raised = match step.total_permits {
             Some(total) => declare(store, target, total)?,
             None => false,
         };
         let Some(available) = reclaim(store, target)? else {
-            // The semaphore does not exist, because its number of permits was never set.
             return Ok(Acquired::Busy(Busy::UNSET));
         };
         let held = leased(store, target);
-        // `missing` counts the requested ids that are not stored yet. On a retry of a granted request it is 0, so the
-        // retry takes no further permits.
+        // A retry of a granted request finds its ids stored, and takes no further permits.
         let missing = signed(step.owner.permits().filter(|id| !held.contains_key(*id)).count());
         let busy_reply = (available < missing).then(|| {
             // The reply says when the next held permit expires. That leaves out the permits that Redisson holds without
@@ -39,8 +34,6 @@ impl Steps for SemaphoreSteps {
             let next = held.into_values().filter(|at| *at > now && *at < NEVER).min();
             Busy::until(next.map(|at| store.now.until(at)))
         });
-        // `check_priority` makes the final decision. If there are too few permits, it returns a busy reply. If there
-        // are enough, it may still return one, because they are kept for another process that has the priority.
         if missing > 0
             && let Some(busy) = check_priority(store, step, busy_reply)
         {
@@ -69,9 +62,6 @@ impl Steps for SemaphoreSteps {
     fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
         let now = store.now.milliseconds();
         let earliest = now.saturating_add_unsigned(step.lease);
-        // `longest` is the longest lease ever requested for this hold. A permit can have more time left than that only
-        // if the clock has stepped back. Its expiry is then brought forward to `latest`, so that a crashed holder does
-        // not keep the permit for too long.
         let latest = now.saturating_add_unsigned(step.longest.max(step.lease));
         let mut held = leased(store, &step.target);
         for id in step.owner.permits() {
@@ -98,10 +88,8 @@ impl Steps for SemaphoreSteps {
             return Ok(Released::NotThere);
         }
         removed += remove_expired(store, target);
-        // `available` is `None` if the counter is gone. The semaphore was then removed, and adding the permits back
-        // would create it again. Otherwise `add` publishes the new count, and returns how many subscribers got it.
+        // Without a counter the semaphore was removed, and adding the permits back would create it again.
         let receivers = available.map(|_| add(store, target, removed));
-        // `Released::of(None)` reports that the hold was lost: the counter is gone, or a permit was no longer held.
         Ok(Released::of(receivers.filter(|_| all_held)))
     }
 

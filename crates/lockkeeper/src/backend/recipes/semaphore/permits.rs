@@ -94,10 +94,8 @@ pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome
         return count(store, target);
     }
     let available = reclaim(store, target)?;
-    // `available` is `None` if the semaphore does not exist. `more` is the number to add to the counter.
     let more = match step.action {
         Action::TrySetPermits { permits, life } if available.is_none() => {
-            // The counter starts at 0, with the optional TTL `life`. `add` below fills it.
             store.put(target.key(), Value::Text("0".to_owned()), life);
             signed(permits)
         }
@@ -108,10 +106,8 @@ pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome
             return Ok(Outcome::Number(0));
         }
         Action::SetPermits(total) => {
-            // Add the difference between the new total and the old one, which is the available plus the leased permits.
             signed(total) - available.map_or(0, |available| available + count_leased(store, target))
         }
-        // With `if_there`, the permits are added only if the semaphore exists.
         Action::AddPermits { permits, if_there } if available.is_some() || !if_there => {
             if (available.unwrap_or(0) + permits).unsigned_abs() >= NUMBER_LIMIT {
                 return Err(StepError::refused(Refusal::Other, OUT_OF_RANGE.to_owned()));
@@ -157,7 +153,6 @@ pub(crate) fn leased_permits(store: &mut Store<'_>, target: &Target) -> Option<L
     let ids = &*store.scores(&target.permits_key())?;
     let expired = ids.values().filter(|expiry| has_expired(**expiry, now)).count();
     let held = ids.iter().filter(|(_, expiry)| **expiry > now.milliseconds());
-    // Redisson can acquire a permit that never expires, and gives it the score `NEVER`. Its time left is `None`.
     let holders = held.map(|(id, expiry)| Holder::new(id.clone(), (*expiry < NEVER).then(|| now.until(*expiry))));
     Some(LeasedPermits {
         held: signed(ids.len() - expired),

@@ -1,14 +1,7 @@
-//! Builds the script calls of the semaphore with leased permits. Each Lua file's header describes its keys and
-//! arguments.
+//! Builds the script calls of the semaphore with leased permits.
 //!
 //! The counting semaphore shares the scripts of the operations, such as adding or counting permits. They are told which
 //! of the two kinds of semaphore they work on.
-//!
-//! Every script except the renewal starts with the same three keys, which `counter_call` puts before the keys that are
-//! listed here: the counter of available permits, the sorted set of leased permits, and the kind record.
-//!
-//! A `Window` says until when a request may take effect, so that a delayed one changes nothing. It is one value in the
-//! lists of arguments below, but the script receives two: the request's use-by and its timeout.
 
 use super::SemaphoreSteps;
 use super::permits::OUT_OF_RANGE;
@@ -20,10 +13,6 @@ use crate::backend::recipes::stored::NEVER;
 use crate::backend::recipes::turns::priority::priority_terms;
 use crate::engine::{Acquire, Action, ObjectSpec, Operation, Release, Renew, StepError};
 
-/// The Lua functions that the semaphores' scripts share. Two constants fill the `${NAME}` placeholders in that file:
-///
-/// - `NEVER` is the expiry time that Redisson stores for a permit without a lease.
-/// - `OUT_OF_RANGE` is the error for too large a number of permits.
 pub(crate) const SEMAPHORE_LUA: LuaLibrary = library!("shared.lua", NEVER, OUT_OF_RANGE);
 
 const KEEP_STORED_TOTAL: i64 = -1;
@@ -50,9 +39,6 @@ impl Calls for SemaphoreSteps {
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let (target, total) = (&*step.target, step.total_permits.map_or(KEEP_STORED_TOTAL, i64::from));
-        // The last argument concerns the priority, which keeps free permits for a process that has long been losing to
-        // others. It says whether this caller claims the priority, respects another's, or ignores it. The script stores
-        // the priority under `yield_key`. That key is named after the yield of a mutex, but serves both purposes.
         let arguments: &[&dyn ScriptArg] = &[&step.owner, &step.lease, &window, &total, &priority_terms(step)];
         Ok(counter_call(
             &ACQUIRE,
@@ -79,18 +65,15 @@ impl Calls for SemaphoreSteps {
 
     fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
         let (target, kind) = (&*step.target, step.target.spec.kind.name());
-        // Builds the call of a script that changes the semaphore. The script stores its result under `result_key`, so
         let change = |script, arguments: &dyn ScriptArg| {
             let keys = [target.channel(), &target.result_key(&step.idempotency_key)];
             counter_call(script, target, &keys, &[&window, &kind, arguments])
         };
         Ok(match step.action {
-            // `life` is the semaphore's TTL. For no expiry the script expects an empty string, and `None` would leave
-            // the argument out.
+            // For no expiry the script expects an empty string, and `None` would leave the argument out.
             Action::TrySetPermits { permits, life: None } => change(&TRY_SET, &(permits, "")),
             Action::TrySetPermits { permits, life } => change(&TRY_SET, &(permits, life)),
             Action::SetPermits(permits) => change(&SET, &permits),
-            // With `if_there`, the script does not create a missing semaphore.
             Action::AddPermits { permits, if_there } => change(&ADD, &(permits, if_there)),
             Action::DrainPermits => change(&DRAIN, NO_ARGUMENTS),
             Action::RemovePermits => change(&REMOVE, NO_ARGUMENTS),

@@ -26,14 +26,9 @@ pub(crate) struct Store<'a> {
     signals: &'a [Arc<SignalTable>],
     /// The messages that the step has published, each with its channel.
     ///
-    /// The engine delivers them only after it has unlocked the keyspace, because a subscriber may perform a step at
-    /// once, and that step needs the same lock.
+    /// The engine delivers them after the step.
     pub(crate) outbox: Vec<(String, Message)>,
-    /// Whether yields and priorities are on. Both reserve a free lock for certain waiters for some milliseconds, which
-    /// is called a *timed turn*.
-    ///
-    /// They are off if the engine has a manual clock. That clock moves only when a test advances it, so a turn would
-    /// never end by itself.
+    /// Whether yields and priorities are on. See `EmbeddedEngine::disable_timed_turns`.
     pub(crate) has_timed_turns: bool,
 }
 
@@ -104,8 +99,6 @@ impl<'a> Store<'a> {
     }
 
     /// Returns whether a key exists. Fails if it exists and is not of this [kind](Value::kind).
-    ///
-    /// A kind is the Redis type, followed by the field `mode` if a hash has one: `"zset"` or `"hash read"`.
     pub(crate) fn check_kind(&mut self, key: &str, kind: &str) -> Result<bool, StepError> {
         match self.get(key).map(|entry| entry.value.kind()) {
             Some(found) if found != kind => Err(wrong_kind(&found)),

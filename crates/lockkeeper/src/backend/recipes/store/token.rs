@@ -216,8 +216,6 @@ pub(crate) fn raise(
         store.add_score(clock, HIGH_WATER_MARK_MEMBER.to_owned(), signed(token), i64::max);
     } else {
         store.add_score(clock, target.key().to_owned(), signed(token), i64::max);
-        // The member with the `MAX_NAMES_AHEAD`-th highest score, if there are that many. The high-water mark rises to
-        // that score.
         let crowded = store.sorted(clock).into_iter().nth_back(MAX_NAMES_AHEAD - 1);
         if let Some((score, _)) = crowded {
             store.add_score(clock, HIGH_WATER_MARK_MEMBER.to_owned(), score, i64::max);

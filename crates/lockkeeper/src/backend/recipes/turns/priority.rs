@@ -24,7 +24,6 @@ use crate::engine::{Acquire, Busy, FAIR_MUTEX, Starving};
 /// How often the process with the priority retries, in milliseconds. Each retry renews the priority.
 const PRIORITY_POLL_INTERVAL: u64 = 1_000;
 
-/// The Lua version of this file. The value of `PRIORITY_POLL_INTERVAL` replaces the placeholder of that name in it.
 pub(crate) const PRIORITY_LUA: LuaLibrary = library!("priority.lua", PRIORITY_POLL_INTERVAL);
 
 /// How a caller takes part in priorities.
@@ -46,8 +45,6 @@ fn role_of(step: &Acquire) -> PriorityRole {
         // A waiter in the server's queue gets the lock by a hand-off, so it need not claim the priority.
         _ if step.queue_entry().is_some() => PriorityRole::Waiting,
         Some(starving) => PriorityRole::Starving(starving),
-        // `yields` is set for a caller that accepts a busy reply while a free object is kept for others, typically
-        // because it is going to wait anyway.
         None if step.if_busy.yields => PriorityRole::Waiting,
         None => PriorityRole::Outside,
     }
@@ -73,8 +70,6 @@ pub(crate) fn priority_terms(step: &Acquire) -> String {
 /// - The object is free, but it is the turn of another process. The reply is then busy until the turn ends.
 pub(crate) fn check_priority(store: &mut Store<'_>, step: &Acquire, busy_reply: Option<Busy>) -> Option<Busy> {
     let starving = match role_of(step) {
-        // A test may give the embedded engine a clock that moves only when the test advances it. A turn would never end
-        // by itself there, so priorities are off.
         _ if !store.has_timed_turns => return busy_reply,
         PriorityRole::Outside => return busy_reply,
         PriorityRole::Waiting => None,

@@ -1,11 +1,5 @@
 //! The *yield record*: the helper key that stores the state of an object's yield and of its priority.
 //!
-//! Both rules keep some waiters from starving. For a short time after a release, they give others a busy reply although
-//! the object is free:
-//!
-//! - The yield (`yielding.rs`) does so for clients outside the server's queue.
-//! - The priority (`priority.rs`) does so for one process that keeps losing. That time is the process's *turn*.
-//!
 //! The key's value is a string of numbers, which are the fields of `YieldRecord` and `Priority`. It is `<ends>
 //! <polled>`, or `<ends> <polled> <id> <since> <expires> <turn_ends>` while a process has the priority. A missing
 //! time is stored as 0.
@@ -34,9 +28,6 @@ pub(super) const TURN_US: u64 = 250_000;
 /// that start.
 pub(super) const PRIORITY_TTL: u64 = 2_000;
 
-/// The Lua version of this file. Each listed constant replaces the placeholder `${NAME}` there.
-///
-/// `MAX_YIELD_US` is the length of the longest yield, and the others are defined above.
 pub(crate) const YIELD_RECORD_LUA: LuaLibrary =
     library!("record.lua", MAX_YIELD_US, MAX_POLLS_FOR, TURN_US, PRIORITY_TTL);
 

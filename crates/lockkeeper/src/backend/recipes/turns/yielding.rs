@@ -15,9 +15,6 @@
 //!
 //! If there is a queue, the next yield comes only after all entries that were made before the end of the last one have
 //! been served. So a queued waiter is delayed by at most one yield.
-//!
-//! The *yield record* is a helper key. It stores when the latest yield ends (`ends`), and until when some client polls
-//! (`polled`).
 
 use super::record::{MAX_POLLS_FOR, YieldRecord};
 use crate::backend::recipes::library::{LuaLibrary, library};
@@ -35,7 +32,6 @@ const YIELD_RATIO: u64 = 8;
 /// It is longer than the time between two requests of a queued waiter, so neither key expires while that waiter waits.
 pub(crate) const QUEUE_TTL: u64 = 10 * 60 * 1000;
 
-/// The same rules in Lua. Each of the constants above replaces its placeholder `${NAME}` there.
 pub(crate) const YIELD_LUA: LuaLibrary = library!("yielding.lua", MIN_YIELD_US, YIELD_RATIO, QUEUE_TTL);
 
 /// How an acquire takes part in yields.

@@ -49,8 +49,6 @@ pub(crate) struct ClusterEngine {
 
 impl ClusterEngine {
     /// Creates an engine that reads the slot map on first use, from the `seeds`, the nodes that the URL lists.
-    ///
-    /// `keeper` is the runtime on the keeper's thread.
     pub(crate) fn new(seeds: &[RedisConfig], clock: &Arc<dyn Clock>, keeper: &Handle) -> Arc<Self> {
         let shards = Shards::new(seeds, clock, keeper);
         let weak = Arc::downgrade(&shards);

@@ -46,10 +46,8 @@ pub(super) struct Shards {
     /// The settings from which each node's engine is created. Only the address is replaced.
     pub(super) template: RedisConfig,
     pub(super) clock: Arc<dyn Clock>,
-    /// The runtime on the keeper's thread.
     pub(super) keeper: Handle,
-    /// Notified when a connection to any master breaks. The keeper then renews its holds at once, because that master
-    /// may have restarted without its data.
+    /// The `Server::disconnections` of all masters.
     pub(super) disconnections: Arc<Notify>,
     seeds: Vec<HostAndPort>,
     /// Set before the first slot map is installed, so every master's engine is created with the right value.
@@ -307,11 +305,6 @@ async fn query_seed(seed: &RedisEngine, until: Instant) -> Result<(SlotMap, PubS
 async fn refresh_on_demand(shards: Weak<Shards>) {
     let mut poll_until = Instant::now();
     while let Some(shards) = shards.upgrade() {
-        // There are three cases:
-        //
-        // - The task is polling. It refreshes after the interval, or earlier if `refresh_wanted` is notified.
-        // - It is idle, and `refresh_wanted` is notified. It refreshes, and starts a period of polling.
-        // - It is idle, and the interval passes. It only checks that the `Shards` still exists.
         let wanted = shards.refresh_wanted.notified();
         if Instant::now() < poll_until {
             let _ = timeout(MAP_POLL_INTERVAL, wanted).await;

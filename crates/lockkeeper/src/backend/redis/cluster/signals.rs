@@ -24,12 +24,9 @@ pub(super) async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
         };
         let subscription = master.listen(channel.name());
         let source = subscription.channel();
-        // `count` rises with every event of the channel, `messages` with each ordinary message, and `zeros` with each
-        // message that is the number 0.
         let (mut seen, mut messages_seen, mut zeros_seen) = (source.count(), source.messages(), source.zeros());
         loop {
-            // A channel is *live* while its subscription is in effect on the server. Each change of that wakes the
-            // waiters, so that they retry.
+            // Each change of this wakes the waiters, so that they retry.
             channel.set_live(source.is_live());
             let has_moved = tokio::select! {
                 () = source.changed(seen) => false,

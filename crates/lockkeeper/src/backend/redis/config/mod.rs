@@ -1,7 +1,7 @@
 //! The configuration of the Redis engines.
 //!
 //! A [`Deployment`] is what a URL describes: one server, a cluster or a quorum. It has a [`RedisConfig`] for each
-//! server that the URL names. In this folder, *the driver* is the `redis` crate.
+//! server that the URL names.
 //!
 //! [`url`] reads the configuration from a URL. [`scrub`] keeps the configured user names out of error messages.
 
@@ -143,7 +143,6 @@ impl RedisConfig {
         self
     }
 
-    /// Returns this configuration with another user and password.
     pub(super) fn with_login(&self, login: &Login) -> Self {
         let mut config = self.clone();
         config.options.login = login.clone();

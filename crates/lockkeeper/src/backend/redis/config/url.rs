@@ -24,10 +24,7 @@ const DEFAULT_PORT: u16 = 6379;
 
 const DEFAULT_SENTINEL_PORT: u16 = 26379;
 
-/// The default *quarantine*: how long the grants of a restarted quorum node do not count.
-///
-/// The node may have forgotten locks that are still held. This time is slightly longer than the default lease, so that
-/// those locks expire first.
+/// Slightly longer than the default lease, so that the locks which a restarted node has forgotten expire first.
 const DEFAULT_QUORUM_QUARANTINE: Duration = Duration::from_secs(32);
 
 impl Deployment {
@@ -94,8 +91,6 @@ impl Deployment {
         };
         // `may_quote` lets an error quote the name of an unknown parameter. In a whole URL, that name could be a piece
         // of the password, but `parameters` is only a query string.
-        //
-        // The argument `&[]` is the list of undocumented parameters to accept.
         let may_quote = true;
         let parameters = UrlParameters::parse(parameters, &["prefix", "replicas", "quarantine"], &[], may_quote)?;
         let is_tls_setting = |name: &&str| name.starts_with("tls-") && parameters.get(name).is_some();
@@ -241,8 +236,6 @@ fn behind_sentinels(url: &ServerUrl<'_>, is_encrypted: bool) -> Result<RedisConf
     })
 }
 
-/// Builds a cluster's configuration. The *seeds* are the hosts in the URL, from which the client learns the other
-/// nodes.
 fn cluster(mut seeds: Vec<RedisConfig>) -> Result<Deployment, Error> {
     for seed in &mut seeds {
         if seed.database != 0 {

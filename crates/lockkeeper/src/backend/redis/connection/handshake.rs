@@ -58,12 +58,9 @@ impl Connection {
         let timeout = connect_timeout(server);
         let opening = move |config: RedisConfig| async move {
             let endpoint = server.endpoint().await?;
-            // With Sentinel, add the master's address to the configuration, so that error messages can name it.
             let config = config.announcing(&endpoint.config);
             tokio::select! {
                 biased;
-                // `endpoint` stands for one master's address. Give up if the sentinels report another master meanwhile,
-                // which *retires* the endpoint.
                 () = endpoint.retired.wait() => Err(StepError::not_sent(MASTER_CHANGED)),
                 result = Self::handshake(server, &config, &endpoint, on_push) => result,
             }
@@ -81,7 +78,6 @@ impl Connection {
             let config = server.config.with_login(&login);
             let started = Instant::now();
             let opened = time::timeout(timeout, opening(config)).await;
-            // If this attempt was slow, the next one gets a longer timeout (see `connect_timeout`).
             server.connect_pace.note(started.elapsed());
             opened.map_err(timed_out)?
         })
@@ -103,7 +99,6 @@ impl Connection {
             }
             on_push(push);
         };
-        // Combine the master's address with the credentials for this connection.
         let target = endpoint.config.with_login(&config.options.login);
         let mut driver = connect(&target, config, Box::new(on_push)).await?;
 
@@ -138,7 +133,6 @@ impl Connection {
         if config.learns_uptime() {
             let until = Instant::now() + connect_timeout(server);
             match connection.request(redis::cmd("INFO").arg("server"), until).await {
-                // "Not final" means that the request went unanswered. The connection is then of no use.
                 Err(error) if !error.is_final() => return Err(error),
                 // If the server refuses `INFO`, that error is stored in place of the uptime. The connection is still
                 // usable.

@@ -56,8 +56,6 @@ pub(super) struct Connection {
     /// Identifies the connection within this process.
     pub(super) id: u64,
     pub(super) server: Arc<Server>,
-    /// The address of the server. When the sentinels report another master, this endpoint is marked as `retired`, and
-    /// the connection then counts as closed.
     pub(super) endpoint: Arc<Endpoint>,
     /// The estimate of the server's clock, from which requests get their use-by.
     pub(super) offset: ServerOffset,
@@ -90,12 +88,9 @@ impl Connection {
 
     /// Runs a script with `EVALSHA`, and sends its source if the server lacks it. The caller enforces the timeout.
     pub(super) async fn evaluate(&self, script: &Script, command: &Cmd, follow_ups: &FollowUps<'_>) -> RepliesResult {
-        // A script that grants a lock also uses the *clock key*, one key that all names share to keep their fencing
-        // tokens rising. That key is usually in another hash slot than the lock. If the server requires all keys of a
-        // script to be in one slot (`checks_slots`), the call must use a clock key in the lock's slot instead.
-        //
-        // For a cluster, that is known in advance. A sharding proxy reveals it only by refusing the call. `send` notes
-        // that refusal, and the loop then runs a second and last time, with the rewritten call.
+        // If the server requires all keys of a script to be in one slot, the call needs the clock key of the lock's
+        // slot (see `sharding.rs`). A proxy reveals that only by refusing the call. `send` notes that refusal, and the
+        // loop then runs a second and last time.
         loop {
             let checks_slots = self.checks_slots();
             let in_slot = checks_slots.then(|| self.call_in_slot(script, command));
@@ -119,7 +114,6 @@ impl Connection {
         copy.arg("EVALSHA");
         copy.arg(&script.text(self.server.config.pub_sub).hash).arg(keys.len());
         for key in &keys {
-            // What follows `CLOCK_KEY` in the key is the keeper's prefix for its names, which the new key keeps.
             match key.strip_prefix(CLOCK_KEY) {
                 Some(prefix) => copy.arg(clock_key_beside(keys[0], prefix)),
                 None => copy.arg(key),
@@ -201,8 +195,6 @@ impl Connection {
     /// Sends a command and its follow-ups with no other command in between.
     fn send<'a>(&'a self, command: &'a Cmd, follow_ups: Vec<Cmd>) -> BoxFuture<'a, RepliesResult> {
         Box::pin(async move {
-            // While a cluster moves a slot, the receiving node accepts a command for that slot only right after
-            // `ASKING`. `asking` is set if this connection is for such redirected commands.
             let asking = self.server.config.asking;
             let (reply, rest) = if follow_ups.is_empty() && !asking {
                 let mut driver = self.driver.multiplexed.clone();

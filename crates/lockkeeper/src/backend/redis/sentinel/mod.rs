@@ -158,7 +158,6 @@ impl Sentinels {
         let mut command = redis::cmd("SENTINEL");
         command.arg(subcommand).arg(&self.group.master);
         let reply = async move {
-            // This connection subscribes to nothing, so its handler for push messages just drops them.
             let mut driver = connect(sentinel, &self.config, Box::new(drop)).await?;
             match driver.multiplexed.send_packed_command(&command).await {
                 Ok(Value::ServerError(error)) => Err(server_refused(&self.config, &error)),

@@ -32,8 +32,7 @@ enum SubscriptionEnd {
 }
 
 impl Sentinels {
-    /// Starts one subscriber for each sentinel, and one task that verifies their announcements. They run on `keeper`,
-    /// the runtime of the keeper's thread.
+    /// Starts one subscriber for each sentinel, and one task that verifies their announcements.
     pub(crate) fn watch(self: &Arc<Self>, keeper: &Handle) {
         for sentinel in &self.members {
             spawn(keeper, Arc::clone(self).stay_subscribed(sentinel.clone()));
