@@ -102,7 +102,7 @@ impl Tally {
                 ParticipantState::OtherParties(_) => "other parties",
                 ParticipantState::Full { .. } => "full",
             }),
-            Ok(Reply::Operated(Outcome::Number(1_000_000_000_000..))) => count("found a mark"),
+            Ok(Reply::Operated(Outcome::Mark(Some(_)))) => count("found a mark"),
             Ok(Reply::Operated(_)) => count("operated"),
             Ok(Reply::Inspected(_)) => count("inspected"),
             Err(StepError {
