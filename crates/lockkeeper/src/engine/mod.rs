@@ -79,12 +79,12 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// Performs one step once, within `timeout`. An error says whether the step may have run.
     ///
-    /// With [`ConnectionKind::Background`], a step that needs several requests may take longer than `timeout`.
+    /// With [`StepOrigin::Background`], a step that needs several requests may take longer than `timeout`.
     ///
     /// The caller may drop the future at any time. The connection stays usable, but the step may still run on the
     /// server. So the engine notes each request in the step's [`InFlightRequests`] before it sends it, and the clean-up
     /// learns from there what it must undo.
-    fn perform(&self, connection_kind: ConnectionKind, step: Step, timeout: Duration) -> StepFuture<'_>;
+    fn perform(&self, origin: StepOrigin, step: Step, timeout: Duration) -> StepFuture<'_>;
 
     /// Returns the next page of names that match a pattern.
     ///
@@ -94,17 +94,9 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
     /// Finds out which of these mutexes are free. It changes nothing, and reserves none of them.
     ///
     /// `timeout` applies to each read.
-    fn peek<'a>(
-        &'a self,
-        connection_kind: ConnectionKind,
-        _: Freshness,
-        names: &'a [Name],
-        timeout: Duration,
-    ) -> Peeks<'a> {
+    fn peek<'a>(&'a self, origin: StepOrigin, _: Freshness, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
         peek_in_batches(names, 1, move |batch| async move {
-            let answer = self
-                .perform(connection_kind, Inspect(batch[0].clone()).into(), timeout)
-                .await?;
+            let answer = self.perform(origin, Inspect(batch[0].clone()).into(), timeout).await?;
             let found = answer.of::<Inspect>()?.reply;
             let occupied = |holder: &Holder| Occupied::until(holder.time_left.map(whole_milliseconds));
             Ok(vec![found.holders.first().map(occupied)])
@@ -161,7 +153,7 @@ pub(crate) trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// The shortest timeout that a request for this lease now needs, for an engine that measures its server's speed.
     ///
-    /// Each request of a [background](ConnectionKind::Background) step may take this long, whatever the step's timeout.
+    /// Each request of a [background](StepOrigin::Background) step may take this long, whatever the step's timeout.
     fn needed_timeout(&self, _lease: Duration) -> Duration {
         Duration::ZERO
     }
@@ -197,19 +189,19 @@ impl dyn Engine {
     /// Performs a step and returns its typed reply.
     pub(crate) async fn ask<S: TypedStep>(
         &self,
-        connection_kind: ConnectionKind,
+        origin: StepOrigin,
         step: S,
         timeout: Duration,
     ) -> Result<Answer<S::Reply>, StepError> {
-        self.perform(connection_kind, step.into(), timeout).await?.of::<S>()
+        self.perform(origin, step.into(), timeout).await?.of::<S>()
     }
 }
 
 /// Whose future awaits a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ConnectionKind {
+pub(crate) enum StepOrigin {
     /// The caller's own. The engine avoids a thread switch if it can, and must return within the timeout.
-    Foreground,
+    Caller,
     /// That of a task on the keeper's thread: a renewal, a clean-up or a dispatcher.
     Background,
 }

@@ -18,7 +18,7 @@ use crate::base::lease::whole_milliseconds;
 use crate::base::process::Process;
 use crate::base::timeouts::RetryDeadline;
 use crate::base::token::Token;
-use crate::engine::{Busy, ConnectionKind, ELECTION, Inspect, StepError};
+use crate::engine::{Busy, ELECTION, Inspect, StepError, StepOrigin};
 use crate::error::{Error, InvalidInput};
 use crate::keeper::Keeper;
 use crate::service::attempt::{Request, WaitTimeout};
@@ -240,7 +240,7 @@ fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>,
         let inspect = || Inspect(target.name.clone());
         let answer = tokio::select! {
             biased;
-            answer = core.ask_until(ConnectionKind::Foreground, &target.name, retry_deadline, StepError::is_transient, inspect) => answer,
+            answer = core.ask_until(StepOrigin::Caller, &target.name, retry_deadline, StepError::is_transient, inspect) => answer,
             () = core.closes() => return Err(Error::Closed),
         };
         let answer = answer.map_err(|failed| failed.error.into_error("reading the leader", target))?;

@@ -24,7 +24,7 @@ use crate::base::clock::Moment;
 use crate::base::lease::Terms;
 use crate::base::timeouts::{NO_REPLY_AFTER, RetryDeadline};
 use crate::engine::{
-    Action, BarrierAction, BarrierSeat, Busy, Cause, ConnectionKind, Operation, ParticipantState, StepError,
+    Action, BarrierAction, BarrierSeat, Busy, Cause, Operation, ParticipantState, StepError, StepOrigin,
 };
 use crate::error::{Error, InvalidInput, TimeoutCause};
 
@@ -261,7 +261,7 @@ impl BarrierHeartbeat {
             // Such a caller ends the retries itself, by leaving.
             retry_deadline.silence = None;
         }
-        let answer = operate_until(core, ConnectionKind::Background, operation.clone(), retry_deadline).await;
+        let answer = operate_until(core, StepOrigin::Background, operation.clone(), retry_deadline).await;
         let answer = answer.map_err(|failures| failures.error_at(core.clock_now()))?;
         Ok(answer.reply.participant_state())
     }
@@ -282,7 +282,7 @@ impl BarrierHeartbeat {
         let retry_deadline = RetryDeadline::until(core.latest_expiry(lease), core.clock_now());
         let server = core.server_of(&target.name);
         let _slot = server.slot(RequestClass::Release).await;
-        match operate_until(core, ConnectionKind::Background, leave.clone(), retry_deadline).await {
+        match operate_until(core, StepOrigin::Background, leave.clone(), retry_deadline).await {
             Ok(answer) => Some(match answer.reply.participant_state() {
                 ParticipantState::Opened(seat) => RoundProgress::Ended(Ok(seat)),
                 // `Broken` normally means that the round had broken before this participant left. But if an earlier

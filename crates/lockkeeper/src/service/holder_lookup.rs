@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::{Core, lock};
 use crate::base::clock::Moment;
 use crate::base::name::Name;
-use crate::engine::{ConnectionKind, Inspect, Target};
+use crate::engine::{Inspect, StepOrigin, Target};
 
 /// Shorter waits get no lookup. They are typical of retry loops, and leave little time for a reply.
 const MIN_WAIT: Duration = Duration::from_millis(100);
@@ -61,7 +61,7 @@ impl Core {
         let (core, step) = (Arc::clone(self), Inspect(name.clone()));
         self.executor.spawn(async move {
             let timeout = core.settings.response_timeout;
-            if let Ok(mut answer) = core.engine.ask(ConnectionKind::Background, step, timeout).await {
+            if let Ok(mut answer) = core.engine.ask(StepOrigin::Background, step, timeout).await {
                 core.describe(answer.reply.named_holders()).await;
                 let _ = held_by.set(answer.reply.held_by());
             }

@@ -22,7 +22,7 @@ use super::{Core, OnDrop};
 use crate::base::lease::whole_milliseconds;
 use crate::base::schedule::{EARLY_TIMER_ALLOWANCE, Schedule, length};
 use crate::base::timeouts::{MIN_POLL_PAUSE, RetryDeadline};
-use crate::engine::{Action, Cause, ConnectionKind, Freshness, Inspect, Inspection, JOB, Operation, StepError, Target};
+use crate::engine::{Action, Cause, Freshness, Inspect, Inspection, JOB, Operation, StepError, StepOrigin, Target};
 use crate::error::{Error, Refusal, TimeoutCause};
 
 /// A mark lasts for this many gaps of its schedule.
@@ -170,13 +170,7 @@ impl JobCall {
         let retry_deadline = core.settings.retry_deadline(WaitTimeout::Unlimited, core.now());
         let step = || Inspect(name.clone());
         match core
-            .ask_until(
-                ConnectionKind::Foreground,
-                name,
-                retry_deadline,
-                StepError::is_transient,
-                step,
-            )
+            .ask_until(StepOrigin::Caller, name, retry_deadline, StepError::is_transient, step)
             .await
         {
             Ok(answer) => Ok(answer.reply),
@@ -213,7 +207,7 @@ impl JobCall {
         let retry_deadline =
             RetryDeadline::until(now.plus(hold.spec().terms.lease.duration()).max(hold.deadline()), now);
         let written = core.ask_until(
-            ConnectionKind::Background,
+            StepOrigin::Background,
             &self.mark.name,
             retry_deadline,
             is_worth_retrying,

@@ -16,7 +16,7 @@ use super::traffic::RequestClass;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::timeouts::RetryDeadline;
-use crate::engine::{Action, Answer, ConnectionKind, Operation, Outcome, StepError, Target, TypedStep};
+use crate::engine::{Action, Answer, Operation, Outcome, StepError, StepOrigin, Target, TypedStep};
 use crate::error::Error;
 
 /// Performs an operation, and retries it after transient failures.
@@ -56,14 +56,14 @@ pub(super) fn operate_in_turn(
     Box::pin(async move {
         let server = core.server_of(&operation.target.name);
         if let Some(_slot) = server.direct_slot() {
-            return operate_until(core, ConnectionKind::Foreground, operation, retry_deadline).await;
+            return operate_until(core, StepOrigin::Caller, operation, retry_deadline).await;
         }
         let own = Arc::clone(core);
         let work = async move {
             let _slot = own
                 .turn(&server, &operation.target.name, RequestClass::Call, &mut retry_deadline)
                 .await?;
-            operate_until(&own, ConnectionKind::Background, operation, retry_deadline).await
+            operate_until(&own, StepOrigin::Background, operation, retry_deadline).await
         };
         // If the caller has left by the time the result arrives, that result is dropped. There is nothing to undo.
         core.overflow(work, drop).await?
@@ -74,14 +74,14 @@ pub(super) fn operate_in_turn(
 #[inline]
 pub(super) fn operate_until(
     core: &Core,
-    connection_kind: ConnectionKind,
+    origin: StepOrigin,
     operation: Operation,
     retry_deadline: RetryDeadline,
 ) -> OperationFuture<'_> {
     Box::pin(async move {
         let name = &operation.target.name;
         let step = || operation.clone();
-        core.ask_until(connection_kind, name, retry_deadline, StepError::is_transient, step)
+        core.ask_until(origin, name, retry_deadline, StepError::is_transient, step)
             .await
     })
 }
@@ -102,8 +102,6 @@ pub(crate) async fn ask_once<S: TypedStep>(
 ) -> Result<S::Reply, Error> {
     core.check_open()?;
     let timeout = core.settings.response_timeout;
-    let answer = core
-        .send::<S>(ConnectionKind::Foreground, name, step.into(), timeout)
-        .await;
+    let answer = core.send::<S>(StepOrigin::Caller, name, step.into(), timeout).await;
     Ok(answer.map_err(|error| error.into_error_of(doing, name, wanted))?.reply)
 }

@@ -27,7 +27,7 @@ use super::traffic::TrafficTable;
 use super::{CLOCK_CHECK_INTERVAL, Timebase, lock};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::random::HashMap;
-use crate::engine::{Answer, ConnectionKind, Engine, Renew, RenewalKind, Renewed, StepError};
+use crate::engine::{Answer, Engine, Renew, RenewalKind, Renewed, StepError, StepOrigin};
 use crate::error::LossReason;
 
 /// The most holds in one renewal step. The engine may split the step into several scripts.
@@ -347,7 +347,7 @@ impl Renewal {
             .fold(left, Ord::min);
         let answer = self
             .engine
-            .ask(ConnectionKind::Background, steps(&batch, now), timeout)
+            .ask(StepOrigin::Background, steps(&batch, now), timeout)
             .await;
         let (sent, now) = (now, self.clock_now());
         batch.iter().for_each(|hold| hold.pace().note(now.since(sent)));

@@ -11,7 +11,7 @@ use super::{Core, lock};
 use crate::base::clock::Moment;
 use crate::base::name::Name;
 use crate::base::timeouts::{Backoff, NO_REPLY_AFTER, ReplyPace, RetryDeadline};
-use crate::engine::{Answer, Cause, ConnectionKind, Step, StepError, Target, TypedStep};
+use crate::engine::{Answer, Cause, Step, StepError, StepOrigin, Target, TypedStep};
 use crate::error::{Effect, Error, TimeoutCause};
 
 /// The consecutive failed requests of one call, or of one wait queue.
@@ -76,7 +76,7 @@ impl Core {
     /// `step` builds each request. At least one request is sent.
     pub(crate) async fn ask_until<S: TypedStep>(
         &self,
-        connection_kind: ConnectionKind,
+        origin: StepOrigin,
         name: &Name,
         mut retry_deadline: RetryDeadline,
         is_retried: fn(&StepError) -> bool,
@@ -99,7 +99,7 @@ impl Core {
             if let Some(requests) = &requests {
                 requests.send_by.set(sent.plus(timeout.max(NO_REPLY_AFTER)));
             }
-            let result = self.send::<S>(connection_kind, name, step, timeout).await;
+            let result = self.send::<S>(origin, name, step, timeout).await;
             let now = self.clock_now();
             pace.note(now.since(sent));
             let error = match result {
@@ -167,14 +167,14 @@ impl Core {
     /// Performs a step once, and notes that the server has replied.
     pub(super) async fn send<S: TypedStep>(
         &self,
-        connection_kind: ConnectionKind,
+        origin: StepOrigin,
         name: &Name,
         step: Step,
         timeout: Duration,
     ) -> Result<Answer<S::Reply>, StepError> {
         // A batch of one renewal succeeds even if that renewal has timed out. So only after `of` has unpacked it is the
         // server known to have replied.
-        let answer = self.engine.perform(connection_kind, step, timeout).await?.of::<S>()?;
+        let answer = self.engine.perform(origin, step, timeout).await?.of::<S>()?;
         self.server_of(name).note_answer(self.clock_now());
         Ok(answer)
     }

@@ -8,8 +8,8 @@ use super::{EmbeddedEngine, signal_table};
 use crate::base::clock::Clock;
 use crate::base::pattern::Pattern;
 use crate::engine::{
-    Cause, ConnectionKind, Cursor, Engine, Listing, ProcessFuture, ProcessRequest, SignalTable, Step, StepError,
-    StepFuture, Subscription, Target, Topic,
+    Cause, Cursor, Engine, Listing, ProcessFuture, ProcessRequest, SignalTable, Step, StepError, StepFuture,
+    StepOrigin, Subscription, Target, Topic,
 };
 
 /// Passes a keeper's steps to the engine, and the engine's messages to that keeper.
@@ -70,7 +70,7 @@ impl Engine for EmbeddedLink {
         self.engine.clock()
     }
 
-    fn perform(&self, _connection_kind: ConnectionKind, step: Step, _timeout: Duration) -> StepFuture<'_> {
+    fn perform(&self, _origin: StepOrigin, step: Step, _timeout: Duration) -> StepFuture<'_> {
         Box::pin(async move { self.reach()?.perform_now(step) })
     }
 

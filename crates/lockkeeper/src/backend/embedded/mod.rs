@@ -33,9 +33,9 @@ use crate::base::lock;
 use crate::base::pattern::Pattern;
 use crate::base::process::Process;
 use crate::engine::{
-    Answer, ConnectionKind, Cursor, Engine, ForceRelease, IDEMPOTENCY_TTL, InFlightRequests, Inspect, Listing,
-    Operation, Outcome, ProcessFuture, ProcessList, ProcessRequest, Renew, Reply, SignalChange, SignalTable, Step,
-    StepError, StepFuture, Subscription, Target, Topic, TypedStep,
+    Answer, Cursor, Engine, ForceRelease, IDEMPOTENCY_TTL, InFlightRequests, Inspect, Listing, Operation, Outcome,
+    ProcessFuture, ProcessList, ProcessRequest, Renew, Reply, SignalChange, SignalTable, Step, StepError, StepFuture,
+    StepOrigin, Subscription, Target, Topic, TypedStep,
 };
 
 pub(crate) use self::link::EmbeddedLink;
@@ -271,7 +271,7 @@ impl Engine for EmbeddedEngine {
     }
 
     /// Performs the step when the future is first polled, so it never times out.
-    fn perform(&self, _connection_kind: ConnectionKind, step: Step, _timeout: Duration) -> StepFuture<'_> {
+    fn perform(&self, _origin: StepOrigin, step: Step, _timeout: Duration) -> StepFuture<'_> {
         Box::pin(async move { self.perform_now(step) })
     }
 

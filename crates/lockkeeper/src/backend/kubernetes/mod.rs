@@ -48,8 +48,8 @@ use crate::base::pattern::Pattern;
 use crate::base::process::Process;
 use crate::base::task::join_all;
 use crate::engine::{
-    Answer, Cause, Channel, ConnectionKind, Cursor, ELECTION, Engine, ForceRelease, Inspect, Listing, Renew, Reply,
-    SignalTable, Step, StepError, StepFuture, Subscription, Support, Target, Topic,
+    Answer, Cause, Channel, Cursor, ELECTION, Engine, ForceRelease, Inspect, Listing, Renew, Reply, SignalTable, Step,
+    StepError, StepFuture, StepOrigin, Subscription, Support, Target, Topic,
 };
 use crate::error::{Error, InvalidInput};
 
@@ -140,7 +140,7 @@ impl Engine for KubernetesEngine {
         })
     }
 
-    fn perform(&self, connection_kind: ConnectionKind, step: Step, timeout: Duration) -> StepFuture<'_> {
+    fn perform(&self, origin: StepOrigin, step: Step, timeout: Duration) -> StepFuture<'_> {
         let client = Arc::clone(&self.client);
         let work = async move {
             // A step may need several requests, such as a read and a write.
@@ -148,9 +148,9 @@ impl Engine for KubernetesEngine {
             // - In the foreground a caller is waiting, so those requests share the timeout.
             // - In the background each request gets the whole timeout, or a renewal might never finish on a slow
             //   server. That timeout may also grow, up to a fraction of the lease that is passed here.
-            let options = match connection_kind {
-                ConnectionKind::Foreground => RequestOptions::within(timeout),
-                ConnectionKind::Background => client.api.in_background(timeout, step.lease().unwrap_or(DEFAULT_LEASE)),
+            let options = match origin {
+                StepOrigin::Caller => RequestOptions::within(timeout),
+                StepOrigin::Background => client.api.in_background(timeout, step.lease().unwrap_or(DEFAULT_LEASE)),
             };
             let sent = client.api.now();
             Ok(Answer::new(client.perform(&step, options).await?, sent))

@@ -51,8 +51,8 @@ use crate::base::kind::ObjectKind;
 use crate::base::pattern::Pattern;
 use crate::connect::url::invalid;
 use crate::engine::{
-    Answer, ConnectionKind, Cursor, Engine, Listing, ProcessFuture, ProcessRequest, Reply, SignalTable, Step,
-    StepError, StepFuture, Subscription, Support, Target, Topic,
+    Answer, Cursor, Engine, Listing, ProcessFuture, ProcessRequest, Reply, SignalTable, Step, StepError, StepFuture,
+    StepOrigin, Subscription, Support, Target, Topic,
 };
 use crate::error::Error;
 
@@ -98,7 +98,7 @@ struct Quorum {
 #[derive(Clone)]
 struct QuorumCall {
     quorum: Arc<Quorum>,
-    connection_kind: ConnectionKind,
+    origin: StepOrigin,
     /// When the step began. Deadlines count from here.
     sent: Moment,
     /// When the step times out.
@@ -179,11 +179,7 @@ impl QuorumCall {
     async fn on_node(&self, node: usize, step: Step) -> Result<Answer, StepError> {
         let engine = &self.quorum.nodes[node].engine;
         engine
-            .perform(
-                self.connection_kind,
-                step,
-                self.until.saturating_duration_since(Instant::now()),
-            )
+            .perform(self.origin, step, self.until.saturating_duration_since(Instant::now()))
             .await
     }
 
@@ -204,7 +200,7 @@ impl QuorumCall {
 
 fn perform(
     quorum: Arc<Quorum>,
-    connection_kind: ConnectionKind,
+    origin: StepOrigin,
     step: Step,
     timeout: Duration,
 ) -> BoxFuture<'static, Result<Answer, StepError>> {
@@ -213,7 +209,7 @@ fn perform(
             sent: Moment::of(&*quorum.clock),
             until: Instant::now() + timeout,
             quorum,
-            connection_kind,
+            origin,
         };
         let reply = match step {
             Step::Acquire(step) => Reply::Acquired(acquire::acquire(&call, &step).await?),
@@ -245,8 +241,8 @@ impl Engine for QuorumEngine {
         })
     }
 
-    fn perform(&self, connection_kind: ConnectionKind, step: Step, timeout: Duration) -> StepFuture<'_> {
-        let work = perform(Arc::clone(&self.quorum), connection_kind, step, timeout);
+    fn perform(&self, origin: StepOrigin, step: Step, timeout: Duration) -> StepFuture<'_> {
+        let work = perform(Arc::clone(&self.quorum), origin, step, timeout);
         Box::pin(on_any_runtime(&self.quorum.keeper, work))
     }
 

@@ -12,7 +12,7 @@ use super::QuorumCall;
 use crate::backend::redis::uptime::ServerRun;
 use crate::backend::redis::{RedisConfig, RedisEngine};
 use crate::base::clock::{Clock, Moment};
-use crate::engine::{Cause, ConnectionKind, Engine, StepError, Subscription};
+use crate::engine::{Cause, Engine, StepError, StepOrigin, Subscription};
 
 /// What a quorum needs from the engine of one node, besides its steps.
 ///
@@ -22,11 +22,7 @@ pub(crate) trait NodeEngine: Engine {
     fn reach(&self) -> BoxFuture<'_, Result<(), StepError>>;
 
     /// Connects if necessary and returns the server's current run, or `None` if restarts are not tracked.
-    fn run(
-        &self,
-        connection_kind: ConnectionKind,
-        until: Instant,
-    ) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>>;
+    fn run(&self, origin: StepOrigin, until: Instant) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>>;
 
     /// Returns the run that the latest connection has found. `None` without one, or if restarts are not tracked.
     fn known_run(&self) -> Result<Option<ServerRun>, StepError>;
@@ -40,12 +36,8 @@ impl NodeEngine for RedisEngine {
         Self::reach(self)
     }
 
-    fn run(
-        &self,
-        connection_kind: ConnectionKind,
-        until: Instant,
-    ) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>> {
-        Box::pin(Self::run(self, connection_kind, until))
+    fn run(&self, origin: StepOrigin, until: Instant) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>> {
+        Box::pin(Self::run(self, origin, until))
     }
 
     fn known_run(&self) -> Result<Option<ServerRun>, StepError> {
@@ -86,7 +78,7 @@ impl QuorumNode {
     /// [`Cause::Quarantined`] if the node has restarted recently and may have lost locks, or the error of a failed
     /// connection.
     pub(super) async fn check_uptime(&self, call: &QuorumCall) -> Result<Option<u64>, StepError> {
-        let Some(run) = self.engine.run(call.connection_kind, call.until).await? else {
+        let Some(run) = self.engine.run(call.origin, call.until).await? else {
             return Ok(None);
         };
         let uptime = run.up_for(Moment::of(&*call.quorum.clock));

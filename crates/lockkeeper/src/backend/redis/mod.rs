@@ -71,9 +71,8 @@ use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::task::spawn;
 use crate::engine::{
-    Cause, ConnectionKind, Cursor, Engine, Freshness, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture,
-    ProcessRequest, Reply, SignalTable, Step, StepError, StepFuture, Subscription, Support, Target, Topic,
-    peek_in_batches,
+    Cause, Cursor, Engine, Freshness, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest, Reply,
+    SignalTable, Step, StepError, StepFuture, StepOrigin, Subscription, Support, Target, Topic, peek_in_batches,
 };
 use crate::error::{Error, Refusal};
 
@@ -161,10 +160,10 @@ impl RedisEngine {
     }
 
     /// Chooses the connection for a call. Returns `None` if the caller is not on a tokio runtime.
-    fn choose(&self, connection_kind: ConnectionKind) -> Option<Arc<ReconnectingConnection>> {
+    fn choose(&self, origin: StepOrigin) -> Option<Arc<ReconnectingConnection>> {
         let runtime = Handle::try_current().ok()?;
         let id = runtime.id();
-        if connection_kind == ConnectionKind::Background || id == self.background.runtime.id() {
+        if origin == StepOrigin::Background || id == self.background.runtime.id() {
             return Some(Arc::clone(&self.background));
         }
         let find = |all: &[Arc<ReconnectingConnection>]| all.iter().find(|one| one.runtime.id() == id).cloned();
@@ -183,12 +182,8 @@ impl RedisEngine {
     /// Connects if necessary, and returns which *run* of the server it has reached.
     ///
     /// A quorum uses this to notice that a node has restarted, and may have lost locks. See `known_run` for the result.
-    pub(crate) async fn run(
-        &self,
-        connection_kind: ConnectionKind,
-        until: Instant,
-    ) -> Result<Option<ServerRun>, StepError> {
-        let chosen = self.choose(connection_kind);
+    pub(crate) async fn run(&self, origin: StepOrigin, until: Instant) -> Result<Option<ServerRun>, StepError> {
+        let chosen = self.choose(origin);
         chosen.as_ref().unwrap_or(&self.background).connection(until).await?;
         self.known_run()
     }
@@ -309,7 +304,7 @@ impl Engine for RedisEngine {
         })
     }
 
-    fn perform(&self, connection_kind: ConnectionKind, step: Step, mut timeout: Duration) -> StepFuture<'_> {
+    fn perform(&self, origin: StepOrigin, step: Step, mut timeout: Duration) -> StepFuture<'_> {
         Box::pin(async move {
             // A keeper from `connect_lazy` sends steps without waiting for `ready`, which may never succeed. So an
             // acquire must rule out a sharding proxy itself.
@@ -318,7 +313,7 @@ impl Engine for RedisEngine {
                 Box::pin(self.check_not_sharded(timeout)).await?;
                 timeout = timeout.saturating_sub(began.elapsed());
             }
-            let mut answer = if let Some(connection) = self.choose(connection_kind) {
+            let mut answer = if let Some(connection) = self.choose(origin) {
                 perform(&connection, self.confirming.as_deref(), &step, timeout).await
             } else {
                 let background = Arc::clone(&self.background);
@@ -337,7 +332,7 @@ impl Engine for RedisEngine {
     fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, timeout: Duration) -> Listing<'a> {
         let position = cursor.position();
         Box::pin(async move {
-            if let Some(connection) = self.choose(ConnectionKind::Foreground) {
+            if let Some(connection) = self.choose(StepOrigin::Caller) {
                 return listing::list(&connection, position, pattern, Instant::now() + timeout).await;
             }
             let background = Arc::clone(&self.background);
@@ -350,7 +345,7 @@ impl Engine for RedisEngine {
     }
 
     /// Finds out which of these mutexes are free, with one `PTTL` for each name.
-    fn peek<'a>(&'a self, _: ConnectionKind, _: Freshness, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
+    fn peek<'a>(&'a self, _: StepOrigin, _: Freshness, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
         peek_in_batches(names, PEEK_BATCH, move |batch| {
             let commands = Vec::from_iter(batch.iter().map(|name| ::redis::Cmd::pttl(name.stored())));
             let background = Arc::clone(&self.background);
@@ -368,7 +363,7 @@ impl Engine for RedisEngine {
         // Prefer the foreground connection, for two reasons. This request usually follows an inspection, which has just
         // shown that connection to work. And the reply to `CLIENT LIST` can be long, so it would delay renewals on the
         // background connection.
-        if let Some(connection) = self.choose(ConnectionKind::Foreground) {
+        if let Some(connection) = self.choose(StepOrigin::Caller) {
             return Box::pin(async move { process::perform(&connection, request, Instant::now() + timeout).await });
         }
         let background = Arc::clone(&self.background);

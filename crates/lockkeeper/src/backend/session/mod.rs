@@ -72,9 +72,9 @@ use crate::base::task;
 use crate::base::timeouts::MIN_POLL_PAUSE;
 use crate::engine::object::ServerQueue;
 use crate::engine::{
-    Acquire, Acquired, Answer, Channel, ConnectionKind, Cursor, Engine, Freshness, JOB, Layout, Listing, PEEK_BATCH,
-    Peeks, ProcessFuture, ProcessList, ProcessRequest, Release, Released, Renew, RenewalKind, Renewed, Reply,
-    SignalTable, Step, StepError, StepFuture, Subscription, Support, Target, Topic, UseBy, peek_in_batches,
+    Acquire, Acquired, Answer, Channel, Cursor, Engine, Freshness, JOB, Layout, Listing, PEEK_BATCH, Peeks,
+    ProcessFuture, ProcessList, ProcessRequest, Release, Released, Renew, RenewalKind, Renewed, Reply, SignalTable,
+    Step, StepError, StepFuture, StepOrigin, Subscription, Support, Target, Topic, UseBy, peek_in_batches,
 };
 use crate::error::Error;
 
@@ -367,7 +367,7 @@ impl Engine for SessionEngine {
         self.expects_opening(lease).then(open)
     }
 
-    fn perform(&self, _: ConnectionKind, step: Step, timeout: Duration) -> StepFuture<'_> {
+    fn perform(&self, _: StepOrigin, step: Step, timeout: Duration) -> StepFuture<'_> {
         self.answer(step, timeout).boxed()
     }
 
@@ -388,7 +388,7 @@ impl Engine for SessionEngine {
         self.within(timeout, page)
     }
 
-    fn peek<'a>(&'a self, _: ConnectionKind, freshness: Freshness, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
+    fn peek<'a>(&'a self, _: StepOrigin, freshness: Freshness, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
         peek_in_batches(names, PEEK_BATCH, move |batch| {
             let batch = batch.to_vec();
             let read = self.start(async move |engine| engine.access().await?.look(&batch, freshness).await);

@@ -16,8 +16,8 @@ use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Acquired, ConnectionKind, Engine, EntryRequest, FAIR_MUTEX, ForceRelease, IfBusy, Inspect, Inspection,
-    Notice, Release, Released, Subscription, Target, Topic, TypedStep,
+    Acquire, Acquired, Engine, EntryRequest, FAIR_MUTEX, ForceRelease, IfBusy, Inspect, Inspection, Notice, Release,
+    Released, StepOrigin, Subscription, Target, Topic, TypedStep,
 };
 
 const LEASE: u64 = 30_000;
@@ -52,11 +52,7 @@ impl FairQueueStage {
 
     async fn perform<S: TypedStep>(&self, step: S) -> S::Reply {
         let timeout = Duration::from_secs(2);
-        self.engine
-            .ask(ConnectionKind::Foreground, step, timeout)
-            .await
-            .unwrap()
-            .reply
+        self.engine.ask(StepOrigin::Caller, step, timeout).await.unwrap().reply
     }
 
     async fn acquire(&self, caller: u64, waiting: bool) -> Acquired {

@@ -17,8 +17,8 @@ use crate::base::clock::Clock;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::engine::{
-    Acquire, Acquired, ConnectionKind, Engine, ForceRelease, InFlightRequests, Inspect, Inspection, Layout, Release,
-    Released, Renew, RenewalKind, Renewed, StepError, Subscription, Target, TypedStep, mutex_in,
+    Acquire, Acquired, Engine, ForceRelease, InFlightRequests, Inspect, Inspection, Layout, Release, Released, Renew,
+    RenewalKind, Renewed, StepError, StepOrigin, Subscription, Target, TypedStep, mutex_in,
 };
 
 /// The server time at which each stage starts, in microseconds since 1970.
@@ -136,7 +136,7 @@ impl Stage {
             StagedEngine::Embedded(engine) => engine.perform_now(step),
             StagedEngine::Redis(redis) => {
                 let engine: &dyn Engine = &*redis.engine;
-                let answer = redis.finish(async { engine.ask(ConnectionKind::Foreground, step, WATCHDOG).await });
+                let answer = redis.finish(async { engine.ask(StepOrigin::Caller, step, WATCHDOG).await });
                 redis.deliver_messages();
                 answer
             }

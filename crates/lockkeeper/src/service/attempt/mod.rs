@@ -29,8 +29,8 @@ use crate::base::lease::{Lease, Terms, whole_milliseconds};
 use crate::base::lock;
 use crate::base::timeouts::{RETRY_WINDOW, RetryDeadline};
 use crate::engine::{
-    Acquire, Acquired, Busy, Cause, ConnectionKind, EntryRequest, IfBusy, RemovalNotice, SessionProof, Starving,
-    StepError, Target,
+    Acquire, Acquired, Busy, Cause, EntryRequest, IfBusy, RemovalNotice, SessionProof, Starving, StepError, StepOrigin,
+    Target,
 };
 use crate::error::Effect;
 
@@ -226,7 +226,7 @@ impl Attempt {
             let name = &self.step.target.name;
             let server = core.server_of(name);
             match core.turn(&server, name, class, &mut retry_deadline).await {
-                Ok(_slot) => self.run(core, ConnectionKind::Background, retry_deadline).await,
+                Ok(_slot) => self.run(core, StepOrigin::Background, retry_deadline).await,
                 Err(failures) => AttemptOutcome::Failed(failures),
             }
         })
@@ -236,7 +236,7 @@ impl Attempt {
     pub(super) fn run<'a>(
         self: &'a Arc<Self>,
         core: &'a Core,
-        connection_kind: ConnectionKind,
+        origin: StepOrigin,
         retry_deadline: RetryDeadline,
     ) -> BoxFuture<'a, AttemptOutcome> {
         Box::pin(async move {
@@ -266,7 +266,7 @@ impl Attempt {
             // request failed, the old time would give a deadline that is too late by the time between the two.
             *lock(&self.replied_at) = None;
             let answer = match core
-                .ask_until(connection_kind, &target.name, retry_deadline, is_retried, step)
+                .ask_until(origin, &target.name, retry_deadline, is_retried, step)
                 .await
             {
                 Ok(answer) => answer,

@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 
 use super::search::Search;
 use super::{GuardResult, SetTimeout};
-use crate::engine::{ConnectionKind, Freshness};
+use crate::engine::{Freshness, StepOrigin};
 use crate::error::Error;
 use crate::service::attempt::Request;
 use crate::service::wait_queue::WaitQueue;
@@ -94,7 +94,7 @@ async fn try_others(
     let reading = async move {
         let (mut peeks, mut unread) = (
             core.engine
-                .peek(ConnectionKind::Foreground, Freshness::Current, &names, response_timeout),
+                .peek(StepOrigin::Caller, Freshness::Current, &names, response_timeout),
             Vec::new(),
         );
         while let Some((index, found)) = peeks.next().await {

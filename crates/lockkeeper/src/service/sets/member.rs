@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::SetTimeout;
 use crate::base::clock::Moment;
-use crate::engine::{ConnectionKind, Inspect};
+use crate::engine::{Inspect, StepOrigin};
 use crate::error::Error;
 use crate::service::attempt::Request;
 use crate::service::wait_queue::{GuardInner, WaitQueue};
@@ -50,7 +50,7 @@ impl SetMember {
         let (core, step) = (&self.queue.core, Inspect(self.queue.target.name.clone()));
         let inspection = core
             .engine
-            .ask(ConnectionKind::Foreground, step, core.settings.response_timeout);
+            .ask(StepOrigin::Caller, step, core.settings.response_timeout);
         match timeout.core.timeout_at(timeout.deadline, inspection).await {
             Some(Ok(found)) => found.reply.holders.into_iter().map(|holder| holder.owner).collect(),
             _ => Vec::new(),

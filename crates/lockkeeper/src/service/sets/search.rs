@@ -30,7 +30,7 @@ use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::name::Name;
 use crate::base::random::HashMap;
 use crate::base::task::join_all;
-use crate::engine::{ConnectionKind, Freshness, Layout, StepError, Subscription, Topic};
+use crate::engine::{Freshness, Layout, StepError, StepOrigin, Subscription, Topic};
 use crate::error::Error;
 use crate::service::attempt::Request;
 use crate::service::wait_queue::WaitQueue;
@@ -274,7 +274,7 @@ impl Offers {
         }
         // The signal of a release that this read misses causes another one.
         let mut peeks = core.engine.peek(
-            ConnectionKind::Background,
+            StepOrigin::Background,
             Freshness::MayLag,
             &wanted,
             settings.response_timeout,

@@ -12,7 +12,7 @@ use std::sync::atomic::{Ordering, fence};
 use super::state::DirectRole;
 use super::{GuardInner, WaitQueue};
 use crate::base::timeouts::RetryDeadline;
-use crate::engine::{Acquire, Cause, ConnectionKind, StepError};
+use crate::engine::{Acquire, Cause, StepError, StepOrigin};
 use crate::error::{Effect, Error, InvalidInput, LossReason};
 use crate::service::attempt::{Attempt, AttemptOutcome, Grant};
 use crate::service::lock;
@@ -153,7 +153,7 @@ impl<'a> Conversion<'a> {
         // releases, or an upgrade could overtake them and find the lock busy.
         core.timeout_at(until, core.wait_for_releases(&self.to.target)).await;
         let retry_deadline = RetryDeadline::until(until, core.clock_now());
-        self.attempt.run(core, ConnectionKind::Foreground, retry_deadline).await
+        self.attempt.run(core, StepOrigin::Caller, retry_deadline).await
     }
 
     /// Returns the new guard, unless the grant has already expired.

@@ -13,7 +13,7 @@ use super::state::{AttemptPlan, DirectRole};
 use super::{GuardInner, WaitQueue, entry};
 use crate::base::clock::Moment;
 use crate::base::timeouts::RetryDeadline;
-use crate::engine::ConnectionKind;
+use crate::engine::StepOrigin;
 use crate::error::Error;
 use crate::service::OnDrop;
 use crate::service::attempt::{Attempt, AttemptOutcome, Request, WaitTimeout};
@@ -95,7 +95,7 @@ impl WaitQueue {
             }
         }
         match server.direct_slot() {
-            Some(_slot) => attempt.run(core, ConnectionKind::Foreground, retry_deadline).await,
+            Some(_slot) => attempt.run(core, StepOrigin::Caller, retry_deadline).await,
             None => Box::pin(self.run_as_overflow(attempt, retry_deadline)).await,
         }
     }

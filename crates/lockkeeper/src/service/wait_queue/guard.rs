@@ -16,7 +16,7 @@ use crate::base::clock::Moment;
 use crate::base::lease::Terms;
 use crate::base::timeouts::{NO_REPLY_AFTER, RetryDeadline};
 use crate::base::token::Token;
-use crate::engine::{ConnectionKind, Finality, Release, Released, RenewalKind, Renewed, StepError};
+use crate::engine::{Finality, Release, Released, RenewalKind, Renewed, StepError, StepOrigin};
 use crate::error::{Error, LossReason};
 use crate::service::hold::{Hold, HoldState, Unlocked};
 use crate::service::meters::{Counted, Timed};
@@ -88,7 +88,7 @@ impl GuardInner {
         let retry_deadline = RetryDeadline::until(hold.deadline(), core.clock_now());
         let answer = core
             .ask_until(
-                ConnectionKind::Foreground,
+                StepOrigin::Caller,
                 &hold.target().name,
                 retry_deadline,
                 StepError::is_transient,
@@ -235,9 +235,7 @@ impl WaitQueue {
         let (core, name) = (&self.core, &self.target.name);
         let cancelled = OnDrop::new(|| self.release_after_cancel(hold));
         let step = hold.release_step().into();
-        let answer = core
-            .send::<Release>(ConnectionKind::Foreground, name, step, timeout)
-            .await;
+        let answer = core.send::<Release>(StepOrigin::Caller, name, step, timeout).await;
         cancelled.disarm();
         let reply = answer?.reply;
         self.released(Some(reply.outcome));

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use super::WaitQueue;
 use crate::base::clock::Moment;
 use crate::base::timeouts::Backoff;
-use crate::engine::{Cause, ConnectionKind, Finality, InFlightRequests, Release, Released, StepError};
+use crate::engine::{Cause, Finality, InFlightRequests, Release, Released, StepError, StepOrigin};
 use crate::error::{Effect, Refusal};
 use crate::service::attempt::Attempt;
 use crate::service::flush::Unflushed;
@@ -226,9 +226,7 @@ impl Revocation {
         self.release.unanswered = self.requests.if_open();
         let name = &self.release.target.name;
         let step = self.release.clone().into();
-        let result = core
-            .send::<Release>(ConnectionKind::Background, name, step, timeout)
-            .await;
+        let result = core.send::<Release>(StepOrigin::Background, name, step, timeout).await;
         // Any retry uses the general script, as in `after_fault`.
         self.release.is_uncontended = false;
         self.requests.pace.note(core.clock_now().since(sent));

@@ -25,9 +25,9 @@ use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::process::ProcessId;
 use crate::engine::{
-    Answer, ConnectionKind, Cursor, Engine, Freshness, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture,
-    ProcessRequest, Release, Released, Reply, SignalTable, Step, StepError, StepFuture, Subscription, Support, Target,
-    Topic, UseBy, peek_in_batches,
+    Answer, Cursor, Engine, Freshness, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest, Release,
+    Released, Reply, SignalTable, Step, StepError, StepFuture, StepOrigin, Subscription, Support, Target, Topic, UseBy,
+    peek_in_batches,
 };
 use crate::simulation::network::{Call, CallKind, Link, connection_reset};
 
@@ -199,7 +199,7 @@ impl Engine for ModelEngine {
         &self.clock
     }
 
-    fn perform(&self, _connection_kind: ConnectionKind, step: Step, timeout: Duration) -> StepFuture<'_> {
+    fn perform(&self, _origin: StepOrigin, step: Step, timeout: Duration) -> StepFuture<'_> {
         Box::pin(self.perform_step(step, timeout))
     }
 
@@ -213,13 +213,7 @@ impl Engine for ModelEngine {
         })
     }
 
-    fn peek<'a>(
-        &'a self,
-        _connection_kind: ConnectionKind,
-        _: Freshness,
-        names: &'a [Name],
-        timeout: Duration,
-    ) -> Peeks<'a> {
+    fn peek<'a>(&'a self, _origin: StepOrigin, _: Freshness, names: &'a [Name], timeout: Duration) -> Peeks<'a> {
         peek_in_batches(names, PEEK_BATCH, move |batch| {
             let call = Call {
                 names: batch.iter().map(|name| name.as_str().to_owned()).collect(),
@@ -287,11 +281,7 @@ impl NodeEngine for ModelEngine {
         Box::pin(self.connect(self.options.response_timeout))
     }
 
-    fn run(
-        &self,
-        _connection_kind: ConnectionKind,
-        until: Instant,
-    ) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>> {
+    fn run(&self, _origin: StepOrigin, until: Instant) -> BoxFuture<'_, Result<Option<ServerRun>, StepError>> {
         Box::pin(async move {
             let timeout = until.saturating_duration_since(Instant::now());
             self.stay_connected(timeout).await?;

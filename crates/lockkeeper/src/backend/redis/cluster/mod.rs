@@ -33,8 +33,8 @@ use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::task::join_all;
 use crate::engine::{
-    Answer, Cause, ConnectionKind, Cursor, Engine, Listing, ProcessFuture, ProcessList, ProcessRequest, Reply,
-    SignalTable, Step, StepError, StepFuture, Subscription, Support, Target, Topic,
+    Answer, Cause, Cursor, Engine, Listing, ProcessFuture, ProcessList, ProcessRequest, Reply, SignalTable, Step,
+    StepError, StepFuture, StepOrigin, Subscription, Support, Target, Topic,
 };
 use crate::error::{Effect, Error, Refusal};
 
@@ -68,7 +68,7 @@ impl ClusterEngine {
 fn in_slot(
     shards: Arc<Shards>,
     slot: u16,
-    connection_kind: ConnectionKind,
+    origin: StepOrigin,
     step: Step,
     timeout: Duration,
 ) -> BoxFuture<'static, Result<Answer, StepError>> {
@@ -83,7 +83,7 @@ fn in_slot(
         let result = 'redirects: {
             for _ in 0..MAX_REDIRECTS {
                 let timeout = until.saturating_duration_since(Instant::now());
-                let result = engine.perform(connection_kind, step.clone(), timeout).await;
+                let result = engine.perform(origin, step.clone(), timeout).await;
                 // A redirect is normally the error of the whole step. But a step that renews several holds has a result
                 // for each of them, so a redirect may also be inside its reply.
                 let error = result.as_ref().map_or_else(Some, renewal_error);
@@ -154,9 +154,9 @@ impl Engine for ClusterEngine {
         Box::pin(async move { self.discover(timeout).await.map_err(connecting_error) })
     }
 
-    fn perform(&self, connection_kind: ConnectionKind, step: Step, timeout: Duration) -> StepFuture<'_> {
+    fn perform(&self, origin: StepOrigin, step: Step, timeout: Duration) -> StepFuture<'_> {
         let slot = slot_of_step(&step);
-        let work = in_slot(Arc::clone(&self.shards), slot, connection_kind, step, timeout);
+        let work = in_slot(Arc::clone(&self.shards), slot, origin, step, timeout);
         Box::pin(on_any_runtime(&self.shards.keeper, work))
     }
 

@@ -34,10 +34,7 @@ impl Replicated {
 
     async fn acquire(&self, acquire: &Acquire) -> Result<Acquired, StepError> {
         let engine: &dyn Engine = &*self.engine;
-        Ok(engine
-            .ask(ConnectionKind::Foreground, acquire.clone(), LIMIT)
-            .await?
-            .reply)
+        Ok(engine.ask(StepOrigin::Caller, acquire.clone(), LIMIT).await?.reply)
     }
 }
 

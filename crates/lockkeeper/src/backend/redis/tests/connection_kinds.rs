@@ -48,7 +48,7 @@ async fn a_pair_is_two_requests_on_one_connection_of_the_callers_runtime() {
     assert_eq!(stage.counting(cycle).await.1, 2);
     stage
         .engine
-        .perform(ConnectionKind::Background, step("b"), LIMIT)
+        .perform(StepOrigin::Background, step("b"), LIMIT)
         .await
         .unwrap();
     ours_become(&stage, 2).await;
@@ -58,7 +58,7 @@ async fn a_pair_is_two_requests_on_one_connection_of_the_callers_runtime() {
 async fn on_the_keepers_runtime_there_is_one_connection() {
     let stage = Stage::new().await;
     let engine = Arc::clone(&stage.engine);
-    let call = async move { engine.perform(ConnectionKind::Foreground, step("a"), LIMIT).await };
+    let call = async move { engine.perform(StepOrigin::Caller, step("a"), LIMIT).await };
     stage.keeper.handle().spawn(call).await.unwrap().unwrap();
     ours_become(&stage, 1).await;
 }
@@ -70,8 +70,7 @@ async fn runtimes_that_ended_leave_nothing_behind() {
         let engine = Arc::clone(&stage.engine);
         let work = move || {
             let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-            let outcome =
-                runtime.block_on(engine.perform(ConnectionKind::Foreground, step(&format!("lock{number}")), LIMIT));
+            let outcome = runtime.block_on(engine.perform(StepOrigin::Caller, step(&format!("lock{number}")), LIMIT));
             drop(runtime);
             outcome
         };
@@ -99,7 +98,7 @@ async fn without_a_runtime_the_keepers_does_the_work() {
     let engine = Arc::clone(&stage.engine);
     let (sender, receiver) = mpsc::channel();
     let caller = thread::spawn(move || {
-        let mut call = engine.perform(ConnectionKind::Foreground, step("a"), LIMIT);
+        let mut call = engine.perform(StepOrigin::Caller, step("a"), LIMIT);
         let waker = Waker::from(Arc::new(Unpark(thread::current())));
         let outcome = loop {
             match call.as_mut().poll(&mut Context::from_waker(&waker)) {

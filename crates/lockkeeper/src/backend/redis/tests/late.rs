@@ -85,13 +85,13 @@ async fn one_late_reply_corrects_a_wrong_estimate() {
     let stage = Stage { engine, keeper, server };
     let (target, owner) = (target(Layout::Redisson, "a"), owner());
 
-    let ask = || stage.acquire_on(ConnectionKind::Background, asking(&target, &owner));
+    let ask = || stage.acquire_on(StepOrigin::Background, asking(&target, &owner));
     ask().await.unwrap();
     // Only the client's clock advances.
     clock.0.fetch_add(3_600_000_000_000, Ordering::Relaxed);
     let late = asking(&target, &owner);
     assert_eq!(
-        stage.acquire_on(ConnectionKind::Background, late.clone()).await,
+        stage.acquire_on(StepOrigin::Background, late.clone()).await,
         Err(StepError::none(Cause::Late))
     );
     assert_eq!(late.requests.open_until(), None, "a refused copy can do nothing more");
@@ -100,10 +100,7 @@ async fn one_late_reply_corrects_a_wrong_estimate() {
     // A renewal corrects the estimate and retries by itself.
     clock.0.fetch_add(3_600_000_000_000, Ordering::Relaxed);
     let renewal = renewing(&target, &owner);
-    let answer = stage
-        .perform_on(ConnectionKind::Background, renewal, LIMIT)
-        .await
-        .unwrap();
+    let answer = stage.perform_on(StepOrigin::Background, renewal, LIMIT).await.unwrap();
     assert_eq!(answer.reply, Renewed::Held);
 }
 

@@ -33,8 +33,8 @@ use crate::base::clock::SystemClock;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Acquired, Answer, ConnectionKind, Engine, ForceRelease, InFlightRequests, Inspect, Inspection, Layout,
-    Release, Released, Renew, RenewalKind, Renewed, Reply, Step, StepError, Target, TypedStep, mutex_in,
+    Acquire, Acquired, Answer, Engine, ForceRelease, InFlightRequests, Inspect, Inspection, Layout, Release, Released,
+    Renew, RenewalKind, Renewed, Reply, Step, StepError, StepOrigin, Target, TypedStep, mutex_in,
 };
 use crate::error::Error;
 
@@ -116,11 +116,11 @@ impl Stage {
     }
 
     async fn acquire(&self, acquire: &Acquire) -> Result<Acquired, StepError> {
-        self.acquire_on(ConnectionKind::Foreground, acquire.clone()).await
+        self.acquire_on(StepOrigin::Caller, acquire.clone()).await
     }
 
-    async fn acquire_on(&self, connection_kind: ConnectionKind, acquire: Acquire) -> Result<Acquired, StepError> {
-        Ok(self.perform_on(connection_kind, acquire, LIMIT).await?.reply)
+    async fn acquire_on(&self, origin: StepOrigin, acquire: Acquire) -> Result<Acquired, StepError> {
+        Ok(self.perform_on(origin, acquire, LIMIT).await?.reply)
     }
 
     async fn granted(&self, acquire: &Acquire) -> (u64, u32) {
@@ -166,17 +166,17 @@ impl Stage {
     }
 
     async fn perform<S: TypedStep>(&self, step: S) -> Result<Answer<S::Reply>, StepError> {
-        self.perform_on(ConnectionKind::Foreground, step, LIMIT).await
+        self.perform_on(StepOrigin::Caller, step, LIMIT).await
     }
 
     async fn perform_on<S: TypedStep>(
         &self,
-        connection_kind: ConnectionKind,
+        origin: StepOrigin,
         step: S,
         timeout: Duration,
     ) -> Result<Answer<S::Reply>, StepError> {
         let engine: &dyn Engine = &*self.engine;
-        engine.ask(connection_kind, step, timeout).await
+        engine.ask(origin, step, timeout).await
     }
 }
 

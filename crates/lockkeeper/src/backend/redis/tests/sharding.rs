@@ -29,10 +29,7 @@ impl Client {
     async fn ask<S: TypedStep + Clone>(&self, step: S) -> Result<S::Reply, StepError> {
         let engine: &dyn Engine = &*self.engine;
         for _ in 0..10 {
-            match engine
-                .ask(ConnectionKind::Foreground, step.clone(), 6 * LONG_TIMEOUT)
-                .await
-            {
+            match engine.ask(StepOrigin::Caller, step.clone(), 6 * LONG_TIMEOUT).await {
                 Err(error) if error.cause == Cause::Late => {}
                 result => return Ok(result?.reply),
             }

@@ -49,7 +49,7 @@ async fn of_other_process(stage: &Stage, step: Acquire) -> Acquired {
     let other = connecting(&stage.server.url(), &stage.keeper).await.unwrap();
     let engine: &dyn Engine = &*other;
     engine
-        .ask(ConnectionKind::Background, step, LONG_TIMEOUT)
+        .ask(StepOrigin::Background, step, LONG_TIMEOUT)
         .await
         .unwrap()
         .reply
@@ -141,7 +141,7 @@ async fn only_the_first_attempt_pays_for_a_declined_script() {
         let (before, step) = (engine.round_trips(), asking(&target(Layout::Redisson, name), &owner()));
         // The two clocks drift apart, which a long timeout tolerates.
         let timeout = Duration::from_secs(600);
-        engine.ask(ConnectionKind::Background, step, timeout).await.unwrap();
+        engine.ask(StepOrigin::Background, step, timeout).await.unwrap();
         engine.round_trips() - before
     };
     assert_eq!(requests_for("busy").await, 1);
@@ -292,11 +292,7 @@ async fn a_busy_name_waits_for_replicas_only_once() {
     let config = RedisConfig::from_url(&url).unwrap();
     let engine = RedisEngine::connect(config, Arc::new(SystemClock), tokio::runtime::Handle::current()).await;
     let engine: &dyn Engine = &*engine.unwrap();
-    let refused = engine.ask(
-        ConnectionKind::Background,
-        asking(&step.target, &owner()),
-        6 * LONG_TIMEOUT,
-    );
+    let refused = engine.ask(StepOrigin::Background, asking(&step.target, &owner()), 6 * LONG_TIMEOUT);
     assert!(matches!(refused.await.unwrap().reply, Acquired::Busy(_)));
     assert_eq!(stage.server.calls("wait").await, 1);
 }

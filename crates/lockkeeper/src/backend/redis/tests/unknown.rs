@@ -16,7 +16,7 @@ fn is_unreachable(outcome: &Result<Acquired, StepError>, effect: Effect) -> bool
 
 async fn acquire_within(stage: &Stage, acquire: &Acquire, timeout: Duration) -> Result<Acquired, StepError> {
     Ok(stage
-        .perform_on(ConnectionKind::Foreground, acquire.clone(), timeout)
+        .perform_on(StepOrigin::Caller, acquire.clone(), timeout)
         .await?
         .reply)
 }
@@ -227,7 +227,7 @@ async fn dropped_calls_do_not_disturb_the_others() {
         let impatient = asking(&self::target(Layout::Redisson, &format!("dropped{round}")), &owner());
         let call = stage
             .engine
-            .perform(ConnectionKind::Foreground, impatient.clone().into(), LIMIT);
+            .perform(StepOrigin::Caller, impatient.clone().into(), LIMIT);
         // untimed: the call may be dropped at any point, or not at all.
         let dropped = tokio::time::timeout(Duration::from_micros(round * 3), call)
             .await

@@ -13,7 +13,7 @@ use super::sides::Sides;
 use super::tally::Tally;
 use crate::backend::recipes::keys::CLOCK_KEY;
 use crate::engine::{
-    Acquired, Cause, ConnectionKind, Engine, Inspect, Notice, Reply, Step, StepError, Subscription, Target,
+    Acquired, Cause, Engine, Inspect, Notice, Reply, Step, StepError, StepOrigin, Subscription, Target,
 };
 
 /// Only replies are compared, however long a busy machine takes for them.
@@ -123,7 +123,7 @@ impl<'a> Walk<'a> {
         let reported = self
             .sides
             .redis
-            .perform(ConnectionKind::Foreground, step.clone(), LONG_TIMEOUT)
+            .perform(StepOrigin::Caller, step.clone(), LONG_TIMEOUT)
             .await;
         let mut expected_step = step.clone();
         (self.altered)(&mut expected_step);

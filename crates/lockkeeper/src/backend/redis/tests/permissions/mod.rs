@@ -199,7 +199,7 @@ async fn each_base_permission_is_needed() {
         if let Ok(engine) = &connected {
             let target = trial.target(&MUTEX, "base");
             let step = asking(&target, &owner());
-            drop(engine.perform(ConnectionKind::Foreground, step.into(), LIMIT).await);
+            drop(engine.perform(StepOrigin::Caller, step.into(), LIMIT).await);
             let subscription = engine.listen(target.channel());
             if !["subscribe", "evalsha", "script|load"].contains(command) {
                 tokio::time::timeout(LONG_TIMEOUT, subscription.channel().becomes_live())
