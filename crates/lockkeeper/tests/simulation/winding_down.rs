@@ -3,11 +3,11 @@
 use std::future::pending;
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldHandle, HoldState, Keeper, Lease, LossReason, Unlocked};
+use lockkeeper::{Error, HoldHandle, HoldState, Keeper, Layout, Lease, LossReason, Unlocked};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{WallClock, locking, ms, secs, spawn, timed};
+use crate::fixture::{Bed, WallClock, acquires, locking, ms, secs, spawn, timed};
 
 const MARGIN: Duration = secs(2);
 
@@ -167,5 +167,26 @@ async fn closing_is_quick_whichever_request_is_in_flight(store: Store) {
         let ((_, result), took) = timed(async { tokio::join!(standby.close(), repeating) }).await;
         assert_eq!(result.unwrap(), Ok(()));
         assert!(took < ms(300), "{took:?} after {delay:?}");
+    }
+}
+
+/// A semaphore makes attempts for several waiters at once. Each of their replies is the late one in turn.
+#[test(paused)]
+async fn closing_is_quick_whichever_attempt_for_permits_is_in_flight() {
+    for late in 1..=8 {
+        let bed = Bed::new(Layout::Redisson);
+        let all = bed.client().semaphore("a").permits(20).acquire_many(20).await.unwrap();
+        let client = bed.client();
+        for _ in 0..20 {
+            let semaphore = client.semaphore("a");
+            spawn(async move { semaphore.run(|_| pending::<Result<(), Error>>()).await });
+        }
+        sleep(ms(100)).await;
+        let reply = client.link.on(acquires("a")).nth(late).delay_replies(ms(100));
+        drop(all);
+        reply.fired().await;
+        sleep(ms(20)).await;
+        let (_, took) = timed(client.close()).await;
+        assert!(took < ms(300), "{took:?} with reply {late}");
     }
 }

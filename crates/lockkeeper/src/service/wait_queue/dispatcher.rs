@@ -12,7 +12,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use futures_util::future::{Either, select};
 
 use super::entry::{self, EntryMode};
@@ -124,7 +123,7 @@ impl Dispatcher {
         let followers = join_all((0..plan.followers).map(|_| queue.attempt_for_follower(&waiter.request)));
         let head = pin!(self.attempt(waiter, plan.block));
         match select(head, followers).await {
-            Either::Left(((), followers)) => drop(select(followers, pin!(queue.empties())).await),
+            Either::Left(((), followers)) => drop(select(followers, pin!(queue.gives_up_attempts())).await),
             Either::Right((_, head)) => head.await,
         }
     }
@@ -148,7 +147,7 @@ impl Dispatcher {
         let outcome = tokio::select! {
             biased;
             outcome = attempt.run_in_turn(core, RequestClass::Waiter, retry_deadline) => outcome,
-            () = queue.empties().then(|()| core.linger_if_closing()) => return queue.revoke_in_order(&attempt),
+            () = queue.gives_up_attempts() => return queue.revoke_in_order(&attempt),
         };
         let now = core.now();
         self.entry.attempt_ended(&outcome, releases);
@@ -269,6 +268,12 @@ impl WaitQueue {
         while lock(&self.state).has_waiters() {
             self.changed.notified().await;
         }
+    }
+
+    /// Waits until the attempts in flight should be cancelled.
+    async fn gives_up_attempts(&self) {
+        self.empties().await;
+        self.core.linger_if_closing().await;
     }
 
     /// Gives a grant to the head of the queue, or releases it if no waiter can use it.

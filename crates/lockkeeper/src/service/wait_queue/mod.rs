@@ -51,7 +51,7 @@ pub(crate) use self::registry::QueueRegistry;
 pub(crate) use self::state::ReleaseOutcome;
 use self::state::{Admission, QueueState};
 use self::waiter::LocalWaiter;
-use super::attempt::{Grant, Request, WaitTimeout};
+use super::attempt::{Attempt, Grant, Request, WaitTimeout};
 use super::hold::Hold;
 use super::holder_lookup::lookup_time;
 use super::retry::FailureStreak;
@@ -75,6 +75,8 @@ pub(crate) struct WaitQueue {
     poll_order: PollOrder,
     /// Delays the exit of the process while the server may still have an entry or a grant for a waiter that has left.
     withdrawal: WithdrawalFlush,
+    /// The attempts whose revocation an outage has outlasted. Their leases have expired, but not their queue entries.
+    stale_entries: Mutex<Vec<Arc<Attempt>>>,
 }
 
 /// What follows the end of a hold in this process.

@@ -67,6 +67,7 @@ impl QueueRegistry {
             changed: Notify::new(),
             poll_order: PollOrder::default(),
             withdrawal: WithdrawalFlush::default(),
+            stale_entries: Mutex::default(),
             target,
         });
         *entry = Arc::downgrade(&queue);

@@ -22,11 +22,12 @@ use tokio::sync::oneshot;
 use super::WaitQueue;
 use crate::base::clock::Moment;
 use crate::base::timeouts::Backoff;
-use crate::engine::{Cause, Finality, InFlightRequests, Release, Released, StepError, StepOrigin};
+use crate::engine::{Cause, Finality, Release, Released, StepError, StepOrigin};
 use crate::error::{Effect, Refusal};
 use crate::service::attempt::Attempt;
 use crate::service::flush::Unflushed;
 use crate::service::hold::Hold;
+use crate::service::lock;
 use crate::service::meters::Counted;
 use crate::service::traffic::RequestClass;
 
@@ -81,13 +82,13 @@ impl WaitQueue {
     }
 
     /// Revokes the owner id of an attempt that has led to no hold. The dispatcher does not wait for it.
-    pub(super) fn revoke(self: &Arc<Self>, attempt: &Attempt) {
+    pub(super) fn revoke(self: &Arc<Self>, attempt: &Arc<Attempt>) {
         Revocation::of_attempt(self, attempt).start();
     }
 
     /// Like [`revoke`](Self::revoke), but the dispatcher waits for the first reply. This is for an attempt that the
     /// server may have granted, such as one that was cancelled while its request was in flight.
-    pub(super) fn revoke_in_order(self: &Arc<Self>, attempt: &Attempt) {
+    pub(super) fn revoke_in_order(self: &Arc<Self>, attempt: &Arc<Attempt>) {
         self.begin_release();
         Revocation::of_attempt(self, attempt).in_order().start();
     }
@@ -98,9 +99,7 @@ impl WaitQueue {
 pub(super) struct Revocation {
     queue: Arc<WaitQueue>,
     release: Release,
-    requests: Arc<InFlightRequests>,
-    /// The hold's lease, which caps the timeout of each request.
-    lease: Duration,
+    attempt: Arc<Attempt>,
     /// When the lock will certainly have expired on the server, even if no release arrives. The revocation gives up
     /// then.
     expires: Moment,
@@ -119,12 +118,11 @@ pub(super) struct Revocation {
 
 impl Revocation {
     /// `lease_ms` is the longest lease that was ever requested for the owner id, including extensions.
-    fn new(queue: &Arc<WaitQueue>, attempt: &Attempt, release: Release, lease_ms: u64) -> Self {
+    fn new(queue: &Arc<WaitQueue>, attempt: &Arc<Attempt>, release: Release, lease_ms: u64) -> Self {
         Self {
             queue: Arc::clone(queue),
             release,
-            requests: Arc::clone(&attempt.step.requests),
-            lease: Duration::from_millis(attempt.step.lease),
+            attempt: Arc::clone(attempt),
             expires: queue.core.latest_expiry(lease_ms),
             may_have_released: false,
             finality: Finality::Open,
@@ -138,7 +136,7 @@ impl Revocation {
         Self::new(queue, &hold.grant.attempt, hold.release_step(), hold.longest_lease_ms())
     }
 
-    pub(super) fn of_attempt(queue: &Arc<WaitQueue>, attempt: &Attempt) -> Self {
+    pub(super) fn of_attempt(queue: &Arc<WaitQueue>, attempt: &Arc<Attempt>) -> Self {
         queue.core.meters.count(Counted::Revocation);
         let mut release = Release::new(&queue.target, &attempt.step.owner);
         release.queue_entry = attempt.step.queue_entry();
@@ -174,8 +172,8 @@ impl Revocation {
         // 1. A caller outside tokio passes its acquire to the keeper's thread, which has yet to send it.
         // 2. The caller is cancelled, which starts this revocation.
         // 3. The keeper's thread sends the acquire, and gets a lock that no caller uses.
-        self.requests.retire();
-        if self.requests.had_no_effect() {
+        self.attempt.step.requests.retire();
+        if self.attempt.step.requests.had_no_effect() {
             return self.report(Some(Released::NotThere));
         }
         let core = Arc::clone(&self.queue.core);
@@ -210,6 +208,9 @@ impl Revocation {
                     None => Some(core.clock_now().plus(backoff.next())),
                 };
             }
+            if next.is_some() && self.release.queue_entry.is_some() {
+                lock(&self.queue.stale_entries).push(Arc::clone(&self.attempt));
+            }
             // If no reply has come, tell those who still wait that the revocation has given up.
             self.report(None);
             drop(running);
@@ -222,14 +223,20 @@ impl Revocation {
     async fn send(&mut self, backoff: &mut Backoff) -> Option<Moment> {
         let core = &self.queue.core;
         let sent = self.queue.core.clock_now();
-        let timeout = self.requests.pace.timeout(core.settings.response_timeout, self.lease);
-        self.release.unanswered = self.requests.if_open();
+        let lease = Duration::from_millis(self.attempt.step.lease);
+        let timeout = self
+            .attempt
+            .step
+            .requests
+            .pace
+            .timeout(core.settings.response_timeout, lease);
+        self.release.unanswered = self.attempt.step.requests.if_open();
         let name = &self.release.target.name;
         let step = self.release.clone().into();
         let result = core.send::<Release>(StepOrigin::Background, name, step, timeout).await;
         // Any retry uses the general script, as in `after_fault`.
         self.release.is_uncontended = false;
-        self.requests.pace.note(core.clock_now().since(sent));
+        self.attempt.step.requests.pace.note(core.clock_now().since(sent));
         let pause = match result {
             Ok(answer) => {
                 self.report(Some(match answer.reply.outcome {

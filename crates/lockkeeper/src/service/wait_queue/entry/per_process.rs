@@ -9,7 +9,8 @@ use std::time::Duration;
 use super::EntryMode;
 use crate::base::clock::Moment;
 use crate::engine::{Channel, Subscription, Topic};
-use crate::service::attempt::{Attempt, Grant};
+use crate::service::attempt::{Attempt, AttemptOutcome, Grant};
+use crate::service::lock;
 use crate::service::wait_queue::WaitQueue;
 
 /// The shortest pause between two attempts.
@@ -63,6 +64,14 @@ impl EntryMode for PerProcess {
 
     fn notices(&self) -> Option<(&Channel, u64)> {
         Some((self.process_channel.as_ref()?.channel(), self.signals_read))
+    }
+
+    /// The server skips a stale entry only while this process is not subscribed. Now it would hand the lock off to it.
+    fn attempt_ended(&mut self, outcome: &AttemptOutcome, _releases: Option<&Channel>) {
+        if !matches!(outcome, AttemptOutcome::Failed(_)) {
+            let stale = std::mem::take(&mut *lock(&self.queue.stale_entries));
+            stale.iter().for_each(|attempt| self.queue.revoke(attempt));
+        }
     }
 
     fn will_subscribe(&mut self) {

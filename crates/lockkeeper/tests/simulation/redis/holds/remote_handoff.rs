@@ -343,3 +343,22 @@ async fn a_wait_behind_a_stalled_receiver_is_no_outage() {
     let error = mutex.clone().max_wait(ms(700)).lock().await.unwrap_err();
     assert!(error.is_busy(), "{error:?}");
 }
+
+/// The server keeps a queue entry much longer than a lease, and would hand the lock off to it for nothing.
+#[test(paused)]
+async fn an_entry_is_removed_after_an_outage_that_outlasts_its_lease() {
+    let (bed, guard) = held().await;
+    let client = bed.client();
+    let mutex = client.mutex(NAME).lease(Lease::renewed(LEASE));
+    let waiter = enqueue(&bed, &mutex).await;
+    client.link.partition();
+    assert!(waiter.await.unwrap().unwrap_err().is_unreachable());
+    sleep(LEASE * 10).await;
+    client.link.heal();
+    let waiter = locking(&mutex);
+    sleep(secs(5)).await;
+    let (guard, took) = pass(guard, waiter).await;
+    assert!(took <= ROUND_TRIP * 2, "{took:?}");
+    guard.unlock().await.unwrap();
+    bed.nothing_left().await;
+}
