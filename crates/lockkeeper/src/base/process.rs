@@ -49,12 +49,13 @@ impl Process {
 
     /// Describes the calling process.
     pub(crate) fn current() -> Self {
-        static NAMES: LazyLock<[String; 2]> = LazyLock::new(|| {
+        static HOST: LazyLock<String> = LazyLock::new(|| gethostname::gethostname().to_string_lossy().into_owned());
+        static PROGRAM: LazyLock<String> = LazyLock::new(|| {
             let path = std::env::current_exe().unwrap_or_default();
             let program = path.file_name().unwrap_or("unknown".as_ref());
-            [&*gethostname::gethostname(), program].map(|name| name.to_string_lossy().into_owned())
+            program.to_string_lossy().into_owned()
         });
-        Self::new(&NAMES[0], std::process::id(), &NAMES[1])
+        Self::new(&HOST, std::process::id(), &PROGRAM)
     }
 }
 

@@ -45,8 +45,8 @@ pub(crate) mod seeded {
     #[derive(Debug)]
     #[must_use = "the thread is seeded only while this exists"]
     pub struct Seeded {
-        /// Whether the thread was seeded before, and the state of `fastrand` then. Dropping this value restores both.
-        previous: (bool, u64),
+        was_seeded: bool,
+        previous_seed: u64,
         /// Keeps the value from being sent to another thread.
         on_one_thread: PhantomData<*const ()>,
     }
@@ -54,18 +54,19 @@ pub(crate) mod seeded {
     /// Makes all randomness on this thread follow `seed`: `fastrand`, owner ids, hash maps and the time at which a
     /// simulated server's clock starts.
     pub fn seed(seed: u64) -> Seeded {
-        let previous = (IS_SEEDED.replace(true), fastrand::get_seed());
+        let previous_seed = fastrand::get_seed();
         fastrand::seed(seed);
         Seeded {
-            previous,
+            was_seeded: IS_SEEDED.replace(true),
+            previous_seed,
             on_one_thread: PhantomData,
         }
     }
 
     impl Drop for Seeded {
         fn drop(&mut self) {
-            IS_SEEDED.set(self.previous.0);
-            fastrand::seed(self.previous.1);
+            IS_SEEDED.set(self.was_seeded);
+            fastrand::seed(self.previous_seed);
         }
     }
 

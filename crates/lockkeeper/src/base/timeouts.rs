@@ -133,31 +133,35 @@ impl RetryDeadline {
 /// A client cannot tell a lost request from a slow one. A short fixed timeout would detect a lost request quickly, but
 /// no request to a slow server would ever succeed. So a request gets four times as long as the previous one waited, up
 /// to an eighth of the lease or 15 seconds. It never gets less than the configured timeout.
-///
-/// The value is that previous wait in milliseconds, whether it ended with a reply or with a timeout.
 #[derive(Debug, Default)]
-pub(crate) struct ReplyPace(AtomicU64);
+pub(crate) struct ReplyPace {
+    /// The previous wait, whether it ended with a reply or with a timeout.
+    waited_ms: AtomicU64,
+}
 
 impl ReplyPace {
     pub(crate) const fn new() -> Self {
-        Self(AtomicU64::new(0))
+        Self {
+            waited_ms: AtomicU64::new(0),
+        }
     }
 
     /// Notes how long a request has waited.
     pub(crate) fn note(&self, waited: Duration) {
-        self.0.store(whole_milliseconds(waited), Ordering::Relaxed);
+        self.waited_ms.store(whole_milliseconds(waited), Ordering::Relaxed);
     }
 
     /// Like [`note`](Self::note), but never lowers the value. It is for a request that may be quick while others are
     /// slow.
     #[cfg(any(feature = "etcd", feature = "kubernetes"))]
     pub(crate) fn note_if_longer(&self, waited: Duration) {
-        self.0.fetch_max(whole_milliseconds(waited), Ordering::Relaxed);
+        self.waited_ms.fetch_max(whole_milliseconds(waited), Ordering::Relaxed);
     }
 
     /// The timeout for the next request. It is at least the `configured` one.
     pub(crate) fn timeout(&self, configured: Duration, lease: Duration) -> Duration {
-        timeout_after(Duration::from_millis(self.0.load(Ordering::Relaxed)), configured, lease)
+        let waited = Duration::from_millis(self.waited_ms.load(Ordering::Relaxed));
+        timeout_after(waited, configured, lease)
     }
 
     /// Like [`timeout`](Self::timeout), with another cap than an eighth of the lease, and without a minimum.

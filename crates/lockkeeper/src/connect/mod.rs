@@ -32,9 +32,9 @@ use tokio::net::TcpStream;
 pub(crate) use self::options::ConnectOptions;
 pub(crate) use self::race::Race;
 pub(crate) use self::search::HostSearch;
-#[cfg(feature = "postgres")]
-pub(crate) use self::tls::CertificateCheck;
 pub(crate) use self::tls::TlsSettings;
+#[cfg(feature = "postgres")]
+pub(crate) use self::tls::{CertificateCheck, TlsParameters};
 
 /// A stream that can be both read and written.
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}

@@ -7,6 +7,7 @@
 //!
 //! All stores choose among their hosts in this way. Redis and etcd also use it to replace a silent connection.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -31,18 +32,17 @@ pub(crate) struct Race {
     /// How long after an attempt a candidate that is still silent gets an additional one.
     ///
     /// The earlier attempt keeps running, but its packets may have been lost in an outage that has ended since.
-    pub(crate) retry_after: Duration,
+    pub(crate) retry_after: Option<Duration>,
     /// The timeout of the whole race.
-    pub(crate) timeout: Duration,
+    pub(crate) timeout: Option<Duration>,
 }
 
 impl Race {
-    /// A race without a timeout, in which a silent candidate gets no additional attempt.
     pub(crate) const fn staggered(stagger: Duration) -> Self {
         Self {
             stagger,
-            retry_after: Duration::MAX,
-            timeout: Duration::MAX,
+            retry_after: None,
+            timeout: None,
         }
     }
 
@@ -60,35 +60,46 @@ impl Race {
         let began = Instant::now();
         let mut running = FuturesUnordered::new();
         let mut errors = vec![None; candidates];
-        // `due[i]` is when candidate `i` is tried next, counted from `began`, or `Duration::MAX` for never. The list
-        // grows as the candidates start: its last element belongs to the first candidate that has not started yet. Once
-        // all have started, that element belongs to none, and is ignored.
-        let mut due = vec![Duration::ZERO];
-        // Go on while some candidate has never failed. `next` is the candidate that is due first.
-        while errors.contains(&None)
-            && began.elapsed() < self.timeout
-            && let Some(next) = (0..candidates.min(due.len())).min_by_key(|&candidate| due[candidate])
-        {
+        // When each candidate is tried next, counted from `began`.
+        let mut due = BTreeMap::from([(0, Duration::ZERO)]);
+        let mut unstarted = (0..candidates).peekable();
+        while errors.contains(&None) && self.timeout.is_none_or(|timeout| began.elapsed() < timeout) {
             let now = began.elapsed();
-            let unstarted = due.len() - 1;
-            if due[next] <= now {
+            if let Some((&next, &time)) = due.iter().min_by_key(|(_, time)| **time)
+                && time <= now
+            {
                 running.push(attempt(next).map(move |result| (next, result)));
-                due[next] = now.saturating_add(self.retry_after.max(MIN_POLL_PAUSE));
-                // If this was the candidate's first attempt, schedule the following candidate.
-                due.extend((next == unstarted).then_some(now + self.stagger));
+                match self.retry_after {
+                    Some(pause) => due.insert(next, now.saturating_add(pause.max(MIN_POLL_PAUSE))),
+                    None => due.remove(&next),
+                };
+                if unstarted.next_if_eq(&next).is_some()
+                    && let Some(&following) = unstarted.peek()
+                {
+                    due.insert(following, now + self.stagger);
+                }
                 continue;
             }
-            match time::timeout(due[next].min(self.timeout).saturating_sub(now), running.next()).await {
-                Ok(Some((_, Ok(found)))) => return Ok(found),
-                Ok(Some((failed, Err(error)))) => {
-                    let retry = began.elapsed() + self.stagger.max(MIN_POLL_PAUSE);
-                    due[failed] = if error.is_transient() { retry } else { Duration::MAX };
-                    // After a failure, the next candidate starts at once.
-                    due[unstarted] = Duration::ZERO;
+            let ended = match due.values().chain(&self.timeout).min() {
+                Some(wake) => time::timeout(wake.saturating_sub(now), running.next())
+                    .await
+                    .unwrap_or(None),
+                None => running.next().await,
+            };
+            match ended {
+                Some((_, Ok(found))) => return Ok(found),
+                Some((failed, Err(error))) => {
+                    if error.is_transient() {
+                        due.insert(failed, began.elapsed() + self.stagger.max(MIN_POLL_PAUSE));
+                    } else {
+                        due.remove(&failed);
+                    }
+                    if let Some(&following) = unstarted.peek() {
+                        due.insert(following, Duration::ZERO);
+                    }
                     errors[failed] = Some(error);
                 }
-                // No attempt has ended. The next round starts the one that is due, or ends the race at its timeout.
-                Ok(None) | Err(_) => {}
+                None => {}
             }
         }
         Err(summary(errors.into_iter().flatten().collect()))
@@ -123,8 +134,8 @@ mod tests {
     async fn attempts(errors: &[Option<StepError>]) -> Vec<(usize, u128)> {
         let race = Race {
             stagger: Duration::from_millis(200),
-            retry_after: Duration::from_millis(500),
-            timeout: Duration::from_millis(650),
+            retry_after: Some(Duration::from_millis(500)),
+            timeout: Some(Duration::from_millis(650)),
         };
         let began = Instant::now();
         let mut attempts = Vec::new();

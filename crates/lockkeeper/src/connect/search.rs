@@ -28,21 +28,20 @@ pub(crate) struct HostSearch<'a> {
     /// How long a silent host or address delays the next one.
     pub(crate) stagger: Duration,
     /// After this time, a host that is still silent gets an additional attempt, beside the first.
-    pub(crate) retry_after: Duration,
+    pub(crate) retry_after: Option<Duration>,
     /// The timeout of the whole search.
-    pub(crate) timeout: Duration,
+    pub(crate) timeout: Option<Duration>,
 }
 
 impl<'a> HostSearch<'a> {
-    /// A search without a timeout, in which a silent host gets no additional attempt.
     pub(crate) const fn of(hosts: &'a [(String, u16)]) -> Self {
         Self {
             hosts,
             previous: None,
             first: 0,
             stagger: Duration::from_millis(50),
-            retry_after: Duration::MAX,
-            timeout: Duration::MAX,
+            retry_after: None,
+            timeout: None,
         }
     }
 
@@ -106,6 +105,7 @@ impl<'a> HostSearch<'a> {
     /// The error of a failed race. Without a cause, every attempt was silent, and the error is a timeout.
     fn error(&self, cause: Option<Cause>) -> StepError {
         let hosts: Vec<_> = self.hosts.iter().map(|(host, port)| authority(host, *port)).collect();
-        StepError::none(cause.unwrap_or_else(|| Cause::no_reply("connection", hosts.join(","), self.timeout)))
+        let waited = self.timeout.unwrap_or_default();
+        StepError::none(cause.unwrap_or_else(|| Cause::no_reply("connection", hosts.join(","), waited)))
     }
 }

@@ -154,7 +154,7 @@ async fn a_silent_address_does_not_hide_the_refusal_of_another() {
     NAMES.lock().unwrap().insert(hosts[0].0.clone(), addresses.into());
     let denied = StepError::none(Cause::Refused(crate::Refusal::Permission, String::new()));
     let search = super::HostSearch {
-        timeout: Duration::from_secs(1),
+        timeout: Some(Duration::from_secs(1)),
         ..super::HostSearch::of(&hosts)
     };
     let found = search.run::<()>(|address| match address.socket.port() {

@@ -76,12 +76,16 @@ impl<'a> ServerUrl<'a> {
         // which `user:pa` is not.
         let mut hosts = authority.split(',').filter_map(|host| host.rsplit('@').next());
         let any_port = 1;
-        let is_query = hosts.all(|host| host.is_empty() || host_and_port(host, any_port).is_some());
+        let text = if hosts.all(|host| host.is_empty() || host_and_port(host, any_port).is_some()) {
+            QueryText::Parameters
+        } else {
+            QueryText::MaybePassword
+        };
         Ok(Self {
             scheme,
             authority,
             path,
-            parameters: UrlParameters::parse(query, own_parameters, other_clients, is_query)?,
+            parameters: UrlParameters::parse(query, own_parameters, other_clients, text)?,
         })
     }
 
@@ -240,6 +244,14 @@ impl Login {
     }
 }
 
+/// What the text of an apparent query string is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum QueryText {
+    Parameters,
+    /// It may be the rest of a password with an unescaped `?`.
+    MaybePassword,
+}
+
 /// The names and decoded values in a query string.
 #[derive(Clone)]
 pub(crate) struct UrlParameters(Vec<(&'static str, String)>);
@@ -250,13 +262,12 @@ impl UrlParameters {
     /// The known names are the common ones, the store's `own`, and `unlisted`. The last are other libraries'
     /// parameters, which the error for an unknown name does not list.
     ///
-    /// That error quotes the unknown name only if it cannot be a piece of a password. The caller passes false for
-    /// `may_quote` if the whole query may be one.
+    /// That error quotes the unknown name only if it cannot be a piece of a password.
     pub(crate) fn parse(
         query: &str,
         own: &[&'static str],
         unlisted: &[&'static str],
-        may_quote: bool,
+        text: QueryText,
     ) -> Result<Self, Error> {
         let listed = [&COMMON_PARAMETERS, own].concat();
         let known = [&listed, unlisted].concat();
@@ -280,7 +291,8 @@ impl UrlParameters {
                 // - The query has an `@`, so the `?` may have been inside the password before that `@`.
                 // - It follows `sentinel-login=user:password`, whose password may have an unescaped `&`.
                 let follows_login = query.contains('@') || parameters.get("sentinel-login").is_some();
-                let quoted = (may_quote && is_name && !follows_login).then(|| format!(" \"{name}\""));
+                let may_quote = text == QueryText::Parameters && is_name && !follows_login;
+                let quoted = may_quote.then(|| format!(" \"{name}\""));
                 let advice = match nearest(&name, &known) {
                     Some(nearest) => format!("did you mean {nearest}?"),
                     None => format!("the known ones are {}", listed.join(", ")),

@@ -90,7 +90,10 @@ fn diagnose<'a>(
             // The suffix may have made the names too long.
             Name::new(&names[0])?;
         }
-        let (mut diagnoses, allows_trials) = match store_of(url.reveal())? {
+        let SettingsReport {
+            mut diagnoses,
+            allows_trials,
+        } = match store_of(url.reveal())? {
             #[cfg(feature = "redis")]
             "redis" => on_redis(&builder, &url, names.first()).await,
             #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
@@ -114,13 +117,15 @@ async fn on_redis(builder: &KeeperBuilder, url: &StoreUrl, name: Option<&String>
     let name = name
         .map(|name| deployment.prefix().name(&format!("{name}:commands")))
         .transpose()?;
-    let (mut diagnoses, masters) = redis::diagnose(deployment).await?;
+    let redis::Diagnosed { mut diagnoses, masters } = redis::diagnose(deployment).await?;
     if let Some(name) = name {
         // The check may create a key, and deletes it at the end. It runs as a task, so that cancelling the caller
         // cannot leave that key behind.
         let checked = tokio::spawn(masters.check_commands(name)).await;
         diagnoses[0].add(checked.map_err(|_| Error::Closed)?);
     }
-    let allows_trials = true;
-    Ok((diagnoses, allows_trials))
+    Ok(SettingsReport {
+        diagnoses,
+        allows_trials: true,
+    })
 }

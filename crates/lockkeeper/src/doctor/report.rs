@@ -62,9 +62,12 @@ impl Diagnosis {
     }
 }
 
-/// The diagnoses of the settings, and whether the trials may run. On PostgreSQL they may not if the schema is not ready
-/// for use.
-pub(super) type SettingsReport = (Vec<Diagnosis>, bool);
+/// The result of checking the settings, before any trial.
+pub(super) struct SettingsReport {
+    pub(super) diagnoses: Vec<Diagnosis>,
+    /// On PostgreSQL, the trials may not run if the schema is not ready for use.
+    pub(super) allows_trials: bool,
+}
 
 /// The result of trying one object or mechanism on a deployment.
 #[derive(Clone, Debug, PartialEq, Eq)]

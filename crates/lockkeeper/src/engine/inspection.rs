@@ -247,18 +247,16 @@ impl Inspection {
     }
 
     /// Adds the mark of a job. Every store keeps the mark apart from the job's lock, so it is read separately.
-    ///
-    /// `mark` is a Unix time in milliseconds.
-    pub(crate) fn with_mark(self, mark: Option<i64>) -> Self {
-        let mark = mark.and_then(mark_time);
+    pub(crate) fn with_mark(self, unix_ms: Option<i64>) -> Self {
+        let mark = unix_ms.and_then(mark_time);
         let kind = self.kind.or(mark.map(|_| ObjectKind::Job));
         Self { kind, mark, ..self }
     }
 
     /// The holders that [`held_by`](Self::held_by) names.
     pub(crate) fn named_holders(&mut self) -> &mut [Holder] {
-        // The first chunk has the first `MAX_NAMED_HOLDERS` holders, or all if there are fewer.
-        self.holders.chunks_mut(MAX_NAMED_HOLDERS).next().unwrap_or_default()
+        let count = self.holders.len().min(MAX_NAMED_HOLDERS);
+        &mut self.holders[..count]
     }
 }
 

@@ -194,6 +194,11 @@ impl Outcome {
         }
     }
 
+    /// Whether a conditional action, such as `SetCount` or `RemovePermits`, has changed the object.
+    pub(crate) const fn took_effect(&self) -> bool {
+        self.number() == 1
+    }
+
     /// The number that most actions return. A mark and the outcomes of a barrier have none, and give 0.
     pub(crate) const fn number(&self) -> i64 {
         match self {

@@ -24,18 +24,20 @@ use crate::service::executor::Executor;
 impl KeeperBuilder {
     /// Validates the configuration and creates the keeper, without waiting for any server.
     pub(super) fn build(self, url: &str) -> Result<Keeper, Error> {
-        // Most of these functions return a tuple. Its first field is the keeper, and the others are for the doctor.
         match store_of(url)? {
             #[cfg(feature = "redis")]
             "redis" => self.build_on_redis(crate::backend::redis::Deployment::from_url(url)?),
             #[cfg(feature = "etcd")]
-            "etcd" => Ok(self.build_on_etcd(url)?.0),
+            "etcd" => Ok(self.build_on_etcd(url)?.keeper),
             #[cfg(feature = "zookeeper")]
-            "zookeeper" => Ok(self.build_on_zookeeper(url)?.0),
+            "zookeeper" => Ok(self.build_on_zookeeper(url)?.keeper),
             #[cfg(feature = "postgres")]
-            "postgres" => Ok(self.build_on_postgres(url)?.0),
+            "postgres" => Ok(self.build_on_postgres(url)?.keeper),
             #[cfg(feature = "kubernetes")]
-            "kubernetes" => Ok(self.build_on_kubernetes(KubernetesConfig::from_url(url)?)?.0),
+            "kubernetes" => {
+                let (keeper, _engine) = self.build_on_kubernetes(KubernetesConfig::from_url(url)?)?;
+                Ok(keeper)
+            }
             store => Err(missing_feature(store)),
         }
     }
@@ -61,8 +63,7 @@ impl KeeperBuilder {
         self.settings.response_timeout = response_timeout;
         let core = Core::new(self.process, engine, executor, self.settings);
         core.executor.spawn(Arc::clone(&core.renewal).drive());
-        let embedded_engine = None;
-        Keeper::new(core, embedded_engine)
+        Keeper::new(core)
     }
 }
 

@@ -129,7 +129,10 @@ impl Keeper {
         if let Some(clock) = manual_clock {
             clock.add_core(&core);
         }
-        Self::new(core, Some(link))
+        Self {
+            embedded: Some(link),
+            ..Self::new(core)
+        }
     }
 }
 

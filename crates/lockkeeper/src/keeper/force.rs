@@ -135,9 +135,7 @@ impl Keeper {
                 let wanted = ObjectKind::Mutex;
                 return Err(Error::WrongKind { name, wanted, found });
             }
-            // Of a read-write lock, the writer is ended first (see below).
-            let writes = true;
-            let target = match self.target_of(&name, spec_of(&found, writes)) {
+            let target = match self.target_of(&name, spec_of(&found, &WRITER)) {
                 // `spec_of` treats a free name as a mutex, which Kubernetes does not support. There is nothing to
                 // release then, so this is no error.
                 Err(Error::Unsupported { .. }) if found.kind.is_none() => return Ok(false),
@@ -173,7 +171,12 @@ impl Keeper {
             if holder.is_none() && !is_permit {
                 return Ok(false);
             }
-            let target = self.target_of(&name, spec_of(&found, holder.is_some_and(|holder| holder.writes)))?;
+            let rwlock_side = if holder.is_some_and(|holder| holder.writes) {
+                &WRITER
+            } else {
+                &READER
+            };
+            let target = self.target_of(&name, spec_of(&found, rwlock_side))?;
             let owner = Owner::from_text(owner);
             tracing::warn!(%name, kind = %target.spec.kind, %owner, "ending a hold by force");
             self.end_hold(&target, &owner).await
@@ -223,12 +226,11 @@ impl Keeper {
     }
 }
 
-/// The spec whose steps release the inspected object. `writes` chooses the side of a read-write lock.
-fn spec_of(found: &Inspection, writes: bool) -> &'static ObjectSpec {
+/// The spec whose steps release the inspected object.
+fn spec_of(found: &Inspection, rwlock_side: &'static ObjectSpec) -> &'static ObjectSpec {
     match found.kind {
         _ if found.mark.is_some() && !found.is_held() => &JOB,
-        Some(ObjectKind::RwLock) if writes => &WRITER,
-        Some(ObjectKind::RwLock) => &READER,
+        Some(ObjectKind::RwLock) => rwlock_side,
         Some(ObjectKind::Semaphore) => &SEMAPHORE,
         Some(ObjectKind::Election) => &ELECTION,
         Some(ObjectKind::FairMutex) if found.layout != Some(Layout::Plain) => &FAIR_MUTEX,

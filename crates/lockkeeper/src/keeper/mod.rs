@@ -24,7 +24,7 @@ mod manual_clock;
 mod redis;
 mod scan;
 #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
-mod session;
+pub(crate) mod session;
 #[cfg(feature = "__simulation")]
 mod simulated;
 mod stats;
@@ -105,11 +105,11 @@ impl Keeper {
         KeeperBuilder::default()
     }
 
-    fn new(core: Arc<Core>, embedded: Option<Arc<EmbeddedLink>>) -> Self {
+    fn new(core: Arc<Core>) -> Self {
         Self {
             _flush: Arc::new(FlushOnDrop(Arc::clone(&core.flush))),
             core,
-            embedded,
+            embedded: None,
             #[cfg(feature = "redis")]
             optimistic: None,
         }

@@ -20,8 +20,16 @@ use crate::backend::zookeeper::ZooKeeperEnsemble;
 use crate::base::clock::Clock;
 use crate::error::Error;
 
-/// A keeper, with its engine and that engine's ensemble. The doctor uses the last two to query the servers directly.
-type SessionKeeper<E> = (Keeper, Arc<SessionEngine>, Arc<E>);
+/// A keeper, with the parts through which the doctor queries the servers directly.
+#[cfg_attr(
+    not(all(feature = "doctor", feature = "postgres")),
+    allow(dead_code, reason = "only the doctor for PostgreSQL uses all parts")
+)]
+pub(crate) struct SessionKeeper<E> {
+    pub(crate) keeper: Keeper,
+    pub(crate) engine: Arc<SessionEngine>,
+    pub(crate) ensemble: Arc<E>,
+}
 
 impl KeeperBuilder {
     #[cfg(feature = "etcd")]
@@ -67,6 +75,10 @@ impl KeeperBuilder {
             executor.handle().clone(),
         );
         let keeper = self.assemble(Arc::clone(&engine) as _, executor, config.options.response_timeout);
-        Ok((keeper, engine, ensemble))
+        Ok(SessionKeeper {
+            keeper,
+            engine,
+            ensemble,
+        })
     }
 }

@@ -83,6 +83,13 @@ pub struct BarrierRound {
     parties: u32,
 }
 
+/// What a participant does if it arrives last.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfLast {
+    Opens,
+    RunsAction,
+}
+
 impl Keeper {
     /// Returns a handle to the barrier `name` for `parties` participants.
     ///
@@ -164,8 +171,7 @@ impl Barrier {
     #[inline]
     fn wait_without_action(&self) -> BoxFuture<'_, Result<BarrierRound, Error>> {
         Box::pin(async move {
-            let has_action = false;
-            let seat = match self.arrive(has_action)?.wait(self.timeout).await? {
+            let seat = match self.arrive(IfLast::Opens)?.wait(self.timeout).await? {
                 BarrierEvent::Opened(seat) | BarrierEvent::Acting(seat) => seat,
             };
             Ok(self.round(seat))
@@ -198,8 +204,7 @@ impl Barrier {
         &self,
         action: impl AsyncFnOnce() -> Result<(), E>,
     ) -> Result<BarrierRound, E> {
-        let has_action = true;
-        let mut participant = self.arrive(has_action)?;
+        let mut participant = self.arrive(IfLast::RunsAction)?;
         let seat = match participant.wait(self.timeout).await? {
             BarrierEvent::Opened(seat) => seat,
             BarrierEvent::Acting(_) => {
@@ -263,9 +268,9 @@ impl Barrier {
         self.parties
     }
 
-    /// Starts to take part in a round. `acts` says whether this participant has an action to run if it arrives last.
+    /// Starts to take part in a round.
     #[inline]
-    fn arrive(&self, acts: bool) -> Result<BarrierParticipant, Error> {
+    fn arrive(&self, if_last: IfLast) -> Result<BarrierParticipant, Error> {
         let queue = self.queue.get()?;
         if !self.lease.is_renewed() {
             let detail = format!(
@@ -286,7 +291,7 @@ impl Barrier {
             queue,
             self.parties,
             lease,
-            acts,
+            if_last == IfLast::RunsAction,
             has_timeout,
         ))
     }

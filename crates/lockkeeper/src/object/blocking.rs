@@ -143,8 +143,7 @@ impl<G> BlockingGuard<G> {
     fn enter(wanted: WantedLock<'_>, request: MakeRequest, wrap: fn(Arc<GuardInner>) -> G) -> Result<Self, Error> {
         let inner = THREAD_SCOPE.with(|scope| match scope.reenter(wanted)? {
             Some(inner) => Ok(inner),
-            // `parts().1` is the lock's wait queue, which leads to the core of its keeper.
-            None => block_on(&wanted.parts().1.get()?.core, scope.acquire(wanted, request))?,
+            None => block_on(&wanted.queue().get()?.core, scope.acquire(wanted, request))?,
         });
         Ok(Self::new(inner?, wrap))
     }

@@ -193,7 +193,7 @@ impl Election {
         Observation {
             // `None` means that the wait for a change has no timeout.
             watch: queue.map(|queue| (Watch::new(&queue.core, &queue.target, None), queue)),
-            last_owner: None,
+            reported: ReportedLeader::NothingYet,
         }
     }
 
@@ -295,8 +295,15 @@ pub struct Observation {
     /// The [`Watch`] subscribes to the election's signals, and sleeps between two reads. The error is that of an
     /// invalid name.
     watch: Result<(Watch, Arc<WaitQueue>), Error>,
-    /// The owner id of the last reported leader. `Some(None)` if there was no leader, `None` before the first read.
-    last_owner: Option<Option<String>>,
+    reported: ReportedLeader,
+}
+
+/// What an [`Observation`] has last returned.
+#[derive(PartialEq, Eq)]
+enum ReportedLeader {
+    NothingYet,
+    Vacant,
+    Owner(String),
 }
 
 impl Observation {
@@ -326,9 +333,12 @@ impl Observation {
                 // ends the pause below.
                 let heard = watch.signal_counts();
                 let seen = current_term(queue).await?;
-                let owner = seen.as_ref().map(|seen| seen.owner.clone());
-                if self.last_owner.as_ref() != Some(&owner) {
-                    self.last_owner = Some(owner);
+                let current = match &seen {
+                    Some(seen) => ReportedLeader::Owner(seen.owner.clone()),
+                    None => ReportedLeader::Vacant,
+                };
+                if self.reported != current {
+                    self.reported = current;
                     return Ok(seen.map(|seen| seen.leader));
                 }
                 // The leader is unchanged. Sleep until a signal arrives or a timer fires. A crashed leader sends no

@@ -129,11 +129,7 @@ impl<T> HoldHandle<T> {
     /// Cancelled work must stop within this time. It is zero if the server reported the hold as gone.
     #[must_use]
     pub fn margin(&self) -> Duration {
-        let margin = |view: &HoldView| match view.state() {
-            HoldState::Lost(LossReason::GoneOnServer) => Duration::ZERO,
-            _ => view.hold.margin(),
-        };
-        self.holds.iter().map(margin).min().unwrap_or_default()
+        self.holds.iter().map(HoldView::margin).min().unwrap_or_default()
     }
 
     /// Completes when the hold is lost, at the deadline at the latest.
@@ -214,6 +210,12 @@ impl HoldView {
             return HoldState::Lost(LossReason::Released);
         }
         self.hold.state_here(self.core.now())
+    }
+
+    fn margin(&self) -> Duration {
+        // A hold learns that its session is gone, and so that it has no margin, only when its state is read.
+        self.state();
+        self.hold.margin()
     }
 
     /// Waits until the hold is lost or released.

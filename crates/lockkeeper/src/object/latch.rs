@@ -110,8 +110,8 @@ impl CountDownLatch {
     /// The count may or may not have been set.
     pub async fn try_set_count(&self, count: u32) -> Result<bool, Error> {
         let action = Action::SetCount(count.into());
-        // The reply is 1 if the count was set, and 0 if not.
-        Ok(self.operate(action, "setting the count of a latch").await? == 1)
+        let set = self.queue.operate(action, "setting the count of a latch").await?;
+        Ok(set.took_effect())
     }
 
     /// Decrements the count and returns the new value.
@@ -127,8 +127,8 @@ impl CountDownLatch {
     /// # Cancelling
     /// The latch may or may not have been counted down.
     pub async fn count_down(&self) -> Result<u32, Error> {
-        let left = self.operate(Action::CountDown, "counting a latch down").await?;
-        Ok(public_count(left))
+        let left = self.queue.operate(Action::CountDown, "counting a latch down").await?;
+        Ok(public_count(left.number()))
     }
 
     /// Returns the count, which is 0 if the latch is open or was never set.
@@ -141,8 +141,11 @@ impl CountDownLatch {
     /// # Cancelling
     /// Nothing changes.
     pub async fn count(&self) -> Result<u32, Error> {
-        let count = self.operate(Action::Count, "reading the count of a latch").await?;
-        Ok(public_count(count))
+        let count = self
+            .queue
+            .operate(Action::Count, "reading the count of a latch")
+            .await?;
+        Ok(public_count(count.number()))
     }
 
     /// Removes the latch regardless of its count, and returns whether it existed.
@@ -155,9 +158,8 @@ impl CountDownLatch {
     /// # Cancelling
     /// The latch may or may not have been removed.
     pub async fn remove(&self) -> Result<bool, Error> {
-        let number = self.operate(Action::RemoveLatch, "removing a latch").await?;
-        // The reply is 1 if the latch existed, and 0 if not.
-        Ok(number == 1)
+        let removed = self.queue.operate(Action::RemoveLatch, "removing a latch").await?;
+        Ok(removed.took_effect())
     }
 
     /// Waits until the latch opens. A latch that was never set is open.
@@ -235,9 +237,5 @@ impl CountDownLatch {
             Some(1) => LatchEnd::Removed,
             _ => LatchEnd::Vanished,
         })
-    }
-
-    async fn operate(&self, action: Action, doing: &'static str) -> Result<i64, Error> {
-        Ok(self.queue.operate(action, doing).await?.number())
     }
 }

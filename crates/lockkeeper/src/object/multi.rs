@@ -207,8 +207,11 @@ impl MultiLock {
     fn checked(&self, wait_timeout: WaitTimeout) -> Result<Vec<SetMember>, Error> {
         let (mut members, mut names) = (Vec::new(), HashSet::default());
         for (queue, own) in &self.members {
-            // Apply the multi lock's layout, if it has one. `.0?` returns the error of an invalid name or layout.
-            let queue = self.layout.into_iter().fold(queue.clone(), QueueRef::in_layout).0?;
+            let QueueRef(queue) = match self.layout {
+                Some(layout) => queue.clone().in_layout(layout),
+                None => queue.clone(),
+            };
+            let queue = queue?;
             // The address of the core identifies the keeper. The same name may occur once for each keeper.
             if !names.insert((Arc::as_ptr(&queue.core), queue.target.name.clone())) {
                 return Err(repeated(&queue.target.name));

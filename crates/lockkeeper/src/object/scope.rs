@@ -52,12 +52,18 @@ pub(super) enum WantedLock<'a> {
 }
 
 impl<'a> WantedLock<'a> {
-    /// Returns the handle's options, and the queue in which this kind of caller waits.
-    pub(super) const fn parts(self) -> (&'a Options, &'a QueueRef) {
+    const fn options(self) -> &'a Options {
         match self {
-            Self::Mutex(mutex) => (&mutex.options, &mutex.queue),
-            Self::Read(lock) => (&lock.options, &lock.readers),
-            Self::Write(lock) => (&lock.options, &lock.writers),
+            Self::Mutex(mutex) => &mutex.options,
+            Self::Read(lock) | Self::Write(lock) => &lock.options,
+        }
+    }
+
+    pub(super) const fn queue(self) -> &'a QueueRef {
+        match self {
+            Self::Mutex(mutex) => &mutex.queue,
+            Self::Read(lock) => &lock.readers,
+            Self::Write(lock) => &lock.writers,
         }
     }
 }
@@ -143,7 +149,7 @@ impl Scope {
 
     /// Returns the scope's hold if the call can re-enter it, or `None` if the call must acquire the lock.
     pub(super) fn reenter(&self, wanted: WantedLock<'_>) -> Result<Option<Arc<GuardInner>>, Error> {
-        let (options, queue) = wanted.parts();
+        let queue = wanted.queue();
         let existing = match (wanted, self.held(queue)?) {
             // A reader may re-enter the scope's write lock too.
             (WantedLock::Read(lock), reader) => self.held(&lock.writers)?.or(reader),
@@ -158,14 +164,13 @@ impl Scope {
             }
             (_, existing) => existing,
         };
-        existing.map(|inner| checked(inner, options)).transpose()
+        existing.map(|inner| checked(inner, wanted.options())).transpose()
     }
 
     /// Acquires a new hold, and registers it for re-entry.
     pub(super) async fn acquire(&self, wanted: WantedLock<'_>, request: MakeRequest) -> Result<Arc<GuardInner>, Error> {
-        let (options, queue) = wanted.parts();
-        let request = request(options)?;
-        let inner = queue.get()?.acquire(&request).await?;
+        let request = request(wanted.options())?;
+        let inner = wanted.queue().get()?.acquire(&request).await?;
         self.remember(&inner);
         Ok(inner)
     }

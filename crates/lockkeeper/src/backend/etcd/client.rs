@@ -294,8 +294,8 @@ impl EtcdClient {
             stagger: self.hedge_delay().min(self.config.options.connect_timeout / 4),
             // An attempt that began during an outage may hang even after the outage has ended. So further attempts
             // start after this time, which is early enough that the shortest session does not expire meanwhile.
-            retry_after: (shortest / 8).max(NO_REPLY_AFTER),
-            timeout,
+            retry_after: Some((shortest / 8).max(NO_REPLY_AFTER)),
+            timeout: Some(timeout),
         };
         let open = |address| MemberConnection::open(Arc::clone(&self.config), address, token.clone()).boxed();
         let result = search.run(open).await;

@@ -67,7 +67,7 @@ impl PostgresServers {
     /// Opens a connection outside the pool, which receives no notifications, to the first host that allows `mode`.
     async fn connect(&self, hosts: &[(String, u16)], mode: ServerMode) -> Result<PostgresConnection, StepError> {
         let search = HostSearch {
-            timeout: self.config().session.options.connect_timeout,
+            timeout: Some(self.config().session.options.connect_timeout),
             ..HostSearch::of(hosts)
         };
         self.database.pool.search.open(search, None, mode).await

@@ -73,7 +73,7 @@ impl PrimarySearch {
         let search = || HostSearch {
             previous: address.filter(|_| has_failed_flush),
             first: address.map_or(0, |address| address.index),
-            timeout: MAX_REQUEST_TIMEOUT.max(session.options.connect_timeout),
+            timeout: Some(MAX_REQUEST_TIMEOUT.max(session.options.connect_timeout)),
             ..HostSearch::of(&session.members)
         };
         let mut opened = self.open(search(), sink.as_ref(), ServerMode::Writable).await;
@@ -100,10 +100,12 @@ impl PrimarySearch {
             opened.map_err(|error| StepError::none(error.cause))
         };
         let host = &search.hosts[0].0;
-        let timeout = search.timeout;
         let retry_after = self.config.session.options.connect_timeout;
         // A unix socket is always the only host, and has no address to resolve.
         if host.starts_with('/') {
+            let Some(timeout) = search.timeout else {
+                return attempt(None).await;
+            };
             let silence = |_| Err(StepError::none(Cause::no_reply("connection", host, timeout)));
             return time::timeout(timeout, attempt(None)).await.unwrap_or_else(silence);
         }
@@ -111,7 +113,7 @@ impl PrimarySearch {
         // `retry_after`.
         let search = HostSearch {
             stagger: hedge_delay(retry_after),
-            retry_after,
+            retry_after: Some(retry_after),
             ..search
         };
         search.run(|address| attempt(Some(address)).boxed()).await

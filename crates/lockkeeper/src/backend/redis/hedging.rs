@@ -144,8 +144,8 @@ impl<'a> HedgedStep<'a> {
         let timeout = self.until.saturating_duration_since(Instant::now());
         let race = Race {
             stagger: Duration::ZERO,
-            retry_after: self.delay.max(timeout / 4),
-            timeout,
+            retry_after: Some(self.delay.max(timeout / 4)),
+            timeout: Some(timeout),
         };
         // The id of the connection on which the step was last sent.
         let latest_id = AtomicU64::new(before.connection_id);

@@ -205,7 +205,7 @@ impl ZooKeeperEnsemble {
             stagger: hedge_delay(search_timeout),
             // The timeout of the whole search is longer than that of one probe. The probes of silent members thus fail
             // first, and their errors name those members.
-            timeout: search_timeout.saturating_mul(2),
+            timeout: Some(search_timeout.saturating_mul(2)),
             ..HostSearch::of(&self.config.members)
         };
         search.run(|member| self.probe(member, search_timeout).boxed()).await

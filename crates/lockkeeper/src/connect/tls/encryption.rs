@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::verifier::ServerVerifier;
-use super::{CertificateCheck, TlsSettings};
+use super::{CertificateCheck, ClientIdentity, TlsSettings};
 use crate::connect::ServerStream;
 use crate::connect::url::invalid;
 use crate::engine::Cause;
@@ -78,7 +78,7 @@ impl TlsSettings {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
         let mut config = match &self.identity {
-            Some((certificate, file)) => {
+            Some(ClientIdentity { certificate, key: file }) => {
                 // The parser's error is dropped, because its message may quote the private key.
                 let key = PrivateKeyDer::from_pem_slice(&read(file)?);
                 let key = key.map_err(|_| unusable(file, "no private key in PEM format"))?;

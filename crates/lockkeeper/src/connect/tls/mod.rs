@@ -29,6 +29,26 @@ pub(crate) enum CertificateCheck {
     IssuerAndName,
 }
 
+/// The values of a URL's parameters for TLS, before they are validated.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct TlsParameters<'a> {
+    pub(crate) ca: Option<&'a str>,
+    pub(crate) certificate: Option<&'a str>,
+    pub(crate) key: Option<&'a str>,
+    pub(crate) server_name: Option<&'a str>,
+}
+
+/// The files with which the client authenticates itself.
+#[derive(Clone, Debug)]
+#[cfg_attr(
+    not(feature = "tls-no-provider"),
+    allow(dead_code, reason = "nothing is encrypted in this build")
+)]
+pub(crate) struct ClientIdentity {
+    pub(crate) certificate: PathBuf,
+    pub(crate) key: PathBuf,
+}
+
 /// The files and names for TLS.
 #[derive(Clone, Debug)]
 #[cfg_attr(
@@ -39,8 +59,7 @@ pub(crate) struct TlsSettings {
     /// The file with the certificates to trust instead of the system's. It may have those of certificate authorities,
     /// or the servers' own certificates.
     pub(crate) ca: Option<PathBuf>,
-    /// The files with the client's certificate and with its private key.
-    pub(crate) identity: Option<(PathBuf, PathBuf)>,
+    pub(crate) identity: Option<ClientIdentity>,
     /// The name in the server's certificate, if it differs from the host.
     pub(crate) server_name: Option<String>,
     /// The application protocol to announce in the handshake (ALPN), such as `h2` for etcd's gRPC.
@@ -60,35 +79,40 @@ impl TlsSettings {
         plain_scheme: &'static str,
         is_encrypted: bool,
     ) -> Result<Option<Self>, Error> {
-        let values = ["tls-ca", "tls-cert", "tls-key", "tls-server-name"].map(|name| parameters.get(name));
-        if !is_encrypted {
-            let advice = || {
-                invalid(format!(
-                    "TLS settings need a URL with {plain_scheme}s://, but this one is in plain text"
-                ))
-            };
-            return values.iter().all(Option::is_none).then_some(None).ok_or_else(advice);
+        let values = TlsParameters {
+            ca: parameters.get("tls-ca"),
+            certificate: parameters.get("tls-cert"),
+            key: parameters.get("tls-key"),
+            server_name: parameters.get("tls-server-name"),
+        };
+        if is_encrypted {
+            Self::new(values, plain_scheme).map(Some)
+        } else if values == TlsParameters::default() {
+            Ok(None)
+        } else {
+            Err(invalid(format!(
+                "TLS settings need a URL with {plain_scheme}s://, but this one is in plain text"
+            )))
         }
-        Self::new(values, plain_scheme).map(Some)
     }
 
     /// Creates the settings of an encrypted connection, which checks both the issuer and the name of the certificate.
-    ///
-    /// The array has the values of `tls-ca`, `tls-cert`, `tls-key` and `tls-server-name`.
-    pub(crate) fn new(
-        [ca, certificate, key, server_name]: [Option<&str>; 4],
-        plain_scheme: &'static str,
-    ) -> Result<Self, Error> {
+    pub(crate) fn new(values: TlsParameters<'_>, plain_scheme: &'static str) -> Result<Self, Error> {
         if !cfg!(feature = "tls-no-provider") {
             return Err(missing_feature("tls"));
         }
-        if certificate.is_some() != key.is_some() {
-            return Err(invalid("tls-cert and tls-key belong together: give both or none"));
-        }
+        let identity = match (values.certificate, values.key) {
+            (Some(certificate), Some(key)) => Some(ClientIdentity {
+                certificate: certificate.into(),
+                key: key.into(),
+            }),
+            (None, None) => None,
+            _ => return Err(invalid("tls-cert and tls-key belong together: give both or none")),
+        };
         Ok(Self {
-            ca: ca.map(PathBuf::from),
-            identity: certificate.map(PathBuf::from).zip(key.map(PathBuf::from)),
-            server_name: server_name.map(str::to_owned),
+            ca: values.ca.map(PathBuf::from),
+            identity,
+            server_name: values.server_name.map(str::to_owned),
             alpn: None,
             certificate_check: CertificateCheck::IssuerAndName,
             plain_scheme,

@@ -1,5 +1,4 @@
-//! Finds the commands that the URL's Redis user may not run, and reports which objects need them. This is a part of the
-//! *doctor*, which diagnoses a deployment, and reports each problem as a *finding*.
+//! Finds the commands that the URL's Redis user may not run, and reports which objects need them.
 //!
 //! Trying a lock would not find them all, because some commands run only under contention. Reading the ACL is no option
 //! either, because a service's user may not read its own rules. So the doctor sends the commands that a keeper needs,
@@ -11,6 +10,7 @@ use futures_util::future::join_all;
 use redis::cmd;
 
 use super::permissions::{OBJECT_NEEDS, service_commands, spelled};
+use crate::backend::recipes::script::PubSubKind;
 use crate::backend::redis::RedisConfig;
 use crate::backend::redis::connection::admin::AdminConnection;
 use crate::base::name::Name;
@@ -32,11 +32,9 @@ const EVERY_OBJECT: &str = "every object";
 const MAX_ARGUMENTS: usize = 4;
 
 /// The masters that replied to the diagnosis.
-#[derive(Default)]
 pub(in crate::doctor) struct Masters {
     pub(super) nodes: Vec<RedisConfig>,
-    /// Whether they are a cluster with sharded pub/sub, which needs `SPUBLISH` in place of `PUBLISH`, and so on.
-    pub(super) is_sharded: bool,
+    pub(super) pubsub: PubSubKind,
 }
 
 impl Masters {
@@ -44,7 +42,7 @@ impl Masters {
     pub(in crate::doctor) async fn check_commands(self, name: Name) -> Findings {
         // The mutex is never locked. It only provides a key and a channel to use as arguments.
         let target = Target::new(&MUTEX, name);
-        let mut commands = service_commands(&self.nodes, self.is_sharded);
+        let mut commands = service_commands(&self.nodes, self.pubsub);
         commands.retain(|command| !OPTIONAL.contains(&&**command));
         // `service_commands` leaves out what only a listing of names needs.
         commands.insert("scan".to_owned());
@@ -71,7 +69,7 @@ impl Masters {
     }
 
     fn objects_that_need(&self, command: &str) -> Vec<&'static str> {
-        let is_same = |needed: &String| spelled(needed, self.is_sharded) == command;
+        let is_same = |needed: &String| spelled(needed, self.pubsub) == command;
         let needing = OBJECT_NEEDS.iter().filter(|needs| needs.commands.iter().any(is_same));
         let objects = Vec::from_iter(needing.map(|needs| &*needs.object));
         if objects.is_empty() {

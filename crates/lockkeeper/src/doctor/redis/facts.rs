@@ -138,6 +138,10 @@ impl ServerFacts {
         matches!(self.hello.text("role"), Some("replica" | "slave"))
     }
 
+    pub(super) fn is_info_hidden(&self) -> bool {
+        self.info.is_empty()
+    }
+
     pub(super) fn uptime_secs(&self) -> Option<u64> {
         self.info.number("uptime_in_seconds")
     }

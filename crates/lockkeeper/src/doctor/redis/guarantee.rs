@@ -135,8 +135,7 @@ pub(super) fn of_server(facts: &ServerFacts) -> Option<Guarantee> {
         if is_confirmed { CONFIRMED_CLUSTER } else { CLUSTER }
     } else if !facts.hello.is("role", "master") {
         return None;
-    } else if facts.config.quorum_quarantine.is_some() {
-        // Only a node of a quorum has a quarantine, the time for which its grants do not count after a restart.
+    } else if facts.config.is_quorum_node() {
         QUORUM_NODE
     } else if is_confirmed {
         CONFIRMED_REPLICAS

@@ -1,8 +1,5 @@
 //! The doctor for Redis, which finds out what a deployment guarantees, and which settings weaken that guarantee.
 //!
-//! The result is one *diagnosis* for each server. It names the *guarantee*, which is a row of the table in
-//! `guide/failover.md`, and lists *findings*: problems, each with its consequence and its remedy.
-//!
 //! - [`facts`] queries a server, and `sentinel_views` asks each sentinel what it knows about the master.
 //! - `tokens` finds out whether the fencing tokens are ahead of the server's clock.
 //! - The checks in [`server`], [`replication`], [`sentinels`], [`clocks`] and [`versions`] turn these facts into
@@ -34,6 +31,7 @@ use futures_util::future::{BoxFuture, join_all};
 pub(super) use self::access::Masters;
 use self::facts::ServerFacts;
 use self::permissions::confining_rule;
+use crate::backend::recipes::script::PubSubKind;
 use crate::backend::redis::{Deployment, RedisConfig};
 use crate::doctor::report::{Diagnosis, Findings, parse_version};
 use crate::error::{Error, Refusal};
@@ -54,8 +52,10 @@ const CHECKS: &[fn(&ServerFacts, &mut Findings)] = &[
     server::check_visibility,
 ];
 
-/// The diagnoses of a deployment, and the masters that replied.
-type Diagnosed = (Vec<Diagnosis>, Masters);
+pub(super) struct Diagnosed {
+    pub(super) diagnoses: Vec<Diagnosis>,
+    pub(super) masters: Masters,
+}
 
 /// Checks which guarantee a deployment gives, and what weakens it.
 ///
@@ -124,8 +124,7 @@ async fn diagnose_masters(
 
 /// Returns the diagnoses together with the masters that replied.
 ///
-/// The URL may set a `prefix`, which is put before every name. The first diagnosis then also gets the ACL rule that
-/// confines a user to that prefix on those masters.
+/// If the URL sets a prefix, the first diagnosis also gets the ACL rule that confines a user to it on those masters.
 fn with_masters(mut diagnoses: Vec<Diagnosis>, reached: &[ServerFacts]) -> Diagnosed {
     // From version 7 on, a cluster uses sharded pub/sub. Its commands have other names, so the ACL rule differs.
     let is_sharded = |facts: &ServerFacts| {
@@ -133,8 +132,12 @@ fn with_masters(mut diagnoses: Vec<Diagnosis>, reached: &[ServerFacts]) -> Diagn
     };
     let masters = Masters {
         nodes: reached.iter().map(|facts| facts.config.clone()).collect(),
-        is_sharded: reached.iter().all(is_sharded),
+        pubsub: if reached.iter().all(is_sharded) {
+            PubSubKind::Sharded
+        } else {
+            PubSubKind::Ordinary
+        },
     };
-    diagnoses[0].acl_rule = confining_rule(&masters.nodes, masters.is_sharded);
-    (diagnoses, masters)
+    diagnoses[0].acl_rule = confining_rule(&masters.nodes, masters.pubsub);
+    Diagnosed { diagnoses, masters }
 }

@@ -1,7 +1,7 @@
 //! Lists the Redis ACL permissions that Lockkeeper needs, for each object and each kind of deployment.
 //!
-//! The doctor uses the lists twice. It prints an ACL rule that confines a user to one *prefix*, the text that the URL
-//! puts before every name. And `access.rs` finds the commands that the current user lacks.
+//! The doctor uses the lists twice. It prints an ACL rule that confines a user to one prefix. And `access.rs` finds the
+//! commands that the current user lacks.
 //!
 //! An object's commands are derived from its Lua scripts, and its key patterns from the names of its keys. One test
 //! compares these tables with the guide's security chapter. Another runs all steps of each object as a user with
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use crate::backend::recipes::calls_of;
-use crate::backend::recipes::script::Script;
+use crate::backend::recipes::script::{PubSubKind, Script};
 use crate::backend::redis::RedisConfig;
 use crate::backend::redis::connection::sharding::PROBE_PREFIX;
 use crate::backend::redis::inspect::INSPECT;
@@ -19,9 +19,11 @@ use crate::backend::redis::process::PROCESS_RECORD_PREFIX;
 use crate::backend::redis::slot::clock_key_with;
 use crate::engine::{Target, all_specs};
 
+const EVERY_STEP: &[&str] = &["evalsha", "time"];
+
 /// The commands that every deployment needs, by their purpose.
 pub(crate) const BASE: [(&str, &[&str]); 4] = [
-    ("connecting and every step", &["evalsha", "time"]),
+    ("connecting and every step", EVERY_STEP),
     ("loading scripts, unless they are preloaded", &["script|load"]),
     ("being woken by signals", &["ping", "subscribe", "unsubscribe"]),
     ("naming connections in CLIENT LIST", &["client|setname"]),
@@ -79,8 +81,7 @@ pub(crate) static OBJECT_NEEDS: LazyLock<Vec<ObjectCommands>> = LazyLock::new(||
         });
     }
     for needs in &mut all {
-        // The first row of `BASE` already has the commands that every step needs.
-        needs.commands.retain(|command| !BASE[0].1.contains(&command.as_str()));
+        needs.commands.retain(|command| !EVERY_STEP.contains(&command.as_str()));
         needs.commands.sort_unstable();
         needs.commands.dedup();
     }
@@ -88,9 +89,7 @@ pub(crate) static OBJECT_NEEDS: LazyLock<Vec<ObjectCommands>> = LazyLock::new(||
 });
 
 /// The ACL rules of a user who may use every object under the prefix of these servers. `None` without a prefix.
-///
-/// `is_sharded` says whether the servers are a cluster with sharded pub/sub.
-pub(crate) fn confining_rule(nodes: &[RedisConfig], is_sharded: bool) -> Option<String> {
+pub(crate) fn confining_rule(nodes: &[RedisConfig], pubsub: PubSubKind) -> Option<String> {
     let node = nodes.first().filter(|node| !node.prefix.as_str().is_empty())?;
     let (mut keys, mut channels) = (BTreeSet::new(), BTreeSet::new());
     // Find the patterns by building all keys for the placeholder name `\0`. No prefix has a control character, so the
@@ -103,9 +102,9 @@ pub(crate) fn confining_rule(nodes: &[RedisConfig], is_sharded: bool) -> Option<
             keys.extend(target.possible_keys());
             // The channels of the waiting processes start with the name of the queue's key.
             channels.extend([target.channel(), target.queue_key()].map(str::to_owned));
-            // Only a quorum's nodes have this setting. A quorum cleans up after a failed attempt with a release that
-            // publishes on a separate channel, so that it wakes no waiter.
-            if node.quorum_quarantine.is_some() {
+            // A quorum cleans up after a failed attempt with a release that publishes on a separate channel, so that it
+            // wakes no waiter.
+            if node.is_quorum_node() {
                 channels.insert(target.without_signal().channel().to_owned());
             }
         }
@@ -119,7 +118,7 @@ pub(crate) fn confining_rule(nodes: &[RedisConfig], is_sharded: bool) -> Option<
     // has four letters.
     let any_clock_key = clock_key_with("????", node.prefix.as_str());
     keys.extend([&any_clock_key, PROBE_PREFIX, PROCESS_RECORD_PREFIX].map(|start| format!("{start}*")));
-    let commands = service_commands(nodes, is_sharded);
+    let commands = service_commands(nodes, pubsub);
     // In an ACL rule, `~` allows a key pattern, `&` a channel pattern, and `+` a command.
     let [keys, channels, commands] = [('~', keys), ('&', channels), ('+', commands)]
         .map(|(sign, words)| Vec::from_iter(words.iter().map(|word| format!("{sign}{word}"))).join(" "));
@@ -127,7 +126,7 @@ pub(crate) fn confining_rule(nodes: &[RedisConfig], is_sharded: bool) -> Option<
 }
 
 /// The commands of a service that uses every object on these servers.
-pub(super) fn service_commands(nodes: &[RedisConfig], is_sharded: bool) -> BTreeSet<String> {
+pub(super) fn service_commands(nodes: &[RedisConfig], pubsub: PubSubKind) -> BTreeSet<String> {
     let of_objects = OBJECT_NEEDS.iter().filter(|needs| needs.object != LISTING);
     let mut commands = Vec::from_iter(of_objects.flat_map(|needs| &needs.commands).map(String::as_str));
     commands.extend(BASE.iter().flat_map(|(_, commands)| *commands));
@@ -136,15 +135,12 @@ pub(super) fn service_commands(nodes: &[RedisConfig], is_sharded: bool) -> BTree
             commands.extend(more);
         }
     }
-    commands
-        .into_iter()
-        .map(|command| spelled(command, is_sharded))
-        .collect()
+    commands.into_iter().map(|command| spelled(command, pubsub)).collect()
 }
 
 /// The name of a command on a deployment with or without sharded pub/sub.
-pub(super) fn spelled(command: &str, is_sharded: bool) -> String {
-    let start = if is_sharded && UNSHARDED.contains(&command) {
+pub(super) fn spelled(command: &str, pubsub: PubSubKind) -> String {
+    let start = if pubsub == PubSubKind::Sharded && UNSHARDED.contains(&command) {
         "s"
     } else {
         ""

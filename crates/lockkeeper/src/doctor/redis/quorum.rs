@@ -56,9 +56,9 @@ fn check_quorum(nodes: usize, majority: usize, reached: &[ServerFacts]) -> Findi
 
 /// Whether the node's grants currently count towards a majority.
 fn counts(facts: &ServerFacts) -> bool {
-    // An unknown uptime is `None`, which is less than any `Some`. So such a node counts only if it is durable.
     let quarantine_secs = facts.config.quorum_quarantine.unwrap_or_default().as_secs();
-    !facts.is_replica() && (facts.config.durable || facts.uptime_secs() >= Some(quarantine_secs))
+    let is_past_quarantine = facts.uptime_secs().is_some_and(|uptime| uptime >= quarantine_secs);
+    !facts.is_replica() && (facts.config.durable || is_past_quarantine)
 }
 
 /// Checks that a quorum node counts, and that it cannot lose locks unnoticed. Does nothing for other servers.
@@ -74,8 +74,7 @@ pub(super) fn check_node(facts: &ServerFacts, out: &mut Findings) {
                 .why("After a crash the node counts at once although it may have lost locks, which allows two holders.")
                 .remedy("Set appendonly yes, appendfsync always and no-appendfsync-on-rewrite no, or remove durable.");
         }
-    } else if facts.info.is_empty() {
-        // `info` is empty if the user may not run `INFO`, which is where the client reads the uptime.
+    } else if facts.is_info_hidden() {
         out.add(Serious, "uptime-hidden", "restarts cannot be detected without INFO")
             .why("The node never counts towards a majority.")
             .remedy("Grant +info to this user, or set durable=true if the node syncs every write.");

@@ -24,8 +24,8 @@ pub(super) fn check_availability(facts: &ServerFacts, out: &mut Findings) {
             .remedy("Restart or reconnect the replicas.");
     }
     let confirming = u64::from(facts.config.replicas);
-    // `info` is empty if the user may not run `INFO`. The number of replicas is then unknown, not 0.
-    if !facts.info.is_empty() && connected < confirming {
+    // Without `INFO`, the number of replicas is unknown, not 0.
+    if !facts.is_info_hidden() && connected < confirming {
         let found = format!("the master has {replicas}, but each grant waits for {confirming} (replicas={confirming})");
         out.add(Serious, "too-few-to-confirm", &found)
             .why("No lock can be acquired, and held locks expire because they cannot be renewed.")
@@ -36,9 +36,8 @@ pub(super) fn check_availability(facts: &ServerFacts, out: &mut Findings) {
 /// Checks whether a failover can lead to two holders.
 pub(super) fn check_failover(facts: &ServerFacts, out: &mut Findings) {
     let (known, confirming) = (facts.known_replicas(), u64::from(facts.config.replicas));
-    // Without replicas there is no failover. Only a quorum's nodes have a `quorum_quarantine`, and `quorum.rs` checks
-    // their replicas.
-    if known == 0 || facts.config.quorum_quarantine.is_some() {
+    // Without replicas there is no failover. `quorum.rs` checks the replicas of a quorum's nodes.
+    if known == 0 || facts.config.is_quorum_node() {
         return;
     }
     let replicas = counted(known, "replica");
@@ -61,7 +60,7 @@ pub(super) fn check_failover(facts: &ServerFacts, out: &mut Findings) {
         // because it has `min_slaves_good_slaves` only if the min-replicas settings are in effect. Without that field,
         // the master certainly goes on writing. With it, or without `INFO`, the master may stop in time, so the finding
         // is only a note.
-        let may_stop = facts.info.is_empty() || facts.info.text("min_slaves_good_slaves").is_some();
+        let may_stop = facts.is_info_hidden() || facts.info.text("min_slaves_good_slaves").is_some();
         let is_unknown = may_stop && settings.text("min-replicas-max-lag").is_none();
         let (severity, accepts) = if is_unknown {
             (Note, "may accept")

@@ -51,7 +51,7 @@ pub(super) fn check_persistence(facts: &ServerFacts, out: &mut Findings) {
     }
     // A quorum node needs no persistence, because its grants do not count for a while after a restart (its
     // *quarantine*). By the end of that time, the locks that it has forgotten have expired.
-    if facts.config.quorum_quarantine.is_some() {
+    if facts.config.is_quorum_node() {
         return;
     }
     let is_append_only = facts.is_append_only();
@@ -158,7 +158,7 @@ pub(super) fn check_visibility(facts: &ServerFacts, out: &mut Findings) {
         .why("The fsync policy, snapshots and min-replicas settings could not be checked.")
         .remedy("Run the diagnosis as a user with +config|get, or ask the server's administrator.");
     }
-    if facts.info.is_empty() {
+    if facts.is_info_hidden() {
         out.add(Note, "state-hidden", "this user may not run INFO")
             .why("Persistence, memory, replicas, uptime and the server's identity could not be checked.")
             .remedy("Run the diagnosis as a user with +info, or ask the server's administrator.");

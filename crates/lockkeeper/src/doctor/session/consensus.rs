@@ -86,7 +86,10 @@ pub(super) async fn diagnose<'a>(
 
     let mut out = Findings::default();
     match session {
-        Ok((timeout, findings)) => (summary, out) = (format!("{summary}, session timeout {timeout:?}"), findings),
+        Ok(session) => {
+            summary += &format!(", session timeout {:?}", session.granted_timeout);
+            out = session.findings;
+        }
         // No session could be opened although a member is serving. The doctor's trials, which lock a real mutex
         // afterwards, will get the same error and report it.
         Err(_) if !serving.is_empty() => {}
@@ -107,8 +110,10 @@ pub(super) async fn diagnose<'a>(
     let guarantee = serving.first().map(|facts| guarantee(facts.guarantee_id, voters));
     let whole = Diagnosis::new(server, format!("({summary})"), guarantee, out);
     let members = addresses.into_iter().zip(members).map(of_member);
-    let allows_trials = true;
-    Ok(([whole].into_iter().chain(members).collect(), allows_trials))
+    Ok(SettingsReport {
+        diagnoses: [whole].into_iter().chain(members).collect(),
+        allows_trials: true,
+    })
 }
 
 /// Checks how many more members may fail.

@@ -28,16 +28,20 @@ use crate::connect::url::{missing_feature, store_of};
 use crate::engine::{Engine, ProcessRequest, StepError};
 use crate::error::Error;
 use crate::keeper::KeeperBuilder;
+use crate::keeper::session::SessionKeeper;
 
-/// The timeout that the servers granted to the doctor's session, and the findings about that session.
-type SessionFacts = (Duration, Findings);
+/// What the doctor has learned from opening a session.
+struct SessionFacts {
+    granted_timeout: Duration,
+    findings: Findings,
+}
 
 /// Returns the diagnosis of the whole deployment, followed by those of its servers.
 pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<SettingsReport, Error> {
     let (keeper, diagnosing): (_, SessionFuture<'static, _>) = match store_of(url)? {
         #[cfg(feature = "etcd")]
         "etcd" => {
-            let (keeper, engine, _) = builder.build_on_etcd(url)?;
+            let SessionKeeper { keeper, engine, .. } = builder.build_on_etcd(url)?;
             let diagnosing = async move {
                 let survey = |member| etcd::survey(&engine.config, member).boxed();
                 consensus::diagnose(&engine.config, survey, check_session(&engine).boxed()).await
@@ -46,7 +50,7 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<Settin
         }
         #[cfg(feature = "zookeeper")]
         "zookeeper" => {
-            let (keeper, engine, _) = builder.build_on_zookeeper(url)?;
+            let SessionKeeper { keeper, engine, .. } = builder.build_on_zookeeper(url)?;
             let diagnosing = async move {
                 let survey = |member| zookeeper::survey(&engine.config, member).boxed();
                 consensus::diagnose(&engine.config, survey, check_session(&engine).boxed()).await
@@ -55,8 +59,12 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<Settin
         }
         #[cfg(feature = "postgres")]
         "postgres" => {
-            let (keeper, engine, servers) = builder.build_on_postgres(url)?;
-            let diagnosing = async move { postgres::diagnose(&servers, check_session(&engine).boxed()).await };
+            let SessionKeeper {
+                keeper,
+                engine,
+                ensemble,
+            } = builder.build_on_postgres(url)?;
+            let diagnosing = async move { postgres::diagnose(&ensemble, check_session(&engine).boxed()).await };
             (keeper, diagnosing.boxed())
         }
         store => return Err(missing_feature(store)),
@@ -93,5 +101,8 @@ async fn check_session(engine: &Arc<SessionEngine>) -> Result<SessionFacts, Step
             .why("Locks work, but their holders are shown without program, host and pid.")
             .remedy("Let this user read and write everything below the URL's path.");
     }
-    Ok((granted, out))
+    Ok(SessionFacts {
+        granted_timeout: granted,
+        findings: out,
+    })
 }

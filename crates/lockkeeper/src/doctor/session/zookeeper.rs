@@ -31,7 +31,7 @@ pub(super) async fn survey(config: &SessionConfig, member: usize) -> Result<Memb
     let read = |address| read_status(address, config.options.tls.as_ref()).boxed();
     // The member's host name may have several addresses. The search races `read` on them.
     let reading = HostSearch {
-        timeout: config.options.response_timeout,
+        timeout: Some(config.options.response_timeout),
         ..HostSearch::of(&config.members)
     };
     let (servers, status) = join(alone.read_node("/zookeeper/config"), reading.run(read)).await;

@@ -118,18 +118,18 @@ impl ManualClock {
             let mut idle = IdleWait::new(&self.0);
             idle.wait().await;
             while Moment::of(self) < end {
-                self.move_to(self.next_due().min(end));
+                self.move_to(end.or_earlier(self.next_due()));
                 idle.wait().await;
             }
         })
     }
 
     /// The time of the next timer or renewal.
-    fn next_due(&self) -> Moment {
+    fn next_due(&self) -> Option<Moment> {
         let timer = lock(&self.0.timers).keys().next().map(|(due, _)| *due);
         let cores = upgraded(&self.0.cores);
         let renewals = cores.iter().filter_map(|core| core.renewal.next_due());
-        renewals.chain(timer).min().unwrap_or(Moment::MAX)
+        renewals.chain(timer).min()
     }
 
     /// Sets the time, runs the due renewals, and wakes the due timers.

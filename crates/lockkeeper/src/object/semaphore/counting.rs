@@ -200,8 +200,7 @@ impl CountingSemaphore {
             if_there: true,
         };
         let released = self.queue.operate(action, "releasing permits").await?;
-        // With `if_there`, the reply is 0 if the semaphore does not exist.
-        Ok(released.number() == 1)
+        Ok(released.took_effect())
     }
 
     /// Sets the number of permits unless the semaphore exists, and returns whether it did.
@@ -262,8 +261,7 @@ impl CountingSemaphore {
     /// # Cancelling
     /// Nothing changes.
     pub async fn available_permits(&self) -> Result<i64, Error> {
-        // The pair is the numbers of available and of acquired permits.
-        Ok(operations::count(&self.queue).await?.0)
+        Ok(operations::count(&self.queue).await?.available)
     }
 
     /// Removes the semaphore, and returns whether it existed.

@@ -281,8 +281,7 @@ impl Semaphore {
     /// # Cancelling
     /// Nothing changes.
     pub async fn available_permits(&self) -> Result<i64, Error> {
-        // The pair is the numbers of available and of acquired permits.
-        Ok(operations::count(&self.queue).await?.0)
+        Ok(operations::count(&self.queue).await?.available)
     }
 
     /// Returns the number of permits held by all processes.
@@ -293,7 +292,7 @@ impl Semaphore {
     /// # Cancelling
     /// Nothing changes.
     pub async fn acquired_permits(&self) -> Result<u32, Error> {
-        Ok(operations::count(&self.queue).await?.1)
+        Ok(operations::count(&self.queue).await?.acquired)
     }
 
     /// Returns the total number of permits on the server, available or held.
@@ -306,8 +305,8 @@ impl Semaphore {
     /// # Cancelling
     /// Nothing changes.
     pub async fn total_permits(&self) -> Result<i64, Error> {
-        let (available, acquired) = operations::count(&self.queue).await?;
-        Ok(available + i64::from(acquired))
+        let permits = operations::count(&self.queue).await?;
+        Ok(permits.available + i64::from(permits.acquired))
     }
 
     /// Removes the semaphore with its held permits, and returns whether it existed.

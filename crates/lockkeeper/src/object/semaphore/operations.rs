@@ -1,7 +1,6 @@
 //! The operations that read or change the number of permits, shared by both kinds of semaphore.
 //!
-//! Each async function sends one operation, and converts its reply. A reply of 1 means yes, and 0 means no. The public
-//! methods that call them have the documentation.
+//! The public methods that call them have the documentation.
 
 use std::time::Duration;
 
@@ -25,17 +24,17 @@ pub(super) async fn try_set(queue: &QueueRef, permits: u32, ttl: Option<Duration
     let set = queue
         .operate(Action::TrySetPermits { permits, life }, "setting permits")
         .await?;
-    Ok(set.number() == 1)
+    Ok(set.took_effect())
 }
 
 /// Adds permits, or removes them if `permits` is negative.
 pub(super) async fn add(queue: &QueueRef, permits: i64) -> Result<(), Error> {
     at_most(permits.unsigned_abs(), MAX_PERMITS)?;
-    // Create the semaphore if it does not exist.
-    let if_there = false;
-    queue
-        .operate(Action::AddPermits { permits, if_there }, "adding permits")
-        .await?;
+    let action = Action::AddPermits {
+        permits,
+        if_there: false,
+    };
+    queue.operate(action, "adding permits").await?;
     Ok(())
 }
 
@@ -45,17 +44,28 @@ pub(super) async fn drain(queue: &QueueRef) -> Result<u32, Error> {
     Ok(public_count(drained.number()))
 }
 
-/// Returns the numbers of available and of acquired permits. A counting semaphore reports none as acquired.
-pub(super) async fn count(queue: &QueueRef) -> Result<(i64, u32), Error> {
+pub(super) struct PermitCounts {
+    pub(super) available: i64,
+    /// A counting semaphore reports none as acquired.
+    pub(super) acquired: u32,
+}
+
+pub(super) async fn count(queue: &QueueRef) -> Result<PermitCounts, Error> {
     match queue.operate(Action::CountPermits, "counting permits").await? {
-        Outcome::Permits { available, acquired } => Ok((available, public_count(acquired))),
-        other => Ok((other.number(), 0)),
+        Outcome::Permits { available, acquired } => Ok(PermitCounts {
+            available,
+            acquired: public_count(acquired),
+        }),
+        other => Ok(PermitCounts {
+            available: other.number(),
+            acquired: 0,
+        }),
     }
 }
 
 pub(super) async fn remove(queue: &QueueRef) -> Result<bool, Error> {
     let removed = queue.operate(Action::RemovePermits, "removing a semaphore").await?;
-    Ok(removed.number() == 1)
+    Ok(removed.took_effect())
 }
 
 /// Rejects a number above [`MAX_PERMITS`].

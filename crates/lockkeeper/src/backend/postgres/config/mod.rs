@@ -17,7 +17,7 @@ use self::hosts::hosts;
 use self::parameters::{normalized, parse, setting};
 use crate::backend::session::config::SessionConfig;
 use crate::connect::url::{Login, UrlParameters, decode, invalid};
-use crate::connect::{CertificateCheck, ConnectOptions, TlsSettings};
+use crate::connect::{CertificateCheck, ConnectOptions, TlsParameters, TlsSettings};
 use crate::error::Error;
 use crate::postgres::{DEFAULT_SCHEMA, identifier};
 
@@ -127,8 +127,13 @@ fn encryption(parameters: &UrlParameters) -> Result<(SslMode, Option<TlsSettings
     };
     let (certificate, key) = (get("tls-cert", "sslcert"), get("tls-key", "sslkey"));
     let ca = ca.as_deref().filter(|ca| *ca != "system");
-    // The last argument is the URL scheme for plain text, which error messages name.
-    let mut tls = TlsSettings::new([ca, certificate.as_deref(), key.as_deref(), server_name], "postgres")?;
+    let values = TlsParameters {
+        ca,
+        certificate: certificate.as_deref(),
+        key: key.as_deref(),
+        server_name,
+    };
+    let mut tls = TlsSettings::new(values, "postgres")?;
     tls.certificate_check = check;
     Ok((mode, Some(tls)))
 }

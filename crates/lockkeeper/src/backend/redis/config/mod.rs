@@ -111,7 +111,7 @@ impl RedisConfig {
     /// In a hand-off, the release script grants the lock, and the receiver may use it at once. That is safe only if
     /// this server alone decides on a grant, without replicas or other nodes of a quorum that must confirm it.
     pub(crate) const fn hands_off(&self) -> bool {
-        self.replicas == 0 && self.quorum_quarantine.is_none()
+        self.replicas == 0 && !self.is_quorum_node()
     }
 
     /// Returns the configuration for another server of the same deployment, such as a master that the sentinels name.
@@ -184,9 +184,13 @@ impl RedisConfig {
         self.options.tls.is_some()
     }
 
+    pub(crate) const fn is_quorum_node(&self) -> bool {
+        self.quorum_quarantine.is_some()
+    }
+
     /// Whether the client must detect restarts of this server, because it is a node of a quorum that can lose data.
     pub(crate) const fn learns_uptime(&self) -> bool {
-        self.quorum_quarantine.is_some() && !self.durable
+        self.is_quorum_node() && !self.durable
     }
 
     pub(crate) const fn has_sentinels(&self) -> bool {

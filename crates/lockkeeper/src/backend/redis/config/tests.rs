@@ -75,7 +75,8 @@ fn parameters_are_read() {
     assert!(config.durable && !self::config("redis://host?durable=false&response-timeout=2s").durable);
     let tls = config.options.tls.unwrap();
     assert_eq!(tls.ca, Some("/etc/my ca.pem".into()));
-    assert_eq!(tls.identity, Some(("/c".into(), "/k".into())));
+    let identity = tls.identity.unwrap();
+    assert_eq!((identity.certificate, identity.key), ("/c".into(), "/k".into()));
     assert_eq!(tls.server_name.as_deref(), Some("redis.internal"));
 }
 

@@ -89,10 +89,8 @@ impl Deployment {
             user: settings.username().map(str::to_owned),
             password: settings.password().map(str::to_owned),
         };
-        // `may_quote` lets an error quote the name of an unknown parameter. In a whole URL, that name could be a piece
-        // of the password, but `parameters` is only a query string.
-        let may_quote = true;
-        let parameters = UrlParameters::parse(parameters, &["prefix", "replicas", "quarantine"], &[], may_quote)?;
+        let known = ["prefix", "replicas", "quarantine"];
+        let parameters = UrlParameters::parse(parameters, &known, &[], crate::connect::url::QueryText::Parameters)?;
         let is_tls_setting = |name: &&str| name.starts_with("tls-") && parameters.get(name).is_some();
         if let ConnectionAddr::TcpTls {
             tls_params: Some(_), ..
@@ -111,7 +109,7 @@ impl Deployment {
 
     /// Rejects `quarantine=` outside a quorum. Ignoring it would leave the user without a protection that they expect.
     fn without_stray_quarantine(mut self) -> Result<Self, Error> {
-        if !matches!(self, Self::Quorum(_)) && self.nodes().iter().any(|node| node.quorum_quarantine.is_some()) {
+        if !matches!(self, Self::Quorum(_)) && self.nodes().iter().any(RedisConfig::is_quorum_node) {
             return Err(invalid(
                 "quarantine is only for a quorum; to keep locks across a restart, set appendonly yes and appendfsync \
                  always on the server, and across a failover, set replicas= to the number of a master's replicas",

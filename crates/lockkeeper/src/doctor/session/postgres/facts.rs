@@ -27,17 +27,13 @@ pub(super) struct PostgresFacts {
     pub(super) is_confirmed: bool,
     /// The number of physical standbys that are connected, or of their replication slots if that is higher.
     pub(super) standbys: usize,
-    /// PostgreSQL's oldest transaction snapshot, which keeps vacuum from removing dead rows: a description of its
-    /// owner, and its age in transactions.
-    pub(super) oldest_snapshot: Option<(String, u64)>,
-    /// For each limit on connections: its name, how many connections it allows, and how many other clients use.
-    pub(super) connection_limits: Vec<(String, i64, i64)>,
+    pub(super) oldest_snapshot: Option<TransactionSnapshot>,
+    pub(super) connection_limits: Vec<ConnectionLimit>,
     /// The settings that log every statement.
     pub(super) logging: Vec<String>,
     /// The name of the schema that the URL selects.
     pub(super) schema: String,
-    /// The schema's version, and the oldest client version that it still serves. `None` if the schema is not installed.
-    pub(super) schema_versions: Option<(u32, u32)>,
+    pub(super) installed: Option<InstalledVersions>,
     /// Up to ten other schemas in which Lockkeeper is installed.
     pub(super) other_schemas: Vec<String>,
     /// Describes another role that can change the schema's code, which then runs with this login's rights.
@@ -62,6 +58,29 @@ pub(super) struct PostgresFacts {
     /// A table that this role may write, and that is not Lockkeeper's. It suggests that the application uses the same
     /// role, and would therefore share a pooler's connections with the keeper.
     pub(super) application_table: Option<String>,
+}
+
+/// A snapshot of PostgreSQL, which keeps vacuum from removing dead rows.
+#[derive(Deserialize)]
+pub(super) struct TransactionSnapshot {
+    pub(super) owner: String,
+    /// The age in transactions.
+    pub(super) age: u64,
+}
+
+#[derive(Deserialize)]
+pub(super) struct ConnectionLimit {
+    pub(super) setting: String,
+    pub(super) allowed: i64,
+    /// The connections of other clients.
+    pub(super) used: i64,
+}
+
+/// The schema's version, and the oldest client version that it still serves.
+#[derive(Deserialize)]
+pub(super) struct InstalledVersions {
+    pub(super) current: u32,
+    pub(super) oldest_client: u32,
 }
 
 /// Reads the facts of one host, which may be a standby.

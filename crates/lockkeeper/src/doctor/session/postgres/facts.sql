@@ -45,14 +45,17 @@ SELECT json_build_object(
     'standbys', greatest(
         (SELECT count(*) FROM pg_stat_replication r JOIN pg_stat_activity a USING (pid) WHERE a.datname IS NULL),
         (SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'physical')),
-    'oldest_snapshot', (SELECT json_build_array(owner, age) FROM snapshots WHERE age > 0 ORDER BY age DESC LIMIT 1),
-    'connection_limits', (SELECT json_agg(json_build_array(setting, allowed, used)) FROM connection_limits),
+    'oldest_snapshot', (SELECT json_build_object('owner', owner, 'age', age)
+        FROM snapshots WHERE age > 0 ORDER BY age DESC LIMIT 1),
+    'connection_limits', (SELECT json_agg(json_build_object('setting', setting, 'allowed', allowed, 'used', used))
+        FROM connection_limits),
     'logging', ARRAY(
         SELECT name || ' = ' || value
         FROM (VALUES ('log_statement', 'all'), ('log_min_duration_statement', '0'), ('log_duration', 'on')) s (name, value)
         WHERE current_setting(name) = value),
     'schema', $1,
-    'schema_versions', (SELECT json_build_array(version, oldest_client) FROM installed WHERE nspname = $1),
+    'installed', (SELECT json_build_object('current', version, 'oldest_client', oldest_client)
+        FROM installed WHERE nspname = $1),
     'other_schemas', ARRAY(SELECT nspname FROM installed WHERE nspname <> $1 ORDER BY oid LIMIT 10),
     'risk', (SELECT risk FROM ({survey}) survey),
     'row_security', ARRAY(SELECT relname FROM lock_tables WHERE relrowsecurity ORDER BY 1),

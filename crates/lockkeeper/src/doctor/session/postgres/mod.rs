@@ -17,7 +17,7 @@ mod server;
 use futures_util::future::join_all;
 use tokio_postgres::config::SslMode;
 
-use self::facts::{PostgresFacts, survey};
+use self::facts::{InstalledVersions, PostgresFacts, survey};
 use super::{SessionFacts, SettingsReport};
 use crate::backend::postgres::{PostgresConfig, PostgresServers};
 use crate::backend::session::store::SessionFuture;
@@ -65,7 +65,7 @@ pub(super) async fn diagnose(
     let (server, facts) = hosts.remove(hosts.iter().position(is_primary).unwrap_or(0));
     let (facts, mut out) = (facts?, Findings::default());
     let mut version = format!("PostgreSQL {}, primary", facts.version);
-    if let Some((current, oldest_client)) = facts.schema_versions {
+    if let Some(InstalledVersions { current, oldest_client }) = facts.installed {
         version += &format!(", schema version {current} (oldest client: {oldest_client})");
     }
     // An obstacle is an error that prevents a session, such as a missing privilege or a schema that is not installed.
@@ -77,9 +77,9 @@ pub(super) async fn diagnose(
         Some(error) => schema::report_skipped_trials(&facts, error, &mut out),
         // If the session cannot be opened, the other findings or the trials will say why.
         None => {
-            if let Ok((timeout, findings)) = session.await {
-                version += &format!(", session timeout {timeout:?}");
-                out = findings;
+            if let Ok(session) = session.await {
+                version += &format!(", session timeout {:?}", session.granted_timeout);
+                out = session.findings;
             }
         }
     }
@@ -106,7 +106,10 @@ pub(super) async fn diagnose(
         ),
     });
     let whole = Diagnosis::new(server, version, Some(guarantee), out);
-    Ok(([whole].into_iter().chain(others).collect(), allows_trials))
+    Ok(SettingsReport {
+        diagnoses: [whole].into_iter().chain(others).collect(),
+        allows_trials,
+    })
 }
 
 /// Checks whether a failover can give two holders, and returns the guarantee that applies.

@@ -20,9 +20,9 @@ pub(super) fn check(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Fi
     if !facts.other_schemas.is_empty() {
         let (ours, others) = (&facts.schema, facts.other_schemas.join(", "));
         let found = format!("the URL leads to the schema {ours}, and this database has locks in {others}");
-        // `schema_versions` is `None` if the URL's schema is not installed. Locks in another schema then suggest a
-        // wrong URL, so the finding is a warning.
-        out.add(facts.schema_versions.map_or(Warning, |_| Note), "other-schemas", &found)
+        // If the URL's schema is not installed, locks in another schema suggest a wrong URL.
+        let severity = if facts.installed.is_some() { Note } else { Warning };
+        out.add(severity, "other-schemas", &found)
             .why("Clients exclude each other only if they use the same schema.")
             .remedy("Check that all clients that share a lock have the same lockkeeper-schema in their URL.");
     }
@@ -32,7 +32,7 @@ pub(super) fn check(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Fi
 ///
 /// `obstacle` is the reason why no session could be opened.
 pub(super) fn report_skipped_trials(facts: &PostgresFacts, obstacle: StepError, out: &mut Findings) {
-    if facts.schema_versions.is_none() {
+    if facts.installed.is_none() {
         let found = format!(
             "the trials were skipped, because the schema {} is not installed",
             facts.schema
@@ -97,7 +97,7 @@ fn check_publications(facts: &PostgresFacts, out: &mut Findings) {
     for name in &facts.publications {
         // If the schema is installed, its tables are published already. Otherwise the publication prevents the
         // installation.
-        if facts.schema_versions.is_some() {
+        if facts.installed.is_some() {
             // A subscriber that lacks the tables fails each time it connects, so a disconnected one is suspicious.
             let (severity, absence) = if facts.has_absent_subscriber {
                 (Warning, ", and a subscriber is not connected")

@@ -6,7 +6,7 @@
 //! A check reports a problem as a *finding*: `out.add(severity, id, what was found)`, followed by its consequence
 //! (`why`) and its `remedy`.
 
-use super::facts::PostgresFacts;
+use super::facts::{ConnectionLimit, PostgresFacts, TransactionSnapshot};
 use crate::doctor::report::Findings;
 use crate::doctor::report::Severity::{Note, Serious, Warning};
 
@@ -36,7 +36,9 @@ pub(super) fn check(facts: &PostgresFacts, out: &mut Findings) {
             .why("Each released lock leaves a dead row, so the tables grow.")
             .remedy("Set autovacuum = on.");
     }
-    if let Some((owner, age @ OLD_SNAPSHOT..)) = &facts.oldest_snapshot {
+    if let Some(TransactionSnapshot { owner, age }) = &facts.oldest_snapshot
+        && *age >= OLD_SNAPSHOT
+    {
         let found = format!("{owner} has a snapshot that is {age} transactions old");
         out.add(Warning, "old-snapshot", &found)
             .why("Released locks cannot be vacuumed, so locking gets slower until that snapshot ends.")
@@ -48,7 +50,7 @@ pub(super) fn check(facts: &PostgresFacts, out: &mut Findings) {
             .why("Each lock, unlock, heartbeat and poll is written to the log.")
             .remedy("Give the keeper a role of its own, and turn these settings off for it with ALTER ROLE.");
     }
-    for (setting, allowed, used) in &facts.connection_limits {
+    for ConnectionLimit { setting, allowed, used } in &facts.connection_limits {
         if allowed - used < MIN_FREE_CONNECTIONS.max(allowed / 10) {
             let found = format!("other clients use {used} of the {allowed} connections that {setting} allows");
             out.add(Warning, "few-connections", &found)

@@ -13,6 +13,7 @@ use lockkeeper_testkit::{Need, needs};
 
 use super::*;
 use crate::backend::recipes::samples;
+use crate::backend::recipes::script::PubSubKind;
 use crate::doctor::redis::permissions::{BASE, BY_DEPLOYMENT, OBJECT_NEEDS, confining_rule};
 use crate::engine::{MUTEX, PLAIN_MUTEX};
 
@@ -139,7 +140,7 @@ fn the_guide_has_the_key_of_a_quorums_clean_up() {
 #[test(wire)]
 fn the_confining_rule_has_the_patterns_of_every_row() {
     let config = RedisConfig::from_url(&format!("redis://host?prefix={PREFIX}")).unwrap();
-    let rule = confining_rule(&[config], false).unwrap();
+    let rule = confining_rule(&[config], PubSubKind::Ordinary).unwrap();
     for needs in &*OBJECT_NEEDS {
         for (sign, starts) in [('~', keys(&needs.object)), ('&', channels(&needs.object))] {
             for pattern in starts.iter().map(|start| format!(" {sign}{start}{PREFIX}* ")) {
