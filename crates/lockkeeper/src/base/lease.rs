@@ -131,12 +131,10 @@ impl Terms {
         self.lease.duration.saturating_sub(self.reserved)
     }
 
-    /// The margin in use: the user's, or else the default.
     pub(crate) fn effective_margin(&self) -> Duration {
         self.reserved.saturating_sub(drift(self.lease.duration))
     }
 
-    /// The time between two renewals.
     pub(crate) fn renewal_period(&self) -> Duration {
         self.lease.duration / 3
     }
@@ -147,7 +145,6 @@ fn drift(lease: Duration) -> Duration {
     lease / 100 + Duration::from_millis(2)
 }
 
-/// A tenth of the lease, at least 20 ms, at most a second.
 fn default_margin(lease: Duration) -> Duration {
     (lease / 10).clamp(MIN_DEFAULT_MARGIN, Duration::from_secs(1))
 }

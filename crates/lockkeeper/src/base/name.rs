@@ -119,7 +119,6 @@ impl Name {
         &self.stored[self.prefix_bytes..]
     }
 
-    /// The prefix, which may be empty.
     pub(crate) fn prefix(&self) -> &str {
         &self.stored[..self.prefix_bytes]
     }
@@ -148,13 +147,11 @@ impl Name {
         }
     }
 
-    /// Whether the stored name has its own hash tag.
     pub(crate) fn has_tag(&self) -> bool {
         self.stored.contains('{')
     }
 }
 
-/// Checks the length and the braces of a name.
 fn check_name(text: &str) -> Result<(), Error> {
     if text.is_empty() {
         return Err(Error::invalid(InvalidInput::Name, "it is empty"));

@@ -78,7 +78,6 @@ pub(crate) fn label(name: &str) -> String {
 pub(crate) struct ProcessId(pub(super) [u8; 6]);
 
 impl ProcessId {
-    /// Parses twelve hexadecimal digits.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         // Twelve digits fill the last six of the eight bytes.
         let [_, _, bytes @ ..] = u64::from_str_radix(text, 16).ok()?.to_be_bytes();

@@ -146,7 +146,6 @@ impl ReplyPace {
         }
     }
 
-    /// Notes how long a request has waited.
     pub(crate) fn note(&self, waited: Duration) {
         self.waited_ms.store(whole_milliseconds(waited), Ordering::Relaxed);
     }

@@ -1,7 +1,6 @@
 //! Supports credentials that change, such as short-lived tokens.
 //!
-//! The user gives the keeper a *credentials function*, which is called for each new connection. This module runs that
-//! function on a thread of its own, with a timeout.
+//! The user's credentials function is called for each new connection, on a thread of its own and with a timeout.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -75,7 +74,7 @@ pub(crate) struct CredentialsSource {
 struct CredentialsState {
     /// Sends calls to the thread. The thread starts with the first call, and ends when this sender is dropped.
     queue: Option<CredentialsQueue>,
-    /// The user name that the function last returned for each server. See `CredentialsSource::users`.
+    /// The user name that the function last returned for each server.
     users: HashMap<String, String>,
 }
 
@@ -137,7 +136,6 @@ impl CredentialsSource {
         result.await.map_err(|_| "panicked".to_owned())?
     }
 
-    /// Returns the sender for calls, and starts the thread if it is not running yet.
     fn queue(&self) -> io::Result<CredentialsQueue> {
         match &mut lock(&self.state).queue {
             Some(queue) => Ok(queue.clone()),

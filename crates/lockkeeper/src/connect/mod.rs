@@ -36,7 +36,6 @@ pub(crate) use self::tls::TlsSettings;
 #[cfg(feature = "postgres")]
 pub(crate) use self::tls::{CertificateCheck, TlsParameters};
 
-/// A stream that can be both read and written.
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}

@@ -22,9 +22,7 @@ const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct ConnectOptions {
     /// The user and password from the URL, unless the keeper's builder has replaced them.
     pub(crate) login: Login,
-    /// The *credentials function*: an optional callback of the application that supplies a current password.
-    ///
-    /// It is called for each new connection. Its result overrides the password of `login`, and may override the user.
+    /// Called for each new connection. Its result overrides the password of `login`, and may override the user.
     pub(crate) credentials: Option<Arc<CredentialsSource>>,
     /// Whether connecting without a password or a client certificate is an error.
     require_auth: bool,

@@ -14,9 +14,6 @@ use crate::engine::{Cause, StepError};
 
 /// A search in two levels: a [`Race`] between the hosts, and for each host a race between its addresses.
 ///
-/// In a race, the next candidate starts when the one before it has failed, or has been *silent* for `stagger`: it has
-/// neither succeeded nor failed. Earlier attempts keep running, and the first success wins.
-///
 /// Each attempt on a host resolves its name again.
 pub(crate) struct HostSearch<'a> {
     /// The name and port of each host.
@@ -84,7 +81,6 @@ impl<'a> HostSearch<'a> {
         let mut sockets = resolve(host, *port).await.map_err(unresolved)?;
         let previous = self.previous.map(|previous| previous.socket);
         if let Some(position) = sockets.iter().position(|socket| Some(*socket) == previous) {
-            // Move the previous address to the end.
             sockets.rotate_left(position + 1);
         }
         let address = |number: usize| HostAddress {

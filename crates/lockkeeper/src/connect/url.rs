@@ -415,7 +415,6 @@ fn duration(value: &str) -> Option<Duration> {
     (ms > 0).then(|| Duration::from_millis(ms))
 }
 
-/// Resolves percent escapes.
 pub(crate) fn decode(text: &str) -> Result<String, Error> {
     let decoded = percent_decode_str(text).decode_utf8().map(String::from);
     decoded.map_err(|_| invalid("a percent escape is not valid UTF-8"))

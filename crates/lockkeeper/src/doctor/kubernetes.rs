@@ -1,9 +1,6 @@
 //! The doctor for Kubernetes, which checks what the service account may do with the Leases of its namespace.
 //!
-//! The *doctor* diagnoses a deployment for an operator. Its *trials* really use the server, and its *findings* report
-//! each problem with a remedy.
-//!
-//! Here the trials hold no real election. That would create a Lease, which an account with only the permissions for
+//! The trials hold no real election. That would create a Lease, which an account with only the permissions for
 //! elections could not delete afterwards. So the trials send each kind of request separately, and the write as a dry
 //! run.
 
@@ -20,7 +17,6 @@ use crate::engine::{Cause, StepError};
 use crate::error::{Error, Refusal};
 use crate::keeper::KeeperBuilder;
 
-/// What Lockkeeper promises on Kubernetes. The id is that of its row in the table of `guide/failover.md`.
 const GUARANTEE: Guarantee = Guarantee {
     id: "P14",
     deployment: "Kubernetes, for elections only",
@@ -48,13 +44,12 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str, name: Option<&st
             ..Diagnosis::new(server, version, Some(GUARANTEE), out)
         })
     };
-    // Send the requests from the keeper's thread. `run_on` fails only if that thread has stopped.
+    // `run_on` fails only if the keeper's thread has stopped.
     let diagnosis = run_on(keeper.core.executor.handle(), diagnosing).await;
     let diagnosis = diagnosis.map_err(|_| Error::Closed)?;
     diagnosis.map_err(|error: StepError| error.into_nameless_error("connecting"))
 }
 
-/// Tries to read, write, watch and list Leases, and adds a finding for each trial that fails.
 async fn run_trials(api: &ApiClient, name: &str, timeout: Duration, out: &mut Findings) -> Vec<Trial> {
     let options = || RequestOptions::within(timeout);
     let read_and_write = async {

@@ -71,7 +71,6 @@ impl KeeperBuilder {
     }
 }
 
-/// Checks the settings of the URL's store, and then runs the trials if there is a name for them.
 fn diagnose<'a>(
     builder: KeeperBuilder,
     url: &'a str,

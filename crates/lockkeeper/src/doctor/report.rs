@@ -1,8 +1,5 @@
 //! The public types of the doctor's results, and the list in which the checks collect their findings.
 //!
-//! The doctor reads a deployment's settings, and then runs *trials*, in which it really uses a mutex, for example. The
-//! result is a [`Diagnosis`] for each server.
-//!
 //! A check reports a problem with `out.add(severity, id, found).why(..).remedy(..)`, where `out` is a [`Findings`].
 
 use std::cmp::Reverse;
@@ -30,7 +27,6 @@ pub struct Diagnosis {
 }
 
 impl Diagnosis {
-    /// A diagnosis without trials.
     pub(crate) fn new(server: String, version: String, guarantee: Option<Guarantee>, findings: Findings) -> Self {
         Self {
             server,
@@ -49,7 +45,6 @@ impl Diagnosis {
         Self::new(server, "unknown".to_owned(), None, out)
     }
 
-    /// Adds more findings, and keeps the list sorted by severity.
     pub(super) fn add(&mut self, findings: Findings) {
         self.findings.extend(findings.0);
         self.findings.sort_by_key(|finding| Reverse(finding.severity));

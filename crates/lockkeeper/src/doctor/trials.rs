@@ -2,9 +2,6 @@
 //!
 //! Two keepers act as two processes. The trial `mutex` checks that they exclude each other. The trial `signal` checks
 //! that a release by one keeper wakes the other.
-//!
-//! Each trial ends with a verdict. One that does not work also adds a *finding* to the doctor's report: the problem,
-//! its consequence (`why`) and its `remedy`.
 
 use std::time::Duration;
 
@@ -24,10 +21,7 @@ type TrialResult = Result<(Verdict, String), Error>;
 /// Runs the trials under names that no other client uses, and adds a finding for each trial that does not work.
 pub(super) async fn run(builder: KeeperBuilder, url: &StoreUrl, names: &[String], out: &mut Findings) -> Vec<Trial> {
     let timeout = url.round_trip_timeout;
-    // These keepers store no process record. They give up on a silent server after one connection attempt and one reply
-    // would have timed out.
     let builder = builder.record_process(false).unreachable_after(timeout);
-    // `reveal` returns the URL with its password.
     let connect = || builder.clone().connect(url.reveal());
     let (first, second) = match try_join(connect(), connect()).await {
         Ok(keepers) => keepers,
@@ -74,7 +68,7 @@ async fn excludes(first: &Keeper, second: &Keeper, name: &str) -> Result<bool, E
 async fn signal(first: &Keeper, second: &Keeper, name: &str, timeout: Duration) -> TrialResult {
     let guard = first.mutex(name).try_lock().await?;
     let mutex = second.mutex(name);
-    // Subscribe to the releases of the mutex. The handle's wait queue is needed only for its target.
+    // The handle's wait queue is needed only for its target.
     let subscription = second.core.engine.subscribe(&mutex.queue.get()?.target, &Topic::CHANGE);
     let channel = subscription.channel();
     if time::timeout(timeout, channel.becomes_live()).await.is_err() {

@@ -300,7 +300,6 @@ impl Holder {
     #[doc(hidden)]
     #[must_use]
     pub fn owner_hash(&self) -> String {
-        // An `Owner` is displayed as its hash.
         Owner::from_text(&self.owner).to_string()
     }
 }

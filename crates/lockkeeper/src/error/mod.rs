@@ -363,7 +363,6 @@ impl Error {
         Self::OutcomeUnknown { detail }
     }
 
-    /// Rejects a text of more than `max` bytes.
     pub(crate) fn check_length(what: InvalidInput, text: &str, max: usize) -> Result<(), Self> {
         match text.len() {
             length if length > max => Err(Self::invalid(

@@ -103,7 +103,6 @@ impl fmt::Display for NodeOutcome {
     }
 }
 
-/// Formats the outcomes of all nodes as one line.
 pub(super) fn joined(nodes: &[NodeReport]) -> String {
     let nodes: Vec<_> = nodes
         .iter()

@@ -46,7 +46,6 @@ impl KeeperBuilder {
     pub(super) fn start(&mut self) -> Result<(Executor, Arc<dyn Clock>), Error> {
         self.process = ProcessId::random();
         let clock = self.clock.take().unwrap_or_else(|| Arc::new(SystemClock));
-        // A `ManualClock` is a clock for tests, which moves only when the test advances it.
         if ManualClock::of(&*clock).is_some() {
             return Err(invalid("a server cannot follow a ManualClock; use the embedded engine"));
         }

@@ -42,7 +42,6 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(())
     /// ```
     pub fn block_on<T, E: From<Error>>(&self, future: impl Future<Output = Result<T, E>>) -> Result<T, E> {
-        // The `?` returns the error for a thread that must not block. What remains is the future's own result.
         block_on(&self.core, future)?
     }
 }

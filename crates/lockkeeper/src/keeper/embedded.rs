@@ -147,7 +147,6 @@ struct VirtualTime {
 
 impl Timebase for VirtualTime {
     fn now(&self) -> Moment {
-        // The engine first runs the renewals that are due, and then returns the time.
         self.link.engine.run_due_work()
     }
 

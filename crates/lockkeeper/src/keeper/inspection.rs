@@ -74,7 +74,6 @@ impl Keeper {
     pub(super) fn inspect_name(&self, name: Name) -> BoxFuture<'_, Result<Inspection, Error>> {
         Box::pin(async move {
             let mut found = self.read_name(&name).await?;
-            // `describe` fills in the field `process` from the process records.
             self.core.describe(&mut found.holders).await;
             self.core.describe(&mut found.waiting).await;
             let name = name.as_str().to_owned();

@@ -1,4 +1,4 @@
-//! Creates a keeper on Kubernetes, for `assembly.rs` and for the doctor, which checks a deployment.
+//! Creates a keeper on Kubernetes, for `assembly.rs` and the doctor.
 
 use std::sync::Arc;
 
@@ -17,9 +17,7 @@ impl KeeperBuilder {
     ) -> Result<(Keeper, Arc<KubernetesEngine>), Error> {
         self.add_credentials(&mut config.options);
         config.check()?;
-        // Start the keeper's thread, on which the engine runs its background work.
         let (executor, clock) = self.start()?;
-        // Error messages name this address.
         self.settings.servers = config.address();
         let engine = KubernetesEngine::new(
             Arc::new(HttpTransport::new(config.clone())),

@@ -47,7 +47,6 @@ impl KeeperBuilder {
         keeper.core.executor.spawn(async move {
             connect_in_background(&core).await;
             if let Some(core) = core.upgrade() {
-                // Store the process record, with which inspections name this process as a holder.
                 core.start_process_record().await;
             }
         });
@@ -72,7 +71,6 @@ async fn connect_in_background(core: &Weak<Core>) {
             Ok(()) if has_failed => return tracing::info!("connected after failed attempts"),
             Ok(()) => return,
             Err(error) if !error.is_retryable() => return tracing::warn!(%error, "cannot connect"),
-            // Only the first transient failure is logged.
             Err(_) if has_failed => {}
             Err(error) => tracing::warn!(%error, "not connected yet; retrying"),
         }

@@ -63,8 +63,7 @@ pub struct Keeper {
     embedded: Option<Arc<EmbeddedLink>>,
     /// Makes the thread that drops the last clone wait for the releases that are still being sent.
     _flush: Arc<FlushOnDrop>,
-    /// The API that changes the application's own keys with `WATCH` and `MULTI` instead of a lock. `None` unless the
-    /// keeper uses a single Redis master.
+    /// `None` unless the keeper uses a single Redis master.
     #[cfg(feature = "redis")]
     optimistic: Option<crate::redis::Updates>,
 }

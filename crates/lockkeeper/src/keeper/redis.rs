@@ -1,8 +1,4 @@
 //! Creates a keeper on Redis, and defines the keeper's methods that exist only there.
-//!
-//! Those methods load the Lua scripts, connect with the settings of a `redis::Client`, and give access to *optimistic
-//! updates*. Such an update uses no lock. It reads some keys, and writes only if no other client has changed them
-//! meanwhile.
 
 use std::sync::Arc;
 
@@ -92,13 +88,11 @@ impl KeeperBuilder {
     pub(super) fn build_on_redis(mut self, deployment: Deployment) -> Result<Keeper, Error> {
         let (executor, clock) = self.start()?;
         let mut deployment = self.redis_deployment(deployment)?;
-        // The URL's `prefix` parameter, which the keeper puts before each name.
         self.settings.prefix = deployment.prefix();
         // Each node can have its own response timeout. The services need a single value, and use the longest.
         let timeouts = deployment.nodes().iter().map(|node| node.options.response_timeout);
         let (response_timeout, runtime) = (timeouts.max().unwrap_or_default(), executor.handle().clone());
         let servers: Vec<_> = deployment.nodes().iter().map(|node| node.server()).collect();
-        // Error messages name the servers with this text.
         self.settings.servers = servers.join(",");
         let mut optimistic = None;
         let engine: Arc<dyn Engine> = match deployment {

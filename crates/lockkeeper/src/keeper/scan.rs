@@ -145,7 +145,6 @@ impl Scan {
         }
     }
 
-    /// Inspects the next batch of listed names.
     #[inline]
     fn inspect_batch(&mut self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
@@ -156,8 +155,6 @@ impl Scan {
             // Remove the names only after all inspections have succeeded. After an error or a cancellation, the next
             // call then inspects the same batch again.
             self.names.drain(..count);
-            // The kind is `None` if nothing is stored under the name, and `Other` if the value is no lock or
-            // synchronizer. `may_be_data` marks a value with the type of a lock, but not the contents of one.
             let is_object =
                 |found: &Inspection| !matches!(found.kind, None | Some(ObjectKind::Other(_))) && !found.may_be_data;
             let is_wanted = |found: &Inspection| self.pattern.includes_foreign || !found.is_foreign();
@@ -166,7 +163,6 @@ impl Scan {
         })
     }
 
-    /// Lists the next page of names.
     #[inline]
     fn list_page(&mut self, cursor: Cursor) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
@@ -177,8 +173,6 @@ impl Scan {
             let (names, next) = page.map_err(|error| error.into_nameless_error("listing"))?;
             self.cursor = next;
             for name in names {
-                // Keep a name if it matches, is a valid name under this keeper's prefix, and was not listed before.
-                // `core.name` validates it, and puts the prefix back.
                 if self.pattern.matches(&name)
                     && let Some(name) = name.strip_prefix(core.settings.prefix.as_str())
                     && let Ok(name) = core.name(name)

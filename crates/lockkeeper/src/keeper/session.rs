@@ -65,7 +65,6 @@ impl KeeperBuilder {
         let (executor, clock) = self.start()?;
         let ensemble = Arc::new(new_ensemble(&config, Arc::clone(&clock))?);
         self.settings.servers = config.servers();
-        // The id for the keeper's process record. `None` if the user has turned process records off.
         let process_record_id = self.settings.writes_process_record.then_some(self.process);
         let engine = SessionEngine::new(
             Arc::clone(&ensemble) as _,

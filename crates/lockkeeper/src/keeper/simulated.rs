@@ -33,7 +33,6 @@ impl KeeperBuilder {
         self.assemble(engine, Executor::shared(runtime.clone()), response_timeout)
     }
 
-    /// Whether the keeper stores a process record, as set with [`record_process`](Self::record_process).
     #[cfg(any(feature = "etcd", feature = "kubernetes"))]
     pub(crate) const fn writes_process_record(&self) -> bool {
         self.settings.writes_process_record

@@ -82,7 +82,6 @@ impl Keeper {
                 Counted::Failed => stats.failed = total,
                 Counted::LocalHandoff => stats.local_handoffs = total,
                 Counted::Revocation => stats.revocations = total,
-                // Each reason for a loss has its own counter, so these are added up.
                 Counted::Lost(_) => stats.lost += total,
             }
         }

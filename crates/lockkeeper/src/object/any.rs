@@ -117,7 +117,6 @@ impl AnyMutex {
     /// name that they have freed.
     pub fn layout(mut self, layout: Layout) -> Self {
         if let Ok(queues) = &mut self.queues {
-            // Each layout has its own wait queues. `sibling` returns the one for the same name.
             *queues = queues.iter().map(|queue| sibling(queue, mutex_in(layout))).collect();
         }
         self

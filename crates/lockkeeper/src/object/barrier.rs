@@ -279,9 +279,7 @@ impl Barrier {
             );
             return Err(Error::invalid(InvalidInput::Lease, detail));
         }
-        // Validate the lease. `None` selects the default safety margin, which a barrier has no option for.
         let lease = self.lease.terms(None)?;
-        // Fail if the keeper is closed, or if its store has no barriers.
         queue.core.check(&queue.target)?;
         // The time is not needed, only a side effect. If a test controls the clock, reading it runs the renewals that
         // have become due.

@@ -1,8 +1,7 @@
 //! The `blocking_` methods of mutexes and read-write locks, for code without an async runtime.
 //!
 //! Each method blocks its thread on the future of the async method (`service/parking.rs`). These locks are also
-//! re-entrant, which means that a thread can acquire a lock that it already holds. For that, each thread has a
-//! [`Scope`] of its own that lists the thread's holds.
+//! re-entrant. For that, each thread has a [`Scope`] of its own that lists the thread's holds.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -137,9 +136,7 @@ impl<G> BlockingGuard<G> {
         self.inner.upgrade().expect("the wrapped guard keeps its hold alive")
     }
 
-    /// Re-enters the lock if this thread holds it, and otherwise blocks on an acquire. `request` is `Options::waiting`
-    /// or `Options::trying`, and decides whether that acquire waits for a busy lock. `wrap` builds the guard of type
-    /// `G`.
+    /// Re-enters the lock if this thread holds it, and otherwise blocks on an acquire.
     fn enter(wanted: WantedLock<'_>, request: MakeRequest, wrap: fn(Arc<GuardInner>) -> G) -> Result<Self, Error> {
         let inner = THREAD_SCOPE.with(|scope| match scope.reenter(wanted)? {
             Some(inner) => Ok(inner),

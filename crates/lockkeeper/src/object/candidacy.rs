@@ -1,7 +1,6 @@
 //! A candidate that campaigns again and again, for services that keep running whether they lead or not.
 //!
-//! To *campaign* is to acquire an election as if it were a mutex. The resulting hold is a *term*, a period of
-//! leadership. A candidacy has two parts, which share a `Campaign`:
+//! A candidacy has two parts, which share a `Campaign`:
 //!
 //! - A background task acquires the election through its wait queue, and keeps the guard. When the term is lost, the
 //!   task campaigns again.
@@ -61,7 +60,6 @@ pub struct Candidacy {
 }
 
 impl Candidacy {
-    /// Spawns the task that campaigns, and returns the first handle.
     #[inline]
     pub(super) fn start(queue: &Arc<WaitQueue>, request: Request) -> Self {
         let campaign = Arc::new(Campaign {
@@ -266,7 +264,6 @@ struct CampaignState {
 }
 
 impl Campaign {
-    /// Changes the state, and wakes all who wait for a change.
     fn update<T>(&self, change: impl FnOnce(&mut CampaignState) -> T) -> T {
         let result = change(&mut lock(&self.state));
         self.changed.notify_waiters();

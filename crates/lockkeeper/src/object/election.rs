@@ -191,7 +191,6 @@ impl Election {
     pub fn observe(&self) -> Observation {
         let queue = self.queue.get().cloned();
         Observation {
-            // `None` means that the wait for a change has no timeout.
             watch: queue.map(|queue| (Watch::new(&queue.core, &queue.target, None), queue)),
             reported: ReportedLeader::NothingYet,
         }
@@ -202,7 +201,6 @@ impl Election {
         Box::pin(async move { Ok(MutexGuard(self.checked_queue()?.acquire(&request).await?)) })
     }
 
-    /// Returns the wait queue, after checking the length of the candidate string.
     fn checked_queue(&self) -> Result<&Arc<WaitQueue>, Error> {
         let candidate = self.options.candidate.as_deref().unwrap_or_default();
         Error::check_length(InvalidInput::Candidate, candidate, MAX_CANDIDATE_BYTES)?;
@@ -246,7 +244,6 @@ fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>,
         let answer = answer.map_err(|failed| failed.error.into_error("reading the leader", target))?;
         let found = answer.reply;
         let holder = found.holders.into_iter().next();
-        // Without a kind, nothing is stored under the name, and so there is no leader.
         match (found.kind, found.candidate, found.token, holder) {
             (None, ..) => Ok(None),
             (Some(ObjectKind::Election), Some(candidate), term, Some(holder)) => Ok(Some(ObservedTerm {
@@ -292,8 +289,7 @@ fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>,
 /// ```
 #[must_use = "an observation does nothing until `changed` is called"]
 pub struct Observation {
-    /// The [`Watch`] subscribes to the election's signals, and sleeps between two reads. The error is that of an
-    /// invalid name.
+    /// The error is that of an invalid name.
     watch: Result<(Watch, Arc<WaitQueue>), Error>,
     reported: ReportedLeader,
 }
@@ -341,8 +337,7 @@ impl Observation {
                     self.reported = current;
                     return Ok(seen.map(|seen| seen.leader));
                 }
-                // The leader is unchanged. Sleep until a signal arrives or a timer fires. A crashed leader sends no
-                // signal, so the timer takes its remaining lease into account.
+                // A crashed leader sends no signal, so the timer takes its remaining lease into account.
                 let left = seen.and_then(|seen| seen.leader.time_left);
                 watch.pause(heard, Busy::until(left.map(whole_milliseconds))).await?;
             }

@@ -1,8 +1,7 @@
 //! The code behind the methods of all guards: reading the state, extending and releasing.
 //!
-//! Most guards wrap one hold, but the guard of a multi lock, which acquires a set of locks together, wraps several. The
-//! trait [`Holds`] hides that difference, and calls each hold a *part*. `guard_methods.rs` defines the public methods
-//! on top of this module.
+//! Most guards wrap one hold, but the guard of a multi lock wraps several. The trait [`Holds`] hides that difference,
+//! and calls each hold a *part*. `guard_methods.rs` defines the public methods on top of this module.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +26,6 @@ pub(super) trait Holds: Send + Sync + 'static {
         worst(self.parts().iter().map(|part| part.state()))
     }
 
-    /// The error for the first part that is lost, if any is.
     fn first_loss(&self) -> Option<Error> {
         self.parts().iter().find_map(|part| part.check().err())
     }
@@ -65,7 +63,6 @@ pub(super) fn all_of<T>(results: Vec<Result<T, Error>>) -> Result<Vec<T>, Error>
 /// for the others.
 pub(super) async fn extend_all(parts: &[Arc<GuardInner>], duration: Duration) -> Result<(), Error> {
     for part in parts {
-        // `terms` fails if `duration` is too long, or too short for the safety margin of this part.
         Lease::fixed(duration).terms(part.hold.spec().terms.margin)?;
     }
     let extensions = Vec::from_iter(parts.iter().map(|part| extend(part, duration)));
@@ -77,15 +74,12 @@ pub(super) async fn extend_all(parts: &[Arc<GuardInner>], duration: Duration) ->
 #[inline]
 pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'_, Result<(), Error>> {
     Box::pin(async move {
-        // Validate `duration` as a lease, with the safety margin that the hold already has.
         let terms = Lease::fixed(duration).terms(inner.hold.spec().terms.margin)?;
-        // Fail without a request if the hold is already lost.
         inner.check()?;
         tokio::select! {
             biased;
-            // The `HoldHandle` is a view that only watches for the loss, so it gets `()` instead of a token. During an
-            // outage, both branches end at the guard's deadline. The loss comes first, because it tells the caller more
-            // than the error of the request.
+            // During an outage, both branches end at the guard's deadline. The loss comes first, because it tells the
+            // caller more than the error of the request.
             reason = HoldHandle::new(inner.parts(), ()).lost() => Err(inner.lost_error(reason)),
             extended = inner.extend(terms) => extended,
         }

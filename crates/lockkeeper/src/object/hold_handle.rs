@@ -1,9 +1,8 @@
 //! A read-only view of a hold, which can report the loss of the hold but cannot release it.
 //!
-//! The methods `run` and `carry` run the user's work under a lock. They keep the guard themselves, and give the work a
-//! [`HoldHandle`]. A *candidacy* (`candidacy.rs`) campaigns for an election in the background, and does the same with
-//! the guard of each *term*, or period of leadership, that it wins. The guards also use this type for their own `lost`
-//! method and `Debug` output.
+//! The methods `run` and `carry` keep the guard themselves, and give the work a [`HoldHandle`]. A candidacy does the
+//! same with the guard of each term that it wins. The guards also use this type for their own `lost` method and `Debug`
+//! output.
 
 use std::fmt;
 use std::pin::pin;
@@ -237,8 +236,7 @@ impl HoldView {
     }
 }
 
-/// Returns the state of a guard with several holds: lost if any is lost, otherwise doubtful if any is doubtful. A hold
-/// is doubtful while its renewal is overdue.
+/// Returns the state of a guard with several holds: lost if any is lost, otherwise doubtful if any is doubtful.
 pub(super) fn worst(states: impl Iterator<Item = HoldState>) -> HoldState {
     states.fold(HoldState::Held, |worst, state| match (worst, state) {
         // A set that has lost one lock releases the others, which must not hide that loss.

@@ -203,9 +203,8 @@ impl CountDownLatch {
                     Outcome::Latch { time_left, version, .. } => (time_left, version),
                     _ => (None, None),
                 };
-                // The number is the count, or one of three codes. `LATCH_GONE` means that there is no latch, and that
-                // the store does not know why. It counts as open unless the waiter has seen the latch closed while
-                // subscribed. In that case, the messages since then can say how it ended.
+                // A latch that is gone counts as open, unless the waiter has seen it closed while subscribed. In that
+                // case, the messages since then can say how it ended.
                 match (answer.reply.number(), closed) {
                     (LATCH_OPENED, _) | (LATCH_GONE, None) => return Ok(LatchEnd::Open),
                     (LATCH_REMOVED, _) => return Ok(LatchEnd::Removed),
@@ -215,8 +214,7 @@ impl CountDownLatch {
                         closed = heard;
                     }
                 }
-                // Sleep until a signal or a timer. `time_left` is the latch's TTL, if it has one. If the waiter is not
-                // subscribed yet, this subscribes instead.
+                // If the waiter is not subscribed yet, this subscribes instead of sleeping.
                 watch.pause(heard, Busy::until(time_left)).await?;
             }
         })

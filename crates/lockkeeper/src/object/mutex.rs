@@ -1,5 +1,4 @@
-//! The handle and the guard of the mutex, including its three variants. The *fenced* mutex shares its tokens with
-//! Redisson's fenced lock, the *fair* one serves processes in arrival order, and the *spinning* one waits by polling.
+//! The handle and the guard of the mutex, including its fenced, fair and spinning variants.
 //!
 //! All variants use the same handle type. They differ only in the `ObjectSpec` of their wait queue, or in their
 //! options. A lock call builds a request from the options, and passes it to the wait queue (`service/wait_queue/`).

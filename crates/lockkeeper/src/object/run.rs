@@ -1,9 +1,6 @@
 //! Defines the methods `run` and `carry` for the handles, so that users can run work under a lock without handling a
 //! guard.
 //!
-//! Both cancel the work if the lock is lost. `run` runs the work in the caller's future. `carry` runs it in a task of
-//! its own, which goes on if the caller is cancelled.
-//!
 //! Each method acquires the lock, and then calls the guard's method of the same name. `work.rs` has the implementation.
 
 use super::any::AnyMutex;

@@ -207,7 +207,6 @@ impl Scope {
 /// The inner guard gets no lease of its own. If the outer lease is fixed (never renewed), a caller that asks for a
 /// longer or a renewed lease would lose the lock earlier than it expects. Such a call is rejected.
 fn checked(guard: Arc<GuardInner>, options: &Options) -> Result<Arc<GuardInner>, Error> {
-    // Fail if the hold is lost, or if an upgrade to a write lock is about to replace it.
     guard.check()?;
     guard.check_not_converting()?;
     let (outer, inner) = (guard.hold.spec().terms.lease, options.lease.unwrap_or_default());

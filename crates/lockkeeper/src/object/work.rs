@@ -5,8 +5,6 @@
 //!
 //! - [`run_under`] runs it in the caller's future, so cancelling the caller cancels the work.
 //! - [`carry_under`] runs it in a task of its own, which goes on if the caller is cancelled.
-//!
-//! The guard of a set of locks has several holds, each of which is a *part*. The loss of any part cancels the work.
 
 use std::future::poll_fn;
 use std::panic::resume_unwind;
@@ -119,8 +117,7 @@ fn spawn(inner: impl WorkHold, work: BoxFuture<'static, Result<(), ()>>) -> BoxF
             tracing::warn!(%name, lost = held.is_err(), "carried work failed after its caller was cancelled");
         }
     };
-    // Spawn the task. The parts may belong to different keepers, and each keeper counts the task, so that
-    // `wait_for_carried` waits for it.
+    // The parts may belong to different keepers. Each keeper counts the task, so that `wait_for_carried` waits for it.
     let task = cores[0].carry(&cores[1..], task.in_current_span().boxed());
     Box::pin(async move {
         if let Err(error) = task.await
@@ -147,7 +144,6 @@ where
         // woken before the timer in the last branch fires. It would then continue without the lock.
         _ = poll_fn(|_| inner.first_loss().map_or(Poll::Pending, Poll::Ready)) => None,
         value = work() => Some(value),
-        // This view only waits for the loss, so it gets `()` instead of a token.
         _ = HoldHandle::new(inner.parts(), ()).lost() => None,
     };
     let end = match (inner.first_loss(), &value) {

@@ -72,9 +72,7 @@ impl TlsSettings {
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|_| invalid("the process's rustls provider supports neither TLS 1.2 nor TLS 1.3"))?
-            // rustls requires `dangerous` for any custom verifier. Ours differs from the standard one in two ways. It
-            // accepts a self-signed certificate that is itself listed as trusted. And it skips checks if the `sslmode`
-            // of a PostgreSQL URL asks for that.
+            // rustls requires `dangerous` for any custom verifier. `verifier.rs` says how ours differs.
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
         let mut config = match &self.identity {
@@ -176,7 +174,6 @@ fn classify(error: &rustls::Error) -> TlsFault {
             _ => TlsFault::Other,
         },
         rustls::Error::InvalidMessage(_) => TlsFault::NotTls,
-        // The server has sent an alert that it does not accept the client's certificate, or that it needs one.
         rustls::Error::AlertReceived(
             AlertDescription::CertificateRequired
             | AlertDescription::NoCertificate

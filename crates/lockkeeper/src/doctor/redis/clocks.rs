@@ -1,5 +1,4 @@
-//! The doctor's checks of the Redis servers' clocks. The *doctor* diagnoses a deployment, and reports each problem as a
-//! *finding*.
+//! The doctor's checks of the Redis servers' clocks.
 //!
 //! Redis expires locks by its clock, and fencing tokens come from that clock too. So a clock that is corrected later,
 //! or a failover to a replica with another time, can end a lease early. All offsets here are in microseconds.
@@ -12,8 +11,7 @@ use crate::doctor::report::Severity::Warning;
 /// The tolerated difference between the server's clock and the local one.
 const MAX_OFFSET: u64 = 1_000_000;
 /// The tolerated difference between master and replica. A promoted replica whose clock is ahead expires locks early by
-/// that much. So the difference must stay below the *margin*, the time by which a holder stops before its lease ends.
-/// By default that is at most a second.
+/// that much. So the difference must stay below the margin, which by default is at most a second.
 const MAX_REPLICA_OFFSET: u64 = 500_000;
 
 /// Compares the server's clock with this machine's, and with those of its replicas.
@@ -36,11 +34,7 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
     }
 }
 
-/// Warns if the fencing tokens are ahead of the server's clock.
-///
-/// Tokens normally follow the clock. One key remembers the latest time that was used, so that they still rise after the
-/// clock has stepped back. `tokens_ahead` is set while that time is in the future (`tokens.rs`). A *fence* in the
-/// message is the highest token that a protected resource has stored.
+/// Warns if the fencing tokens are ahead of the server's clock. `tokens.rs` says how that happens.
 pub(super) fn check_tokens(facts: &ServerFacts, out: &mut Findings) {
     if let Some(TokensAhead { key, lead }) = &facts.tokens_ahead {
         let found = format!(

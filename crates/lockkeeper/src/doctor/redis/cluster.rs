@@ -1,5 +1,4 @@
-//! The doctor's checks of a Redis cluster as a whole. The *doctor* diagnoses a deployment, and reports each problem as
-//! a *finding*.
+//! The doctor's checks of a Redis cluster as a whole.
 //!
 //! The nodes in the URL are the *seeds*. The doctor reads the slot map from them to find all masters, and diagnoses
 //! each master like a single server. This file adds the checks that concern several shards, such as slots without a
@@ -33,7 +32,6 @@ pub(super) async fn diagnose(seeds: &[RedisConfig]) -> Result<Diagnosed, Error> 
     let (seed, map) = found?;
     // Each master gets the seed's settings, such as its password, with its own address.
     let masters = map.masters_like(seed);
-    // Builds the diagnosis of the whole cluster, once the masters have been queried.
     let of_whole = |servers: &str, reached: &[ServerFacts]| {
         let server = format!("cluster of {servers}");
         let size = counted(masters.len() as u64, "master");

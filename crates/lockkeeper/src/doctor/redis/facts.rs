@@ -1,5 +1,4 @@
-//! Collects the facts about one Redis server, for the *doctor*, which diagnoses a deployment. Its checks derive their
-//! *findings*, the problems to report, from these facts.
+//! Collects the facts about one Redis server, from which the doctor's checks derive their findings.
 //!
 //! Some facts are replies, as to `HELLO`, `INFO` and `CONFIG GET`. Others are measured, such as the offset of the
 //! server's clock. An ACL or a hosting provider often forbids some of the commands. Most facts are then simply left
@@ -89,15 +88,12 @@ pub(super) struct ServerFacts {
     pub(super) clock_offset: Option<i64>,
     /// Each reachable replica, and how many microseconds its clock is ahead of this server's.
     pub(super) replica_clocks: Vec<(String, i64)>,
-    /// Set if the latest time that was used for a fencing token is ahead of the server's clock, as after that clock has
-    /// stepped back (`tokens.rs`).
     pub(super) tokens_ahead: Option<TokensAhead>,
     /// The replies of the sentinels, if the server was found through them.
     pub(super) sentinels: Option<SentinelSurvey>,
 }
 
 impl ServerFacts {
-    /// Connects to the server, and collects all its facts.
     pub(super) async fn gather(config: &RedisConfig) -> Result<Self, Error> {
         let connection = &AdminConnection::open(config).await?;
         let hello = ReplyFields::query(connection, &cmd("HELLO")).await?;
@@ -169,8 +165,6 @@ impl ServerFacts {
 }
 
 /// Opens a few more connections, and returns the distinct run ids that they report.
-///
-/// Each Redis process has its own run id, so several ids reveal a load balancer in front of several servers.
 async fn distinct_run_ids(config: &RedisConfig, info: &ReplyFields) -> Vec<String> {
     let mut run_ids = Vec::from_iter(info.text("run_id").map(str::to_owned));
     for _ in 0..EXTRA_CONNECTIONS {

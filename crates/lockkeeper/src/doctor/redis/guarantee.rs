@@ -1,7 +1,4 @@
-//! Chooses the best guarantee that a Redis deployment can give, from its persistence and replication. The *doctor*,
-//! which diagnoses a deployment, reports it.
-//!
-//! A *guarantee* says what Lockkeeper promises on a deployment, and which events break that promise.
+//! Chooses the best guarantee that a Redis deployment can give, from its persistence and replication.
 //!
 //! The ids, such as `P1`, are the rows of the table in `guide/failover.md`. Several constants share an id if they
 //! describe variants of one row.
@@ -140,7 +137,6 @@ pub(super) fn of_server(facts: &ServerFacts) -> Option<Guarantee> {
     } else if is_confirmed {
         CONFIRMED_REPLICAS
     } else if facts.known_replicas() > 0 {
-        // A *guarded* master refuses writes soon after it loses its replicas (`min-replicas-to-write`).
         let is_guarded = stops_when_isolated(&facts.settings.0);
         if is_guarded { GUARDED_REPLICAS } else { REPLICAS }
     } else {

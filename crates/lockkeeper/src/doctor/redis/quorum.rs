@@ -3,9 +3,6 @@
 //! A lock needs the grants of a majority of the nodes. A node that has restarted may have forgotten its locks, so its
 //! grants do not *count* for a while, which is its *quarantine*. A node that the URL declares `durable` syncs every
 //! write to disk, and needs no quarantine.
-//!
-//! A check reports a problem as a *finding*: `out.add(severity, id, what was found)`, followed by its consequence
-//! (`why`) and its `remedy`.
 
 use super::facts::ServerFacts;
 use super::{Diagnosed, Diagnosis, diagnose_masters, guarantee};

@@ -3,9 +3,6 @@
 //! Replication is asynchronous, so a promoted replica may lack a lock. Two settings reduce that risk. With `replicas=N`
 //! in the URL, the client waits until N replicas have *confirmed* each grant. With `min-replicas-to-write`, a master
 //! that is cut off from its replicas stops granting. Both make locks unavailable while too few replicas are connected.
-//!
-//! A check reports a problem as a *finding*: `out.add(severity, id, what was found)`, followed by its consequence
-//! (`why`) and its `remedy`.
 
 use super::facts::ServerFacts;
 use crate::backend::redis::isolation::{isolated_write_secs, stops_when_isolated};

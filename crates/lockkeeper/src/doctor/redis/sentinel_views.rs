@@ -1,6 +1,6 @@
 //! Asks each sentinel in the URL what it knows about the master.
 //!
-//! The doctor, which checks a deployment, looks for problems in these replies (`sentinels.rs`).
+//! `sentinels.rs` looks for problems in these replies.
 
 use std::collections::BTreeMap;
 

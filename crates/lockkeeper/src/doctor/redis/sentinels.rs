@@ -2,9 +2,6 @@
 //!
 //! The client accepts the master that a majority of the sentinels *in its URL* names. So the URL should list all
 //! sentinels, and enough of them must be up. `sentinel_views.rs` collects their replies.
-//!
-//! A check reports a problem as a *finding*: `out.add(severity, id, what was found)`, followed by its consequence
-//! (`why`) and its `remedy`.
 
 use super::facts::ServerFacts;
 use crate::doctor::report::Severity::{Note, Serious, Warning};
@@ -12,7 +9,6 @@ use crate::doctor::report::{Findings, counted};
 
 pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
     let Some(survey) = &facts.sentinels else { return };
-    // Each sentinel in the URL has sent its view of the master, has refused the query, or is silent.
     let views = &survey.views;
     let configured = views.len() + survey.refused + survey.silent.len();
     // The sentinels may know of others that the URL does not list.

@@ -1,7 +1,6 @@
 //! The doctor's checks of a single Redis server: its address, persistence, memory and security.
 //!
-//! Each function looks at the facts that `facts.rs` has collected, and sends no request. A check reports a problem as a
-//! *finding*: `out.add(severity, id, what was found)`, followed by its consequence (`why`) and its `remedy`.
+//! Each function looks at the facts that `facts.rs` has collected, and sends no request.
 
 use super::facts::ServerFacts;
 use crate::backend::redis::connection::sharding::Sharding;
@@ -13,8 +12,7 @@ const DEFAULT_LEASE_SECS: u64 = 30;
 
 /// Checks that the address leads directly to one master.
 pub(super) fn check_address(facts: &ServerFacts, out: &mut Findings) {
-    // Each Redis process has its own run id, and the doctor has read it on several connections. Several ids are
-    // harmless only behind a sharding proxy, which sends each key to one fixed server.
+    // Several run ids are harmless only behind a sharding proxy, which sends each key to one fixed server.
     if let servers @ 2.. = facts.run_ids.len()
         && facts.sharding != Sharding::ByProxy
     {
@@ -137,8 +135,7 @@ pub(super) fn check_security(facts: &ServerFacts, out: &mut Findings) {
             .why("An eavesdropper can read passwords and owner ids, and use them to release locks.")
             .remedy("Use rediss://.");
     }
-    // Open channels matter only with several users, of which one could forge the messages of another. The field has the
-    // number of users if all of them may publish on every channel.
+    // Open channels matter only with several users, of which one could forge the messages of another.
     if let Some(users @ 2..) = facts.unrestricted_publishers {
         let found = format!("all {users} users of this server may publish on every channel");
         out.add(Warning, "open-channels", &found)

@@ -29,7 +29,7 @@ pub(super) struct TokensAhead {
 impl TokensAhead {
     /// Finds that clock key. Returns `None` if no high-water mark is ahead of the clock, or the keys cannot be read.
     ///
-    /// The URL may set a prefix for all names. Each prefix has its own clock keys, and only those are read.
+    /// Each prefix has its own clock keys, and only those of the URL's prefix are read.
     pub(super) async fn find(connection: &AdminConnection, sharding: Sharding) -> Option<Self> {
         let keys = clock_keys(connection, sharding).await;
         let mut high_water_marks = Vec::new();

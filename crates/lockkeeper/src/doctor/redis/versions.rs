@@ -1,7 +1,4 @@
 //! The doctor's check for Redis and Valkey versions that are too old, or have known vulnerabilities in the Lua engine.
-//!
-//! A check reports a problem as a *finding*: `out.add(severity, id, what was found)`, followed by its consequence
-//! (`why`) and its `remedy`.
 
 use super::facts::ServerFacts;
 use crate::doctor::report::Severity::{Serious, Warning};

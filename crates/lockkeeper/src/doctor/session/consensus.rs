@@ -4,9 +4,6 @@
 //! majority of the voting members is up. `etcd.rs` and `zookeeper.rs` ask one member about itself. From those facts,
 //! this file checks how many more members may fail, whether all belong to one ensemble, and whether the connection is
 //! secure.
-//!
-//! A check reports a problem as a *finding*: `out.add(severity, id, what was found)`, followed by its consequence
-//! (`why`) and its `remedy`.
 
 use futures_util::future::{join, join_all};
 use tokio::time::timeout;
@@ -64,8 +61,7 @@ pub(super) enum MemberRole {
 
 /// Returns the diagnosis of the whole deployment, followed by one for each member in the URL.
 ///
-/// `survey` queries one member, given its index in the URL. `session` opens a session, and returns the timeout that the
-/// servers granted and its findings. All of these run concurrently.
+/// `survey` queries one member, given its index in the URL. The surveys and `session` run concurrently.
 pub(super) async fn diagnose<'a>(
     config: &SessionConfig,
     survey: impl Fn(usize) -> SessionFuture<'a, MemberFacts>,
@@ -90,8 +86,7 @@ pub(super) async fn diagnose<'a>(
             summary += &format!(", session timeout {:?}", session.granted_timeout);
             out = session.findings;
         }
-        // No session could be opened although a member is serving. The doctor's trials, which lock a real mutex
-        // afterwards, will get the same error and report it.
+        // No session could be opened although a member is serving. The trials will get the same error and report it.
         Err(_) if !serving.is_empty() => {}
         // The URL's only member has failed too, or the error is permanent, such as a wrong password. The whole
         // diagnosis then fails.
@@ -191,7 +186,6 @@ const fn guarantee(id: &'static str, voters: Option<usize>) -> Guarantee {
     }
 }
 
-/// Builds the diagnosis of one member from its address and the result of its survey.
 fn of_member((server, facts): (String, Result<MemberFacts, StepError>)) -> Diagnosis {
     let mut facts = match facts {
         Ok(facts) => facts,

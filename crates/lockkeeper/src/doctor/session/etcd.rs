@@ -1,8 +1,6 @@
 //! Queries one member of an etcd cluster for the doctor, and checks its version and its alarms.
 //!
-//! A *member* is one server of the cluster. `consensus.rs` combines the results of all members. A check reports a
-//! problem as a *finding*: `out.add(severity, id, what was found)`, followed by its consequence (`why`) and its
-//! `remedy`.
+//! `consensus.rs` combines the results of all members.
 
 use super::consensus::{MemberFacts, MemberRole};
 use crate::backend::etcd::member;
@@ -13,9 +11,7 @@ use crate::engine::StepError;
 
 /// Asks the member at this index in the URL about its role, its version and its cluster.
 pub(super) async fn survey(config: &SessionConfig, index: usize) -> Result<MemberFacts, StepError> {
-    // `P9` is the row of etcd in the table of guarantees (`guide/failover.md`).
     let mut facts = MemberFacts::new("etcd", "P9");
-    // The query returns `None` if the member runs, but has no leader.
     let Some(replies) = member::query(config, index).await? else {
         return Ok(facts.without_leader());
     };

@@ -2,7 +2,7 @@
 //!
 //! This file builds a keeper for the store, and has the check that all three share, which opens a session.
 //! [`consensus`] diagnoses etcd and ZooKeeper from what their members report. [`postgres`] diagnoses a primary and its
-//! standbys. Each result is a *diagnosis* with *findings*: problems, each with its consequence and its remedy.
+//! standbys.
 
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 mod consensus;
@@ -72,17 +72,14 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<Settin
     // All requests of a session run on the keeper's thread.
     let diagnoses = run_on(keeper.core.executor.handle(), diagnosing).await;
     keeper.close().await;
-    // The outer error means that the task on the keeper's thread did not finish. The inner one is from the diagnosis.
     let diagnoses = diagnoses.map_err(|_| Error::Closed)?;
     diagnoses.map_err(|error| error.into_nameless_error("connecting"))
 }
 
 /// Opens a session for the default lease, and checks two things.
 ///
-/// The servers should grant a session timeout that equals the lease. They should also have stored the *process record*,
-/// from which other clients learn a holder's host, pid and program.
+/// The servers should grant a session timeout that equals the lease. They should also have stored the process record.
 async fn check_session(engine: &Arc<SessionEngine>) -> Result<SessionFacts, StepError> {
-    // The session's proof says how long the session is certain to last, and has the timeout that was granted.
     let granted = engine.session(DEFAULT_LEASE).await?.proof().timeout;
     let mut out = Findings::default();
     if granted != DEFAULT_LEASE {
@@ -92,8 +89,7 @@ async fn check_session(engine: &Arc<SessionEngine>) -> Result<SessionFacts, Step
             .remedy("If that matters, change etcd's --election-timeout, or ZooKeeper's tickTime or session limits.");
     }
     let read = |id| engine.processes(ProcessRequest::Read(id), engine.config.options.response_timeout);
-    // `process_record_id` is `None` if the keeper is set to store no process record. If the read fails, the process
-    // record counts as missing.
+    // If the read fails, the process record counts as missing.
     if let Some(id) = engine.process_record_id
         && read(id).await.unwrap_or_default().processes.is_empty()
     {

@@ -1,8 +1,7 @@
 //! Queries one member of a ZooKeeper ensemble for the doctor, and checks its version.
 //!
-//! An *ensemble* is a cluster of ZooKeeper, and a *member* is one of its servers. The node `/zookeeper/config` lists
-//! the voting members, and the command `srvr` returns the member's role and version. `consensus.rs` combines the
-//! results of all members.
+//! The node `/zookeeper/config` lists the voting members, and the command `srvr` returns the member's role and version.
+//! `consensus.rs` combines the results of all members.
 
 use std::sync::Arc;
 
@@ -35,8 +34,7 @@ pub(super) async fn survey(config: &SessionConfig, member: usize) -> Result<Memb
         ..HostSearch::of(&config.members)
     };
     let (servers, status) = join(alone.read_node("/zookeeper/config"), reading.run(read)).await;
-    // The status is optional, so it is empty if `srvr` has failed. `P10` is the row of ZooKeeper in the table of
-    // guarantees (`guide/failover.md`).
+    // The status is optional, so it is empty if `srvr` has failed.
     let (status, mut facts) = (status.unwrap_or_default(), MemberFacts::new("ZooKeeper", "P10"));
     let servers = match servers {
         // A member without a leader opens no session, but still replies to `srvr`, with this text.
@@ -69,8 +67,6 @@ async fn read_status(address: HostAddress, tls: Option<&TlsSettings>) -> Result<
 }
 
 /// Reads the member's role and version from its reply to `srvr`, and checks the version.
-///
-/// A problem becomes a *finding* of the doctor, with its consequence (`why`) and its `remedy`.
 fn add_status(status: &str, facts: &mut MemberFacts) {
     let field = |name| status.lines().find_map(|line| line.strip_prefix(name));
     facts.role = field("Mode: ").map(|mode| match mode {

@@ -1,9 +1,8 @@
 //! Detects when the tasks and threads that use a manual clock have nothing left to do.
 //!
-//! A manual clock moves only when a test calls `advance`. One such *advance* moves the clock several times, from each
-//! due timer to the next, and waits for idleness before each move. If the clock moved while a task still had work, it
-//! would look to that task as if the process had stalled. A barrier would break for lack of a heartbeat, and a waiter
-//! would time out although the lock was free.
+//! An advance moves the clock several times, from each due timer to the next, and waits for idleness before each move.
+//! If the clock moved while a task still had work, it would look to that task as if the process had stalled. A barrier
+//! would break for lack of a heartbeat, and a waiter would time out although the lock was free.
 //!
 //! Tokio cannot be asked whether all tasks are idle. So this module calls `yield_now` repeatedly, and watches counters
 //! that rise with any activity. If they stay the same over several yields, the tasks count as idle.
@@ -80,14 +79,12 @@ impl<'a> IdleWait<'a> {
     /// It adds up how often the runtimes' workers have parked or resumed, and how often the clock was read. Every lock
     /// call reads the clock.
     fn activity(&self) -> Option<u64> {
-        // These are the threads that are in a blocking call of a keeper. `upgraded` skips the entries that are gone.
         if upgraded(&self.time.threads)
             .iter()
             .any(|thread| thread.is_busy_elsewhere())
         {
             return None;
         }
-        // Check the runtime of each keeper that uses this clock, and that of the advance.
         let cores = upgraded(&self.time.cores);
         let runtimes = cores.iter().map(|core| core.executor.handle()).chain(&self.own);
         let parks: Option<u64> = runtimes.map(|runtime| self.park_count(runtime)).sum();

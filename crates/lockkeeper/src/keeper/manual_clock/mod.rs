@@ -148,7 +148,6 @@ impl ManualClock {
         drop(due);
     }
 
-    /// Returns `clock` as a manual clock, if it is one.
     pub(super) fn of(clock: &dyn Clock) -> Option<Self> {
         (clock as &dyn Any).downcast_ref().cloned()
     }
@@ -159,7 +158,6 @@ impl ManualClock {
             let key = (moment, self.0.last_serial.fetch_add(1, Ordering::Relaxed));
             let (sender, fired) = oneshot::channel();
             lock(&self.0.timers).insert(key, sender);
-            // Unregister the timer if this future is dropped early.
             let _remove = OnDrop::new(|| {
                 let sender = lock(&self.0.timers).remove(&key);
                 drop(sender);

@@ -181,7 +181,7 @@ impl Semaphore {
         Ok(SemaphorePermit(inner))
     }
 
-    /// Converts this handle into a member of a multi lock, which acquires a set of locks together.
+    /// Converts this handle into a member of a multi lock.
     ///
     /// The member asks for one permit. If the declared total does not allow that, the returned `QueueRef` stores the
     /// error.
@@ -191,7 +191,6 @@ impl Semaphore {
 
     /// Checks the declared total, and that `permits` is at least one and exceeds neither that total nor [`MAX_HELD`].
     fn check(&self, permits: u32) -> Result<(), Error> {
-        // Without a declared total, only `MAX_HELD` limits the request.
         let total = self.options.total_permits.unwrap_or(MAX_HELD);
         operations::checked(total)?;
         if operations::at_most(permits.into(), total.min(MAX_HELD))? == 0 {

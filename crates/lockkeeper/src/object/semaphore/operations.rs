@@ -40,7 +40,6 @@ pub(super) async fn add(queue: &QueueRef, permits: i64) -> Result<(), Error> {
 
 pub(super) async fn drain(queue: &QueueRef) -> Result<u32, Error> {
     let drained = queue.operate(Action::DrainPermits, "draining permits").await?;
-    // `public_count` clamps the number to a `u32`, because another client may have stored any number.
     Ok(public_count(drained.number()))
 }
 
@@ -68,12 +67,10 @@ pub(super) async fn remove(queue: &QueueRef) -> Result<bool, Error> {
     Ok(removed.took_effect())
 }
 
-/// Rejects a number above [`MAX_PERMITS`].
 pub(super) fn checked(permits: u32) -> Result<u64, Error> {
     at_most(permits.into(), MAX_PERMITS)
 }
 
-/// Returns `permits`, or rejects it if it exceeds `max`.
 pub(super) fn at_most(permits: u64, max: u32) -> Result<u64, Error> {
     if permits > max.into() {
         return Err(invalid(format!(

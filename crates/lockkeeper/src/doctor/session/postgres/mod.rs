@@ -3,12 +3,8 @@
 //! [`facts`] queries each host in the URL, and reads only the system catalog. This file checks the replication and TLS.
 //! `schema.rs` checks Lockkeeper's schema, and `server.rs` the server's settings.
 //!
-//! The doctor must not create or migrate the schema, which opening a session would do. Its *trials*, which lock a real
-//! mutex after these checks, need a session too. So it opens a session and allows the trials only if the schema is
-//! already usable.
-//!
-//! A check reports a problem as a *finding*: `out.add(severity, id, what was found)`, followed by its consequence
-//! (`why`) and its `remedy`.
+//! The doctor must not create or migrate the schema, which opening a session would do. Its trials need a session too.
+//! So it opens a session and allows the trials only if the schema is already usable.
 
 mod facts;
 mod schema;
@@ -25,7 +21,6 @@ use crate::doctor::report::Severity::{Note, Serious, Warning};
 use crate::doctor::report::{Diagnosis, Findings, Guarantee, counted};
 use crate::engine::StepError;
 
-// Each `id` below names a row of the table of guarantees in `guide/failover.md`.
 const ONE_SERVER: Guarantee = Guarantee {
     id: "P11",
     deployment: "one PostgreSQL server",
@@ -48,10 +43,9 @@ const SYNCHRONOUS: Guarantee = Guarantee {
         is a standby, or clocks that differ between the servers",
 };
 
-/// Returns the diagnosis of the primary, followed by those of the other hosts in the URL, and whether the trials may
-/// run.
+/// Returns the diagnosis of the primary, followed by those of the other hosts in the URL.
 ///
-/// `session` opens a session when it is awaited, and returns the timeout that was granted and its findings.
+/// `session` opens a session only when it is awaited.
 pub(super) async fn diagnose(
     servers: &PostgresServers,
     session: SessionFuture<'_, SessionFacts>,
@@ -131,7 +125,6 @@ fn check_failover(facts: &PostgresFacts, standbys: usize, primaries: usize, out:
                 );
             return ASYNCHRONOUS;
         }
-        // Commits wait for a synchronous standby, but none is connected.
         (true, _) if !facts.is_confirmed => out
             .add(
                 Serious,

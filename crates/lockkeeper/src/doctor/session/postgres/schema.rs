@@ -2,9 +2,6 @@
 //!
 //! They report missing or risky privileges, logical replication that includes the lock tables, and other schemas with
 //! locks in the same database.
-//!
-//! A check reports a problem as a *finding*: `out.add(severity, id, what was found)`, followed by its consequence
-//! (`why`) and its `remedy`.
 
 use super::facts::PostgresFacts;
 use crate::backend::postgres::PostgresConfig;
@@ -28,9 +25,7 @@ pub(super) fn check(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Fi
     }
 }
 
-/// Adds the finding that says why the doctor skips its *trials*, in which it would lock a real mutex.
-///
-/// `obstacle` is the reason why no session could be opened.
+/// Adds the finding that says why the doctor skips its trials. `obstacle` is why no session could be opened.
 pub(super) fn report_skipped_trials(facts: &PostgresFacts, obstacle: StepError, out: &mut Findings) {
     if facts.installed.is_none() {
         let found = format!(
@@ -98,7 +93,6 @@ fn check_publications(facts: &PostgresFacts, out: &mut Findings) {
         // If the schema is installed, its tables are published already. Otherwise the publication prevents the
         // installation.
         if facts.installed.is_some() {
-            // A subscriber that lacks the tables fails each time it connects, so a disconnected one is suspicious.
             let (severity, absence) = if facts.has_absent_subscriber {
                 (Warning, ", and a subscriber is not connected")
             } else {

@@ -2,9 +2,6 @@
 //!
 //! Keepers usually share the server with the application. So this also checks where the two can get in each other's
 //! way: the connections, the log, vacuum and a pooler.
-//!
-//! A check reports a problem as a *finding*: `out.add(severity, id, what was found)`, followed by its consequence
-//! (`why`) and its `remedy`.
 
 use super::facts::{ConnectionLimit, PostgresFacts, TransactionSnapshot};
 use crate::doctor::report::Findings;
@@ -67,8 +64,7 @@ pub(super) fn report_pooler(facts: &PostgresFacts, out: &mut Findings) {
     out.add(Note, "pooler", found)
         .why("Locks work. Waiters poll, so a lock passes between processes more slowly.")
         .remedy("Give the keeper a role, and so a pool, of its own. For speed, give it the server's own address.");
-    // A pooler keeps one pool for each role. If this role may write a table that is not Lockkeeper's, the application
-    // probably logs in with it too.
+    // A pooler keeps one pool for each role.
     if let Some(table) = &facts.application_table {
         let found = format!("the role may also write {table}, so it seems to share the application's pool");
         out.add(Warning, "shared-pool", &found)
