@@ -272,8 +272,9 @@ pub(crate) const JVM_WARM_UP: Line = Line {
 };
 
 impl Line {
-    /// Whether a contender takes part. Several JVMs would take minutes to reach the rate of many tasks.
+    /// Whether a contender takes part. Several JVMs would take minutes to warm up, which only work in the lock hides.
     pub(crate) fn admits(&self, contender: Contender) -> bool {
-        contender.has(self.load.object) && (self.processes == 1 || self.load.tasks == 1 || !contender.needs_jvm())
+        let has_work = matches!(self.load.section, Section::Work | Section::WorkThenPause);
+        contender.has(self.load.object) && (self.processes == 1 || has_work || !contender.needs_jvm())
     }
 }
