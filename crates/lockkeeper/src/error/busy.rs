@@ -15,7 +15,8 @@
 pub enum BusyCause {
     /// A lock was held, too few permits were free, a latch was closed, or a barrier lacked participants.
     InUse,
-    /// The object is a semaphore whose [number of permits](crate::Semaphore::permits) is not set.
+    /// The object is a semaphore whose [number of permits](crate::Semaphore::permits) is not set. A counting
+    /// semaphore is only a number, and reports `InUse` in that case.
     PermitsNotSet,
 }
 

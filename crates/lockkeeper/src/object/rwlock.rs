@@ -200,7 +200,7 @@ impl RwLockReadGuard {
     /// the blocking methods. Such a guard is already exclusive, and upgrades at once.
     ///
     /// # Errors
-    /// A [`TryUpgradeError`] returns the read guard with one of these errors:
+    /// A [`TryUpgradeError`] has the read guard, and so keeps the read lock until it is dropped. Its `error` is:
     ///
     /// - [`Error::Busy`] if there are other readers, or [`Error::Invalid`] if re-entrant guards share the hold. The
     ///   read lock is still held. On stores with sessions, waiting readers count too.
@@ -249,14 +249,22 @@ impl RwLockReadGuard {
 /// A failed [upgrade](RwLockReadGuard::try_upgrade), which gives the read guard back.
 ///
 /// Converting it into an [`Error`], as `?` does, releases the read lock. A boxed error such as `anyhow::Error` keeps
-/// the guard, and so the lock, until that error is dropped.
+/// the guard, and so the lock, until that error is dropped. So convert it first:
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+/// let reader = lockkeeper::Keeper::embedded().rwlock("lock:prices").read().await?;
+/// let writer = reader.try_upgrade().await.map_err(lockkeeper::Error::from)?;
+/// # drop(writer); anyhow::Ok(()) }).unwrap();
+/// ```
 #[derive(Debug, thiserror::Error)]
-#[error("{error}")]
+#[error("the read lock was not upgraded")]
 #[non_exhaustive]
 pub struct TryUpgradeError<G = RwLockReadGuard> {
     /// The guard that was not upgraded.
     pub guard: G,
     /// Why the upgrade has failed.
+    #[source]
     pub error: Error,
 }
 
