@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
 
+use crate::lanes::add_note;
 use crate::watchdog::Watchdog;
 use crate::{real_time, signal};
 
@@ -39,7 +40,7 @@ impl Process {
     }
 
     /// Starts a prepared command (with its own environment, folder and standard error). Standard input and output
-    /// are replaced.
+    /// are replaced. A piped standard error is shown only if a test fails.
     ///
     /// # Errors
     ///
@@ -54,6 +55,9 @@ impl Process {
                 return Err(error);
             }
         };
+        if let Some(stderr) = child.stderr.take() {
+            std::thread::spawn(|| BufReader::new(stderr).lines().map_while(Result::ok).for_each(add_note));
+        }
         let stdin = child.stdin.take();
         let stdout = child
             .stdout

@@ -54,6 +54,7 @@ fn start(url: &str, line: &str) -> Process {
     command
         .args(line.split(' '))
         .args(["--", "sh", "-c", "echo started ${LOCKKEEPER_TOKEN:-0}; cat"]);
+    command.stderr(std::process::Stdio::piped());
     Process::from_command(command).unwrap()
 }
 
