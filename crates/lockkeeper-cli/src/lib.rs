@@ -5,6 +5,8 @@
 // `main.rs` reports an unsupported system. Outside Linux, the helpers of `run` and `elect` are unused.
 #![cfg(unix)]
 #![cfg_attr(not(target_os = "linux"), allow(dead_code))]
+// Some helpers for listings serve only the console.
+#![cfg_attr(not(feature = "console"), allow(dead_code, unused_imports))]
 
 #[doc(hidden)]
 pub mod arguments;

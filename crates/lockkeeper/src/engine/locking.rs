@@ -206,6 +206,10 @@ pub(crate) struct ForceRelease(pub(crate) Arc<Target>);
 pub(crate) struct Renew {
     pub(crate) target: Arc<Target>,
     pub(crate) owner: Owner,
+    #[cfg_attr(
+        not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
+        expect(dead_code, reason = "no engine has sessions")
+    )]
     pub(crate) kind: RenewalKind,
     /// The new TTL in milliseconds. If more time is left already, the server keeps that, up to `longest`.
     pub(crate) lease: u64,

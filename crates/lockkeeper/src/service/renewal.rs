@@ -307,11 +307,12 @@ impl Renewal {
             if wakes_at.is_some_and(|wakes_at| wakes_at <= now) {
                 self.renew_due(now);
             } else {
+                let timer = wakes_at.map(|at| sleep(at.since(now).min(CLOCK_CHECK_INTERVAL)));
                 tokio::select! {
                     biased;
                     Some(()) = async { failovers.as_mut()?.changed().await.ok() } => self.failed_over(),
                     () = self.wake.notified() => {}
-                    Some(()) = OptionFuture::from(wakes_at.map(|at| sleep(at.since(now).min(CLOCK_CHECK_INTERVAL)))) => {}
+                    Some(()) = OptionFuture::from(timer) => {}
                 }
             }
         }

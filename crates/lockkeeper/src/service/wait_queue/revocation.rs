@@ -224,19 +224,15 @@ impl Revocation {
         let core = &self.queue.core;
         let sent = self.queue.core.clock_now();
         let lease = Duration::from_millis(self.attempt.step.lease);
-        let timeout = self
-            .attempt
-            .step
-            .requests
-            .pace
-            .timeout(core.settings.response_timeout, lease);
-        self.release.unanswered = self.attempt.step.requests.if_open();
+        let requests = &self.attempt.step.requests;
+        let timeout = requests.pace.timeout(core.settings.response_timeout, lease);
+        self.release.unanswered = requests.if_open();
         let name = &self.release.target.name;
         let step = self.release.clone().into();
         let result = core.send::<Release>(StepOrigin::Background, name, step, timeout).await;
         // Any retry uses the general script, as in `after_fault`.
         self.release.is_uncontended = false;
-        self.attempt.step.requests.pace.note(core.clock_now().since(sent));
+        requests.pace.note(core.clock_now().since(sent));
         let pause = match result {
             Ok(answer) => {
                 self.report(Some(match answer.reply.outcome {

@@ -32,7 +32,7 @@ impl Contender {
     /// back at the grant.
     pub(super) async fn request_in_short_session(&mut self) -> Result<Standing, StepError> {
         if let Some(timeout) = self.shorter_timeout() {
-            // `step.if_busy.entry` asks to wait in the queue. Take it out for one request, which makes that request a try.
+            // Without its request for an entry, the step is a try.
             let waiting = self.step.if_busy.entry.take();
             let tried = self.request().await;
             self.step.if_busy.entry = waiting;
