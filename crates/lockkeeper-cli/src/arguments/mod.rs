@@ -1,4 +1,4 @@
-//! The syntax of the command line. [`crate::commands`] implements the commands.
+//! The syntax of the command line. `commands/` implements the commands.
 //!
 //! The types here are parsed by clap, so the doc comments on their options and subcommands are the help that users see.
 
