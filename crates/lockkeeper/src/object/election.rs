@@ -236,9 +236,16 @@ fn current_term(queue: &WaitQueue) -> BoxFuture<'_, Result<Option<ObservedTerm>,
         let now = core.clock_now();
         let retry_deadline = RetryDeadline::until(now.plus(core.settings.unreachable_after), now);
         let inspect = || Inspect(target.name.clone());
+        let asking = core.ask_until(
+            StepOrigin::Caller,
+            &target.name,
+            retry_deadline,
+            StepError::is_transient,
+            inspect,
+        );
         let answer = tokio::select! {
             biased;
-            answer = core.ask_until(StepOrigin::Caller, &target.name, retry_deadline, StepError::is_transient, inspect) => answer,
+            answer = asking => answer,
             () = core.closes() => return Err(Error::Closed),
         };
         let answer = answer.map_err(|failed| failed.error.into_error("reading the leader", target))?;

@@ -213,8 +213,8 @@ impl HandoffBudget {
 }
 
 impl Default for HandoffBudget {
-    /// The default time is well below [`Settings::fairness_pause`], the pause of a process that has used up its budget. So
-    /// during that pause, several other processes can each have the lock for a whole budget.
+    /// The default time is well below [`Settings::fairness_pause`], the pause of a process that has used up its budget.
+    /// So during that pause, several other processes can each have the lock for a whole budget.
     fn default() -> Self {
         Self {
             count: 4_000,

@@ -51,6 +51,13 @@ struct RenewalKey {
     serial: u64,
 }
 
+#[derive(Debug)]
+struct Schedule {
+    holds: BTreeMap<RenewalKey, Arc<Hold>>,
+    /// When the driver plans to wake.
+    wakes_at: Option<Moment>,
+}
+
 /// The engine's reply to a batch, with one result per hold.
 type BatchAnswer = Result<Answer<Vec<Result<Renewed, StepError>>>, StepError>;
 
@@ -65,15 +72,13 @@ pub(crate) struct Renewal {
     time: Arc<dyn Timebase>,
     traffic: Arc<TrafficTable>,
     response_timeout: Duration,
-    holds: Mutex<BTreeMap<RenewalKey, Arc<Hold>>>,
+    schedule: Mutex<Schedule>,
     /// Whether the engine reports failovers. The stores with sessions report a lost session as one.
     can_fail_over: bool,
     /// Counts failovers, so that a batch can tell whether one happened while its request was in flight.
     failovers: AtomicU64,
     last_failover: AtomicMoment,
-    /// When the driver plans to wake. It changes only while `holds` is locked.
-    wakes_at: Mutex<Option<Moment>>,
-    /// Wakes the driver when a hold is due before `wakes_at`.
+    /// Wakes the driver when a hold is due before [`Schedule::wakes_at`].
     wake: Notify,
 }
 
@@ -90,10 +95,12 @@ impl Renewal {
             time,
             traffic,
             response_timeout,
-            holds: Mutex::default(),
+            schedule: Mutex::new(Schedule {
+                holds: BTreeMap::new(),
+                wakes_at: Some(Moment::ZERO),
+            }),
             failovers: AtomicU64::new(0),
             last_failover: AtomicMoment::default(),
-            wakes_at: Mutex::new(Some(Moment::ZERO)),
             wake: Notify::new(),
         })
     }
@@ -145,8 +152,8 @@ impl Renewal {
     /// Stops renewing a hold. A renewal in flight is harmless, because the server checks the owner id.
     pub(super) fn remove(&self, hold: &Arc<Hold>) {
         if self.tracks(hold) {
-            let mut holds = lock(&self.holds);
-            holds.remove(&key_of(hold));
+            let mut schedule = lock(&self.schedule);
+            schedule.holds.remove(&key_of(hold));
         }
     }
 
@@ -155,8 +162,8 @@ impl Renewal {
         let now = self.clock_now();
         self.last_failover.set(now);
         self.failovers.fetch_add(1, Ordering::AcqRel);
-        let mut holds = lock(&self.holds);
-        for hold in std::mem::take(&mut *holds).into_values() {
+        let mut schedule = lock(&self.schedule);
+        for hold in std::mem::take(&mut schedule.holds).into_values() {
             // On a store with sessions, a "failover" is the loss of one session. It does not affect the holds of other
             // sessions that are still alive. A hold without a session, as on Redis, is always affected.
             let session = hold.grant.session.as_ref();
@@ -164,7 +171,7 @@ impl Renewal {
                 hold.doubt();
                 hold.renewal_due.set(now);
             }
-            holds.insert(key_of(&hold), hold);
+            schedule.holds.insert(key_of(&hold), hold);
         }
     }
 
@@ -179,7 +186,9 @@ impl Renewal {
         loop {
             disconnections.notified().await;
             let now = self.clock_now();
-            let not_due = lock(&self.holds).split_off(&RenewalKey { due: now, serial: 0 });
+            let not_due = lock(&self.schedule)
+                .holds
+                .split_off(&RenewalKey { due: now, serial: 0 });
             for (RenewalKey { due, .. }, hold) in not_due {
                 self.schedule(&hold, if hold.is_renewed() { now } else { due });
             }
@@ -199,7 +208,7 @@ impl Renewal {
             // The driver must wake at `max_hold`, to mark the hold as lost.
             due = due.or_earlier(hold.max_deadline());
         }
-        let mut holds = lock(&self.holds);
+        let mut schedule = lock(&self.schedule);
         // A hold may end while its renewal is in flight, and the reply must not put it back on the schedule. Ending a
         // hold first makes `is_live` false, and then calls `remove`, which takes this lock. So either this check fails,
         // or `remove` runs after the insertion below.
@@ -207,13 +216,12 @@ impl Renewal {
             return;
         }
         hold.renewal_due.set(due);
-        holds.insert(key_of(hold), Arc::clone(hold));
-        let mut wakes_at = lock(&self.wakes_at);
-        if wakes_at.is_none_or(|planned| due < planned) {
-            *wakes_at = Some(due);
+        schedule.holds.insert(key_of(hold), Arc::clone(hold));
+        if schedule.wakes_at.is_none_or(|planned| due < planned) {
+            schedule.wakes_at = Some(due);
             self.wake.notify_one();
         }
-        drop((wakes_at, holds));
+        drop(schedule);
         self.time.expect_renewal(due);
     }
 
@@ -223,29 +231,25 @@ impl Renewal {
     /// unlocks in a loop. Each new hold is due after the planned time, so `schedule` need not wake the driver. If the
     /// plan were cleared with each unlock, every lock would wake the keeper's thread.
     fn plan_wake(&self, now: Moment) -> Option<Moment> {
-        let holds = lock(&self.holds);
-        let mut wakes_at = lock(&self.wakes_at);
-        let planned = wakes_at.filter(|planned| *planned > now);
-        *wakes_at = holds
-            .keys()
-            .next()
-            .map(|first| first.due.or_earlier(planned))
-            .or(planned);
-        *wakes_at
+        let mut schedule = lock(&self.schedule);
+        let planned = schedule.wakes_at.filter(|planned| *planned > now);
+        let first = schedule.holds.keys().next();
+        schedule.wakes_at = first.map(|first| first.due.or_earlier(planned)).or(planned);
+        schedule.wakes_at
     }
 
     /// Takes the holds that are due off the schedule, and returns those to renew. `window` says how long before its due
     /// time a hold may be taken.
     fn take_due(&self, now: Moment, window: fn(&Hold) -> Duration) -> Vec<Arc<Hold>> {
         let mut due = Vec::new();
-        let mut holds = lock(&self.holds);
+        let mut schedule = lock(&self.schedule);
         while due.len() < MAX_BATCH_SIZE
-            && let Some(entry) = holds.first_entry()
+            && let Some(entry) = schedule.holds.first_entry()
             && entry.key().due <= now.plus(window(entry.get()))
         {
             due.push(entry.remove());
         }
-        drop(holds);
+        drop(schedule);
         due.retain(|hold| !hold.is_lost(now));
         for hold in due.extract_if(.., |hold| !hold.is_picked_up.load(Ordering::Acquire)) {
             self.schedule(&hold, now.plus(retry_pause(&hold, now)));
@@ -369,7 +373,7 @@ impl Renewal {
     }
 
     pub(crate) fn next_due(&self) -> Option<Moment> {
-        lock(&self.holds).keys().next().map(|first| first.due)
+        lock(&self.schedule).holds.keys().next().map(|first| first.due)
     }
 
     /// Renews the holds that are due at `at`, in virtual time. `perform` runs the step, and returns its reply at once.

@@ -3,8 +3,9 @@
 //! Every strategy reads the stock, simulates some work, and writes the stock minus one. They differ in how many buyers
 //! may do so at once, and in the condition on the write.
 //!
-//! Sales under a lock use [`Mutex::carry`](lockkeeper::Mutex::carry). A buyer who disconnects while waiting leaves the queue. Once the lock is
-//! acquired, the sale completes even without the client, so the lock is not released while the write is in flight.
+//! Sales under a lock use [`Mutex::carry`](lockkeeper::Mutex::carry). A buyer who disconnects while waiting leaves the
+//! queue. Once the lock is acquired, the sale completes even without the client, so the lock is not released while the
+//! write is in flight.
 
 mod coupon;
 mod fenced;

@@ -1,6 +1,7 @@
 //! An HTTP handler that charges each order once, however many requests arrive together.
 //!
-//! Run `cargo run -p integrations --bin axum_handler`. Set `REDIS_URL` to use a server, and `LISTEN` for another address.
+//! Run `cargo run -p integrations --bin axum_handler`. Set `REDIS_URL` to use a server, and `LISTEN` for another
+//! address.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! PostgreSQL rejects the transaction of a holder that has lost its lock, without a column in your tables.
 //!
-//! Run `DATABASE_URL=postgres://localhost/test cargo run -p integrations --bin fencing_postgres`. The locks are in the same
-//! database, unless `REDIS_URL` is set.
+//! Run `DATABASE_URL=postgres://localhost/test cargo run -p integrations --bin fencing_postgres`. The locks are in the
+//! same database, unless `REDIS_URL` is set.
 
 use lockkeeper::postgres::{DEFAULT_SCHEMA, FENCE, is_stale, schema};
 use lockkeeper::{Keeper, Token};

@@ -1,6 +1,7 @@
 //! A database checks fencing tokens, and so rejects the late write of a holder that has lost its lock.
 //!
-//! Run `cargo run -p integrations --bin fencing_sqlx`. Set `REDIS_URL` to use a server. The database is SQLite, in memory.
+//! Run `cargo run -p integrations --bin fencing_sqlx`. Set `REDIS_URL` to use a server. The database is SQLite, in
+//! memory.
 
 use lockkeeper::{Keeper, Token};
 use sqlx::SqlitePool;

@@ -74,7 +74,8 @@ async fn one_replica_runs_the_job_after_any_transient_error(store: Store) {
     for fault in refusals.into_iter().chain(losses) {
         let fleet = Fleet::on(store, 1);
         let rule = fleet.network.on(Matcher::requests()).inject(fault);
-        // The client of a real Redis server opens a second connection beside a silent one, but that of the model does not.
+        // The client of a real Redis server opens a second connection beside a silent one, but that of the model does
+        // not.
         let needs_hedging = store.is_none() && matches!(fault, Fault::Lose | Fault::LoseReply);
         let outage = async {
             sleep(secs(if needs_hedging { 1 } else { 4 })).await;

@@ -110,7 +110,8 @@ async fn a_waiter_keeps_its_turn_through_a_fault_of_its_move(flavour: Flavour) {
 }
 
 /// The short session ends during the outage. Only a retry of the move tells the waiter that its entry has survived.
-/// Otherwise it would take that for the entry of another caller, and wait behind it for as long as the long session lasts.
+/// Otherwise it would take that for the entry of another caller, and wait behind it for as long as the long session
+/// lasts.
 #[test(paused, model = [Etcd, Postgres])]
 async fn a_move_whose_reply_is_lost_in_a_long_outage_leaves_no_orphan(flavour: Flavour) {
     let site = Site::on(flavour);

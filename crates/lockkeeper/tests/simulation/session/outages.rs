@@ -35,7 +35,8 @@ async fn a_waiter_does_not_rely_on_its_entry_in_a_lost_session(flavour: Flavour)
 }
 
 /// After a suspend, one waiter finds the session expired and leaves its entry behind. If the reply to an earlier
-/// heartbeat then revived the session, the other waiter would keep it alive, and that entry would block its name for good.
+/// heartbeat then revived the session, the other waiter would keep it alive, and that entry would block its name for
+/// good.
 #[test(paused, model = Flavour::ALL)]
 async fn a_late_heartbeat_does_not_revive_a_session_that_was_given_up(flavour: Flavour) {
     let (site, clock) = (Site::on(flavour), SteeredClock::running());

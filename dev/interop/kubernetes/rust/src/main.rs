@@ -1,4 +1,5 @@
-//! Campaigns with one of two crates until standard input ends, and then resigns. It prints "leading" when it is elected.
+//! Campaigns with one of two crates until standard input ends, and then resigns. It prints "leading" when it is
+//! elected.
 //!
 //! The arguments are the crate, the server's URL, the namespace, the Lease's name, and its duration in seconds.
 

@@ -15,7 +15,8 @@ use crate::backend::kubernetes::transport::{ApiRequest, ApiTraffic, ApiTransport
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SMALL_BODY: usize = 2;
 
-/// Starts a server that replies with this status, but never to the path `/silent`. Also returns its count of connections.
+/// Starts a server that replies with this status, but never to the path `/silent`. Also returns its count of
+/// connections.
 async fn transport_to(status: u16, body_bytes: usize) -> (HttpTransport, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("kubernetes+http://{}/default", listener.local_addr().unwrap());

@@ -164,11 +164,8 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "-1");
     assert_eq!(messages_seen.received(&stage).await, []);
     // Revoking an acquire returns its permits once, and a late request acquires nothing.
-    for _ in 0..2 {
-        let given_back = stage.release(&target, &taker).await.unwrap();
-        let first = stage.ask::<String>(&["GET", "x"]).await == "1" && given_back != Released::NotThere;
-        assert!(first || given_back == Released::NotThere, "{given_back:?}");
-    }
+    assert_ne!(stage.release(&target, &taker).await.unwrap(), Released::NotThere);
+    stage.release(&target, &taker).await.unwrap();
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "1");
     assert_eq!(messages_seen.received(&stage).await, [published(channel, "1")]);
     let one = Acquire { permits: 1, ..two };

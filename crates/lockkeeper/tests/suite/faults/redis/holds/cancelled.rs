@@ -172,7 +172,8 @@ async fn a_dropped_grant_is_released_although_its_connection_is_stuck() {
     }
 }
 
-/// Callers of two keepers contend for a few names and are cancelled at random points. Each layout batches in its own way.
+/// Callers of two keepers contend for a few names and are cancelled at random points. Each layout batches in its own
+/// way.
 #[test(multi_thread, stores = LAYOUTS)]
 async fn many_calls_dropped_at_random_leave_nothing(layout: Layout) {
     let seed = lockkeeper_testkit::first_seed();

@@ -30,7 +30,8 @@ async fn a_condition_is_checked_only_after_the_change_before_it() {
     assert_eq!((one.unwrap() + two.unwrap(), latches[0].count().await), (4 + 3, Ok(3)));
 }
 
-/// Forwards traffic up to an addition, which loses its closing `Sync` message. Then all connections stay open and silent.
+/// Forwards traffic up to an addition, which loses its closing `Sync` message. Then all connections stay open and
+/// silent.
 async fn relay_until_addition(listener: TcpListener, server: SocketAddr, is_silent: &AtomicBool) {
     let serve = async |mut client: TcpStream| {
         let mut server = TcpStream::connect(server).await.unwrap();

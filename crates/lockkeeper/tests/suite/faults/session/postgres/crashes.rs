@@ -149,7 +149,8 @@ async fn tokens_rise_and_holds_stay_when_the_clock_steps_back() {
     assert!(is_busy(&other, "held").await, "two holders");
 }
 
-/// The keeper has forgotten the removal by then, and only its next heartbeat shows that the session's row is an old one.
+/// The keeper has forgotten the removal by then, and only its next heartbeat shows that the session's row is an old
+/// one.
 #[test(long, multi_thread)]
 async fn a_keeper_removes_its_entries_that_a_backup_has_restored() {
     let site = site().await;
