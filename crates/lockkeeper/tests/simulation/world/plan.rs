@@ -112,7 +112,10 @@ impl Mishap {
             (Store::Redis | Store::Quorum, _) => back,
             (_, 0) => || Self::SessionEnded,
             // Only records depend on a wall clock there.
-            (_, 1) => || one_of([Self::ClockBack, Self::ClockForward])(one_of(CLOCK_STEPS)),
+            (_, 1) => || {
+                let directions: [fn(Duration) -> Self; 2] = [Self::ClockBack, Self::ClockForward];
+                one_of(directions)(one_of(CLOCK_STEPS))
+            },
             _ => || Self::StoreCrash(ms(one_of([0, fastrand::u64(..600), fastrand::u64(..5_000)]))),
         }
     }
