@@ -165,6 +165,7 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
     assert_eq!(messages_seen.received(&stage).await, []);
     // Revoking an acquire returns its permits once, and a late request acquires nothing.
     assert_ne!(stage.release(&target, &taker).await.unwrap(), Released::NotThere);
+    assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "1");
     stage.release(&target, &taker).await.unwrap();
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "1");
     assert_eq!(messages_seen.received(&stage).await, [published(channel, "1")]);
