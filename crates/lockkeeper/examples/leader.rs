@@ -5,32 +5,39 @@
 use std::time::Duration;
 
 use lockkeeper::{Error, Keeper};
+use tokio::time::sleep;
 
-/// An instance stops after it has done the leader's work this often.
-const ROUNDS: u32 = 3;
-
-async fn instance(keeper: &Keeper, host: &str) -> Result<(), Error> {
+async fn instance(keeper: Keeper, host: &str, uptime: Duration) -> Result<(), Error> {
     let election = keeper.election("lock:scheduler").candidate(host);
-    // A lost term would cancel this work, and the next term would start it again.
-    election
-        .lead(async |hold| {
-            for _ in 0..ROUNDS {
-                // Send the term with each write, as a fencing token.
-                println!("{host} schedules the jobs in term {}", hold.token());
-                tokio::time::sleep(Duration::from_millis(150)).await;
-            }
-            println!("{host} stops");
-            Ok(())
-        })
-        .await
+    // The end of a term cancels this work, and the next term starts it again.
+    let leading = election.lead(async |hold| {
+        loop {
+            // Send the term with each write, as a fencing token.
+            println!("{host} schedules the jobs in term {}", hold.token());
+            sleep(Duration::from_millis(150)).await;
+        }
+    });
+    let shutdown = async {
+        sleep(uptime).await;
+        println!("{host} stops");
+        Ok(keeper.close().await)
+    };
+    tokio::try_join!(leading, shutdown).map(drop)
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    let keeper = match std::env::var("REDIS_URL") {
-        Ok(url) => Keeper::connect(&url).await?,
-        Err(_) => Keeper::embedded(),
+    let (first, second) = match std::env::var("REDIS_URL") {
+        Ok(url) => (Keeper::connect(&url).await?, Keeper::connect(&url).await?),
+        Err(_) => {
+            let keeper = Keeper::embedded();
+            (keeper.embedded_peer().expect("an embedded engine"), keeper)
+        }
     };
-    tokio::try_join!(instance(&keeper, "web-1"), instance(&keeper, "web-2"))?;
+    let standby = async {
+        sleep(Duration::from_millis(100)).await;
+        instance(second, "web-2", Duration::from_millis(900)).await
+    };
+    tokio::try_join!(instance(first, "web-1", Duration::from_millis(500)), standby)?;
     Ok(())
 }

@@ -86,11 +86,7 @@ impl Kind {
                 "lock-lost",
                 "The lock was lost during the sale",
             ),
-            Self::LockTimeout => (
-                Is::SERVICE_UNAVAILABLE,
-                "lock-timeout",
-                "Timed out waiting for the lock",
-            ),
+            Self::LockTimeout => (Is::CONFLICT, "lock-timeout", "Timed out waiting for the lock"),
             Self::WrongMediaType => (Is::UNSUPPORTED_MEDIA_TYPE, "wrong-media-type", "The body must be JSON"),
         }
     }

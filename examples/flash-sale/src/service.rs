@@ -26,6 +26,9 @@ pub const LISTENS: &str = "flash-sale listens on ";
 const PASSWORD: &str = "LOCKKEEPER_PASSWORD";
 /// The timeout for each step after the grace period: sending the last responses and closing the database.
 const SHUTDOWN_STEP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The last part of its timeout, in which `close_within` cancels the remaining sales and releases their locks.
+const RELEASE_TIME: Duration = Duration::from_secs(2);
 /// Limit on concurrent connections to the metrics port.
 const MAX_METRICS_CONNECTIONS: usize = 16;
 /// How often the metrics recorder drains its histogram samples.
@@ -179,15 +182,13 @@ impl Service {
 /// who are still waiting get status 503.
 async fn shut_down(connections: GracefulShutdown, shop: &Shop, runs: &Runs, grace: Duration) -> CloseReport {
     let mut answered = pin!(connections.shutdown());
-    let mut all_are_answered = false;
-    let in_time = tokio::time::timeout(grace, async {
+    let began = tokio::time::Instant::now();
+    let serving = tokio::time::timeout(grace, async {
         runs.ended().await;
         answered.as_mut().await;
-        all_are_answered = true;
-        shop.keeper.wait_for_carried().await;
     });
-    let in_time = in_time.await.is_ok();
-    if !in_time {
+    let all_are_answered = serving.await.is_ok();
+    if !all_are_answered {
         let lockkeeper::Stats { waiting, carried, .. } = shop.keeper.stats();
         tracing::warn!(
             waiting,
@@ -195,7 +196,9 @@ async fn shut_down(connections: GracefulShutdown, shop: &Shop, runs: &Runs, grac
             "requests were still running at the end of the grace period"
         );
     }
-    let report = shop.keeper.close().await;
+    // Sales whose buyers have disconnected get the rest of the grace period.
+    let grace_left = grace.saturating_sub(began.elapsed());
+    let report = shop.keeper.close_within(grace_left.saturating_add(RELEASE_TIME)).await;
     if !all_are_answered {
         let _ = tokio::time::timeout(SHUTDOWN_STEP_TIMEOUT, answered).await;
     }

@@ -33,7 +33,8 @@ These paths are for monitoring. The two for probes need neither the password nor
   /health       200 if the lock server replies, otherwise 503
   /health/live  200 while the console runs
   /metrics      held locks, waiters and the age of the oldest hold for each
-                --metrics-pattern, in the format of Prometheus
+                --metrics-pattern, and the mark of each --metrics-job, in
+                the format of Prometheus
 
 On PostgreSQL, etcd and ZooKeeper, the age of a hold is unknown, so /metrics reports it as 0.";
 
@@ -56,6 +57,10 @@ pub struct ConsoleArguments {
     /// A pattern for which /metrics reports totals; may be repeated [default: that of --pattern]
     #[arg(long = "metrics-pattern", value_name = "PATTERN")]
     pub metrics_patterns: Vec<String>,
+
+    /// A job for which /metrics reports the latest scheduled time that has run; may be repeated
+    #[arg(long = "metrics-job", value_name = "NAME")]
+    pub metrics_jobs: Vec<String>,
 
     /// The maximum number of locks to read per pattern, for the page and for /metrics
     #[arg(long, value_name = "NUMBER", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]

@@ -35,7 +35,7 @@ pub struct UnlockArguments {
     #[arg(long, required_unless_present = "mark")]
     pub force: bool,
 
-    /// Only clear the mark of a job, so that its next call runs; a running job keeps its lock
+    /// Only clear the mark of a job, which --force never does; a running job keeps its lock
     #[arg(long, conflicts_with_all = ["force", "reason"])]
     pub mark: bool,
 

@@ -1,7 +1,7 @@
-//! `GET /metrics`: totals per pattern, in the text format of Prometheus.
+//! `GET /metrics`: totals per pattern and the marks of jobs, in the text format of Prometheus.
 //!
-//! Each pattern is one time series. The patterns come only from the command line, so neither a request nor a lock's
-//! name can make the number of series grow.
+//! Each pattern and each job is one time series. Both come only from the command line, so neither a request nor a
+//! lock's name can make the number of series grow.
 
 use super::cache::Cache;
 use crate::arguments::ConsoleArguments;
@@ -10,10 +10,11 @@ use crate::observation::{pause_after_scan, scan};
 use crate::output::print_error;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use futures_util::future::join_all;
 use lockkeeper::{Error, Inspection, Keeper};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// How long a scrape waits for the scans. Prometheus gives a scrape ten seconds by default.
 const SCAN_WAIT: Duration = Duration::from_secs(5);
@@ -80,6 +81,9 @@ const GAUGES: [Gauge; 6] = [
     ),
 ];
 
+/// The library's gauge has the same name, so one alert serves both.
+const MARK_GAUGE: &str = "lockkeeper_job_mark_timestamp_seconds";
+
 /// Responds to the scrapes of Prometheus.
 #[derive(Debug)]
 pub(super) struct Metrics {
@@ -89,6 +93,8 @@ pub(super) struct Metrics {
     foreign: Foreign,
     every: Duration,
     totals: Cache<BTreeMap<String, Totals>>,
+    jobs: BTreeSet<String>,
+    marks: Cache<BTreeMap<String, SystemTime>>,
 }
 
 impl Metrics {
@@ -108,26 +114,48 @@ impl Metrics {
             foreign: arguments.foreign,
             every: arguments.every,
             totals: Cache::new(BTreeMap::new()),
+            jobs: arguments.metrics_jobs.iter().cloned().collect(),
+            marks: Cache::new(BTreeMap::new()),
         }))
     }
 
     pub(super) async fn respond(self: &Arc<Self>) -> Response {
-        let totals = self.totals.get(SCAN_WAIT, Arc::clone(self).scan_all()).await;
+        let (totals, marks) = tokio::join!(
+            self.totals.get(SCAN_WAIT, Arc::clone(self).scan_all()),
+            self.marks.get(SCAN_WAIT, Arc::clone(self).read_marks()),
+        );
         let mut text = String::new();
         for (name, help, value) in GAUGES {
-            text += &format!("# HELP {name} {help}\n# TYPE {name} gauge\n");
+            text += &heading(name, help);
             for pattern in &self.patterns {
                 if let Some(value) = value(totals.get(pattern)) {
-                    let label = pattern.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
-                    text += &format!("{name}{{pattern=\"{label}\"}} {value}\n");
+                    text += &format!("{name}{{pattern=\"{}\"}} {value}\n", escaped(pattern));
                 }
             }
+        }
+        text += &heading(MARK_GAUGE, "the latest scheduled time that has run, in Unix time");
+        for (job, mark) in &marks {
+            let seconds = mark.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+            text += &format!("{MARK_GAUGE}{{name=\"{}\"}} {seconds}\n", escaped(job));
         }
         (
             [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
             text,
         )
             .into_response()
+    }
+
+    /// Returns the marks that exist and could be read, and the pause before the next round.
+    async fn read_marks(self: Arc<Self>) -> (BTreeMap<String, SystemTime>, Duration) {
+        let inspections = join_all(Vec::from_iter(self.jobs.iter().map(|job| self.keeper.inspect(job))));
+        let mut marks = BTreeMap::new();
+        for (found, job) in inspections.await.into_iter().zip(&self.jobs) {
+            match found {
+                Ok(found) => marks.extend(found.mark.map(|mark| (job.clone(), mark))),
+                Err(error) => print_error(format_args!("cannot read the mark of \"{job}\" for /metrics: {error}")),
+            }
+        }
+        (marks, self.every)
     }
 
     /// Scans the patterns in turn. Returns the totals of those that succeeded, and the pause before the next round.
@@ -151,4 +179,12 @@ impl Metrics {
         }
         (totals, pause_after_scan(scanning, self.every))
     }
+}
+
+fn heading(gauge: &str, help: &str) -> String {
+    format!("# HELP {gauge} {help}\n# TYPE {gauge} gauge\n")
+}
+
+fn escaped(label: &str) -> String {
+    label.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }

@@ -125,9 +125,7 @@ impl LockRow {
         let mut lock = whole.clone();
         lock.waiters.truncate(MAX_WAITERS);
         Self {
-            can_unlock: !read_only
-                && lock.kind.is_some_and(ObjectKind::has_holders)
-                && (!lock.holders.is_empty() || lock.mark.is_some()),
+            can_unlock: !read_only && lock.kind.is_some_and(ObjectKind::has_holders) && !lock.holders.is_empty(),
             waiter_count: whole.waiters.len(),
             waiters_ordered: matches!(lock.kind, Some(ObjectKind::Mutex | ObjectKind::FairMutex))
                 || lock.holders.iter().any(|holder| holder.session.is_some()),

@@ -24,7 +24,8 @@ pub enum LossReason {
     /// The keeper was closed.
     #[error("the keeper was closed")]
     KeeperClosed,
-    /// The leader of an election has resigned, or [`Job::repeat`](crate::Job::repeat) was cancelled during a run.
+    /// The leader of an election has resigned, or a run of [`Job::repeat`](crate::Job::repeat) has failed or was
+    /// cancelled.
     #[error("its holder has resigned")]
     Resigned,
     /// The guard was unlocked or dropped. Only a [view](crate::HoldHandle) that outlives its guard reports this.

@@ -7,7 +7,10 @@ use std::path::{Path, PathBuf};
 use crate::error::LossReason;
 
 const CHAPTER: &str = include_str!("observing.md");
-const METERS: &str = include_str!("../service/meters/recorder.rs");
+const METERS: &str = concat!(
+    include_str!("../service/meters/recorder.rs"),
+    include_str!("../service/meters/loops.rs")
+);
 
 /// The cells, without backticks, of the table whose header starts with `head`.
 fn rows(head: &str) -> Vec<Vec<String>> {

@@ -17,12 +17,21 @@ impl Keeper {
         Self::builder().blocking_connect(url)
     }
 
+    /// Like [`close`](Self::close), for synchronous code.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] on a thread that runs async tasks.
+    #[inline]
+    pub fn blocking_close(&self) -> Result<CloseReport, Error> {
+        block_on(&self.core, self.close())
+    }
+
     /// Like [`close_within`](Self::close_within), for synchronous code.
     ///
     /// # Errors
     /// [`Error::Invalid`] on a thread that runs async tasks.
     #[inline]
-    pub fn blocking_close(&self, timeout: Duration) -> Result<CloseReport, Error> {
+    pub fn blocking_close_within(&self, timeout: Duration) -> Result<CloseReport, Error> {
         block_on(&self.core, self.close_within(timeout))
     }
 

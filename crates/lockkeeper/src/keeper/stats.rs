@@ -1,6 +1,7 @@
 //! A keeper's counters as a plain struct, for applications that install no metrics recorder.
 
 use super::Keeper;
+use crate::service::drain::WorkKind;
 use crate::service::meters::Counted;
 
 /// What a keeper is doing now, and its totals since its creation. Returned by [`Keeper::stats`].
@@ -65,7 +66,7 @@ impl Keeper {
     pub fn stats(&self) -> Stats {
         let now = self.core.now();
         let mut stats = Stats {
-            carried: self.core.carried.running(),
+            carried: self.core.drain.count(WorkKind::Carried),
             round_trips: self.round_trips(),
             ..Stats::default()
         };

@@ -148,7 +148,8 @@ macro_rules! hold_methods {
             /// [`Mutex::carry`](crate::Mutex::carry).
             ///
             /// # Errors
-            /// The work's own error, or else [`Error::Lost`] if the hold was lost before its release.
+            /// - [`Error::Closed`] if the keeper is [closing](crate::Keeper::close). The work has not started then.
+            /// - The work's own error, or else [`Error::Lost`] if the hold was lost before its release.
             ///
             /// # Panics
             /// If the work panics, the hold is released and the panic continues in the caller.
@@ -161,8 +162,8 @@ macro_rules! hold_methods {
                 T: Send + 'static,
                 E: From<Error> + Send + 'static,
             {
-                let work = work(self.handle());
-                $crate::object::work::carry_under(self.0, work).await
+                let handle = self.handle();
+                $crate::object::work::carry_under(self.0, || work(handle)).await
             }
         }
 

@@ -49,6 +49,7 @@ macro_rules! run_and_carry {
             ///
             /// # Errors
             #[doc = concat!("The errors of [`Self::", stringify!($run), "`].")]
+            /// If the keeper is [closing](crate::Keeper::close), the error is [`Error::Closed`], and no work starts.
             ///
             /// # Panics
             /// If the work panics, the hold is released and the panic continues in the caller.
@@ -151,6 +152,8 @@ run_and_carry! {
         /// Like [`Mutex::run`], as the leader. It campaigns once, and resigns when the work ends.
         fn run;
         /// Like [`Mutex::carry`], as the leader. For an endless loop, use [`lead`](Self::lead).
+        ///
+        /// [Closing](crate::Keeper::close) the keeper ends every term at once, and so cancels this work.
         fn carry;
     }
 }

@@ -138,7 +138,7 @@ impl Executor {
     ///
     /// That code may block, so it must never run on the thread that renews the leases.
     #[inline]
-    pub(super) fn spawn_for_user(&self, work: BoxFuture<'static, ()>) -> JoinHandle<()> {
+    pub(crate) fn spawn_for_user(&self, work: BoxFuture<'static, ()>) -> JoinHandle<()> {
         match Handle::try_current() {
             // The current runtime is usually the user's. But it may be that of the keeper's thread, for example because
             // a call of the blocking API has entered it. The work then goes to that runtime's pool of blocking threads,

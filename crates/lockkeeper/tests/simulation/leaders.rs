@@ -1,13 +1,16 @@
 //! Tests `Election::lead` on each store: lost terms, errors, and the ways in which it ends.
 
+use std::cell::{Cell, RefCell};
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::FutureExt;
 use lockkeeper::simulation::{Fault, Matcher};
 use lockkeeper::{Error, Keeper, Refusal};
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
 use crate::fixture::{SteeredClock, Warnings, ms, secs, soon, spawn, timed};
@@ -15,14 +18,19 @@ use crate::winding_down::{assert_just_after, stop_slowly};
 
 /// What only one leader may use at a time.
 #[derive(Default)]
-struct Desk(Arc<tokio::sync::Mutex<()>>);
+struct Desk {
+    seat: Arc<tokio::sync::Mutex<()>>,
+    /// `lead` catches a panic, so the work only notes an overlap.
+    was_shared: Arc<AtomicBool>,
+}
 
 impl Desk {
     /// Starts a candidate whose work needs half a second to stop.
     fn candidate(&self, keeper: &Keeper) -> JoinHandle<Result<(), Error>> {
-        let desk = Arc::clone(&self.0);
+        let (seat, was_shared) = (Arc::clone(&self.seat), Arc::clone(&self.was_shared));
         spawn(keeper.election("jobs").margin(secs(2)).lead(async move |hold| {
-            let _seated = desk.try_lock().expect("two holders");
+            let seated = seat.try_lock();
+            was_shared.fetch_or(seated.is_err(), Relaxed);
             stop_slowly(hold, ms(500));
             pending().await
         }))
@@ -30,7 +38,8 @@ impl Desk {
 
     async fn is_taken_after(&self, seconds: u64) -> bool {
         sleep(secs(seconds)).await;
-        self.0.try_lock().is_err()
+        assert!(!self.was_shared.load(Relaxed), "two holders");
+        self.seat.try_lock().is_err()
     }
 }
 
@@ -52,8 +61,8 @@ async fn leaders_outlast_outages_and_log_each_once(store: Store) {
         for (keeper, candidate) in keepers.iter().zip(candidates) {
             keeper.close().await;
             assert_eq!(soon("the end", candidate).await.unwrap(), Ok(()));
-            assert_eq!(desk.candidate(keeper).await.unwrap(), Ok(()));
         }
+        assert!(!desk.is_taken_after(1).await);
     }
 }
 
@@ -92,25 +101,91 @@ async fn the_standby_leads_only_when_the_old_work_has_stopped(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn work_that_returns_because_its_term_is_lost_gets_another(store: Store) {
-    let (fleet, clock, mut terms) = (Fleet::on(store, 1), SteeredClock::running(), 0);
-    let keeper = fleet.process(Keeper::builder().clock(clock.clone())).1;
+    let (fleet, clock, terms) = (Fleet::on(store, 1), SteeredClock::running(), Cell::new(0));
+    let (keeper, warnings) = (
+        fleet.process(Keeper::builder().clock(clock.clone())).1,
+        Warnings::collect(),
+    );
     let leading = keeper.election("jobs").lead(async |hold| {
-        terms += 1;
-        if terms == 1 {
+        terms.update(|count| count + 1);
+        if terms.get() == 1 {
             clock.put_forward(hold.remaining());
+            return Ok::<_, Error>(());
         }
-        Ok::<_, Error>(())
+        pending().await
     });
-    assert_eq!((timed(leading).await.0, terms), (Ok(()), 2));
+    timeout(secs(60), leading).await.unwrap_err();
+    assert_eq!((terms.get(), warnings.count("has returned")), (2, 0));
+}
+
+#[test(paused, model = STORES)]
+async fn any_end_of_the_work_is_logged_and_followed_by_a_growing_pause(store: Store) {
+    let (fleet, warnings, starts) = (Fleet::on(store, 1), Warnings::collect(), RefCell::new(Vec::new()));
+    let keeper = fleet.process(Keeper::builder()).1;
+    let leading = keeper.election("jobs").lead(async |_hold| {
+        starts.borrow_mut().push(Instant::now());
+        let term = starts.borrow().len();
+        match term {
+            1 | 4 => anyhow::bail!("no route"),
+            2 | 5 => panic!("no rows"),
+            3 | 6 => {}
+            7 => sleep(secs(10)).await,
+            _ => pending().await,
+        }
+        Ok(())
+    });
+    timeout(secs(60), leading).await.unwrap_err();
+    let mut pauses = Vec::from_iter(starts.borrow().windows(2).map(|pair| pair[1] - pair[0]));
+    pauses[6] -= secs(10);
+    for (pause, longest) in pauses.iter().zip([1, 2, 4, 8, 10, 10, 1].map(secs)) {
+        assert!((longest / 2..longest + ms(100)).contains(pause), "{pauses:?}");
+    }
+    let logged = ["no route", "it panicked: no rows", "has returned", ""].map(|text| warnings.count(text));
+    assert_eq!(logged, [2, 2, 3, 7]);
+}
+
+#[test(paused, model = STORES)]
+async fn the_standby_takes_over_from_failed_work_when_its_tasks_have_stopped(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let [keeper, standby] = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
+    spawn(keeper.election("jobs").lead::<Error, _>(async |hold| {
+        stop_slowly(hold, ms(300));
+        sleep(secs(2)).await;
+        panic!("no rows")
+    }));
+    sleep(secs(1)).await;
+    assert_just_after(timed(standby.election("jobs").campaign()).await.1, ms(1_300));
+}
+
+#[test(paused)]
+async fn a_panic_while_the_work_is_cancelled_ends_no_loop() {
+    struct PanicOnDrop;
+    impl Drop for PanicOnDrop {
+        fn drop(&mut self) {
+            panic!("not committed");
+        }
+    }
+    let (keeper, warnings) = (Keeper::embedded(), Warnings::collect());
+    let leading = spawn(keeper.election("jobs").max_hold(secs(5)).lead(async |_hold| {
+        let _transaction = PanicOnDrop;
+        pending::<Result<(), Error>>().await
+    }));
+    sleep(secs(12)).await;
+    assert_eq!(warnings.count("not committed"), 2);
+    keeper.close().await;
+    assert_eq!(leading.await.unwrap(), Ok(()));
 }
 
 /// On another thread, a call inside the work can fail with `Closed` before the work is cancelled.
 #[test(paused)]
 async fn work_that_fails_because_the_keeper_is_closing_ends_the_loop_cleanly() {
-    let keeper = Keeper::embedded();
+    let (keeper, warnings, seen) = (Keeper::embedded(), Warnings::collect(), Cell::new(None));
     let leading = keeper.election("jobs").lead(async |_hold| {
-        assert!(keeper.close().now_or_never().is_none());
-        keeper.mutex("row").lock().await.map(drop)
+        let report = keeper.close().now_or_never();
+        let locked = keeper.mutex("row").lock().await.map(drop);
+        seen.set(Some((report, locked.clone())));
+        locked
     });
-    assert_eq!(leading.await, Ok(()));
+    assert_eq!(soon("the end", leading).await, Ok(()));
+    assert_eq!((seen.take(), warnings.count("")), (Some((None, Err(Error::Closed))), 0));
 }

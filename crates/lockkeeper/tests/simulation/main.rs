@@ -5,6 +5,7 @@ extern crate lockkeeper_testkit;
 
 mod bursts;
 mod candidacies;
+mod draining;
 mod fixture;
 mod jobs;
 mod kubernetes;

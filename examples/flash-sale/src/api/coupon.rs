@@ -43,7 +43,7 @@ pub(crate) struct CouponTaken {
     responses(
         (status = 200, description = "A coupon was taken", body = CouponTaken),
         (status = 400, description = "There is no such coupon", body = ProblemBody, content_type = PROBLEM_JSON),
-        (status = 409, description = "No coupon with this id is left", body = ProblemBody, content_type = PROBLEM_JSON),
+        (status = 409, description = "No coupon with this id is left, or its lock stayed busy: see `type`", body = ProblemBody, content_type = PROBLEM_JSON),
         (status = 429, description = "Too many buyers are waiting: see Retry-After", body = ProblemBody, content_type = PROBLEM_JSON),
         (status = 503, description = "No coupon: see `type` and Retry-After", body = ProblemBody, content_type = PROBLEM_JSON),
     )

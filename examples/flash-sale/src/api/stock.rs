@@ -45,7 +45,7 @@ pub(crate) async fn show(From(state): From<State>) -> Result<Json<Books>, Proble
     responses(
         (status = 200, description = "The new stock", body = Books),
         (status = 400, description = "Invalid body", body = ProblemBody, content_type = PROBLEM_JSON),
-        (status = 409, description = "A run of this instance is in progress", body = ProblemBody, content_type = PROBLEM_JSON),
+        (status = 409, description = "A run of this instance is in progress, or a lock stayed busy: see `type`", body = ProblemBody, content_type = PROBLEM_JSON),
         (status = 413, description = "The body is too large", body = ProblemBody, content_type = PROBLEM_JSON),
         (status = 415, description = "The body is not JSON", body = ProblemBody, content_type = PROBLEM_JSON),
         (status = 503, description = "The database or the lock server is unavailable", body = ProblemBody, content_type = PROBLEM_JSON),

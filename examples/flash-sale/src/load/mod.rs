@@ -65,7 +65,8 @@ async fn buy(client: &Client, load: &Load, next: &AtomicU64, tally: &Tally) {
         let ending = match client.send("POST", *target, &path, Some(&name), None).await {
             Ok(answer) => match answer.status() {
                 StatusCode::OK => Ending::Bought,
-                StatusCode::CONFLICT => Ending::SoldOut,
+                // A busy lock has the same status, but invites a retry.
+                StatusCode::CONFLICT if !answer.headers().contains_key(hyper::header::RETRY_AFTER) => Ending::SoldOut,
                 StatusCode::TOO_MANY_REQUESTS => Ending::TurnedAway,
                 _ => Ending::Failed,
             },

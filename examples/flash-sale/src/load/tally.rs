@@ -17,7 +17,7 @@ pub enum Ending {
     Bought,
     /// Any other status, or no response.
     Failed,
-    /// 409.
+    /// 409, without `Retry-After`.
     SoldOut,
     /// 429.
     TurnedAway,

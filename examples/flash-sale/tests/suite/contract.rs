@@ -39,7 +39,7 @@ async fn a_coupon_is_taken_under_the_lock_of_its_number() {
     assert_eq!((&taken["coupon_id"], &taken["left"]), (&json!(7), &json!(99)));
     let guard = service.keeper().mutex("lock:coupon:7").lock().await.expect("the lock");
     let busy = ask(at, "GET", "/api/v1/coupon/add?coupon_id=7", None).await;
-    busy.is_problem(503, "lock-timeout");
+    busy.is_problem(409, "lock-timeout");
     assert_eq!(busy.retry_after.as_deref(), Some("1"));
     assert_eq!(ask(at, "GET", "/api/v1/coupon/add?coupon_id=8", None).await.status, 200);
     guard.unlock().await.expect("freed");

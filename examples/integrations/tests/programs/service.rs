@@ -1,8 +1,5 @@
 //! Runs three replicas of the example `service` through a deployment, a crash and an outage.
-//!
-//! All replicas append to one log, so the order of its lines is the order of the events.
 
-use std::fs::{self, File};
 use std::io::Write;
 use std::net::SocketAddr;
 use std::process::Command;
@@ -10,21 +7,54 @@ use std::time::{Duration, Instant, SystemTime};
 
 use humantime::format_rfc3339;
 use lockkeeper::Keeper;
-use lockkeeper_testkit::{Ensemble, PostgresServer, Process, RedisServer, Relay, Store, wait_until};
-use tempfile::NamedTempFile;
+use lockkeeper_testkit::{Process, Relay, wait_until};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::log::Log;
+use crate::on_each_store;
 
 /// The example's settings.
 const GAP: Duration = Duration::from_secs(10);
 const LEASE: Duration = Duration::from_secs(3);
-const MARGIN: Duration = Duration::from_millis(800);
+const REPORT_TIME: Duration = Duration::from_millis(1600);
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+struct Replica {
+    process: Process,
+    address: SocketAddr,
+}
+
+impl Replica {
+    async fn pay(&self, order: u32) -> TcpStream {
+        let mut client = TcpStream::connect(self.address).await.unwrap();
+        let request = format!("POST /orders/{order}/pay HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n");
+        client.write_all(request.as_bytes()).await.unwrap();
+        client
+    }
+
+    async fn stop(&mut self) {
+        let began = Instant::now();
+        self.process.terminate();
+        assert!(self.process.wait(TIMEOUT).await.unwrap().success());
+        let took = began.elapsed();
+        assert_in_time!(took < REPORT_TIME + Duration::from_secs(1), "{took:?}");
+    }
+}
+
+async fn status_of(client: &mut TcpStream) -> u16 {
+    let mut response = String::new();
+    let read = tokio::time::timeout(TIMEOUT, client.read_to_string(&mut response));
+    read.await.unwrap().unwrap();
+    response.split(' ').nth(1).unwrap().parse().unwrap()
+}
 
 struct Deployment {
     url: String,
     relay: Relay,
     observer: Keeper,
-    log: NamedTempFile,
+    log: Log,
 }
 
 impl Deployment {
@@ -34,35 +64,47 @@ impl Deployment {
             url: url.replace(&server.to_string(), &relay.address().to_string()),
             relay,
             observer: Keeper::connect_lazy(url).unwrap(),
-            log: NamedTempFile::new().unwrap(),
+            log: Log::new(),
         }
     }
 
-    fn log_writer(&self) -> File {
-        File::options().append(true).open(&self.log).unwrap()
-    }
-
-    fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap()
-    }
-
-    fn start(&self) -> Process {
+    async fn start(&self) -> Replica {
         let mut command = Command::new(env!("CARGO_BIN_EXE_service"));
-        command.env("LOCKKEEPER_URL", &self.url).stderr(self.log_writer());
-        Process::from_command(command).unwrap()
+        command.env("LOCKKEEPER_URL", &self.url).env("LISTEN", "127.0.0.1:0");
+        command.stderr(self.log.writer());
+        let mut process = Process::from_command(command).unwrap();
+        let hint = process.next_line(TIMEOUT).await.unwrap();
+        let address = hint.split('/').nth(2).unwrap().parse().unwrap();
+        Replica { process, address }
+    }
+
+    /// Starts a payment, whose client stays until the returned connection is dropped.
+    ///
+    /// The example's short wait may not suffice for opening a session, so this retries.
+    async fn begin_payment(&self, replica: &Replica, order: u32) -> TcpStream {
+        let has_begun = async || self.log.read().contains(&format!("charging for order {order}"));
+        wait_until("a payment", TIMEOUT, async || {
+            let mut client = replica.pay(order).await;
+            tokio::select! {
+                biased;
+                () = wait_until("its start", TIMEOUT, has_begun) => Ok(client),
+                status = status_of(&mut client) => Err(status),
+            }
+        })
+        .await
     }
 
     /// Waits until a replica has begun the report of `due`, and returns its index.
-    async fn reporter(&self, replicas: &[Process], due: SystemTime) -> usize {
-        let line = |replica: &Process| {
+    async fn reporter(&self, replicas: &[Replica], due: SystemTime) -> usize {
+        let line = |replica: &Replica| {
             format!(
                 "process {} writes page 1 of the report {}",
-                replica.pid(),
+                replica.process.pid(),
                 format_rfc3339(due)
             )
         };
         wait_until(&format!("a run on {}", self.url), TIMEOUT, async || {
-            let log = self.log();
+            let log = self.log.read();
             replicas
                 .iter()
                 .position(|replica| log.contains(&line(replica)))
@@ -79,69 +121,79 @@ impl Deployment {
         };
         let mark = wait_until(&format!("a mark on {}", self.url), TIMEOUT, read).await;
         let line = format!("marked {}\n", format_rfc3339(mark));
-        self.log_writer().write_all(line.as_bytes()).unwrap();
+        self.log.writer().write_all(line.as_bytes()).unwrap();
         assert_in_time!(
             last.is_none_or(|last| mark == last + GAP),
             "a time was missed on {}:\n{}",
             self.url,
-            self.log()
+            self.log.read()
         );
         mark
     }
 
     /// Each fault strikes during a run of the job.
     async fn survives_faults(self) {
-        let mut replicas = [(); 3].map(|()| self.start());
+        let mut replicas = [self.start().await, self.start().await, self.start().await];
         let mut mark = self.next_mark(None).await;
 
-        // The reporter goes last, so only a replica that began after the scheduled time can finish the run.
         let reporter = self.reporter(&replicas, mark + GAP).await;
-        replicas.swap(reporter, 2);
+        replicas.swap(reporter, 0);
         for replica in &mut replicas {
-            stop(replica).await;
-            *replica = self.start();
+            replica.stop().await;
+            *replica = self.start().await;
         }
         mark = self.next_mark(Some(mark)).await;
+        let pages = self
+            .log
+            .read()
+            .matches(&format!("of the report {}", format_rfc3339(mark)))
+            .count();
+        assert_in_time!(pages == 8, "a deployment has cut a run short:\n{}", self.log.read());
 
         let reporter = self.reporter(&replicas, mark + GAP).await;
-        replicas[reporter].kill().unwrap();
-        replicas[reporter] = self.start();
+        replicas[reporter].process.kill().unwrap();
+        replicas[reporter] = self.start().await;
         mark = self.next_mark(Some(mark)).await;
 
         self.reporter(&replicas, mark + GAP).await;
         self.relay.hold();
+        let mut cut_off = replicas[0].pay(1).await;
         tokio::time::sleep(LEASE).await;
+        assert_eq!(status_of(&mut cut_off).await, 503);
         self.relay.release();
-        let outage_end = self.log().len();
+        let outage_end = self.log.read().len();
         self.next_mark(Some(mark)).await;
-        wait_until("the leader and the mutex", TIMEOUT, async || {
-            ["cleaned", "shipped"]
-                .iter()
-                .all(|work| self.log()[outage_end..].contains(work))
+        wait_until("the leader", TIMEOUT, async || {
+            self.log.read()[outage_end..].contains("cleaned")
         })
         .await;
 
-        for replica in &mut replicas {
-            stop(replica).await;
-        }
-        check_order(&self.log());
+        self.pays_and_stops(replicas).await;
+        check_order(&self.log.read());
     }
-}
 
-async fn stop(replica: &mut Process) {
-    let began = Instant::now();
-    replica.terminate();
-    assert!(replica.wait(TIMEOUT).await.unwrap().success());
-    assert_in_time!(
-        began.elapsed() < MARGIN + Duration::from_secs(1),
-        "{:?}",
-        began.elapsed()
-    );
+    /// One client stays through the shutdown, and one has left before it.
+    async fn pays_and_stops(&self, [mut first, mut second, mut third]: [Replica; 3]) {
+        let _busy = self.observer.mutex("lock:order:2").lock().await.unwrap();
+        wait_until("status 409", TIMEOUT, async || {
+            status_of(&mut first.pay(2).await).await == 409
+        })
+        .await;
+        first.stop().await;
+
+        let mut staying = self.begin_payment(&second, 3).await;
+        second.stop().await;
+        assert_in_time!(status_of(&mut staying).await == 200, "{}", self.log.read());
+
+        drop(self.begin_payment(&third, 4).await);
+        third.stop().await;
+        assert_in_time!(self.log.read().contains("paid for order 4"), "{}", self.log.read());
+    }
 }
 
 /// If two workers overlapped, a line with the older token would follow one with the newer.
 fn check_order(log: &str) {
-    for work in ["a batch", "the report", "an order"] {
+    for work in ["a batch", "the report"] {
         let lines = log.lines().filter(|line| line.contains(work));
         let tokens = Vec::from_iter(lines.filter_map(|line| line.split_once("with token ")?.1.parse::<u64>().ok()));
         assert!(tokens.is_sorted(), "two holders for {work}:\n{log}");
@@ -164,19 +216,7 @@ fn check_order(log: &str) {
     }
 }
 
-/// The replicas mostly wait for the next scheduled time, so all stores run side by side.
 #[test(timed)]
 async fn three_replicas_survive_a_deployment_a_crash_and_an_outage_on_each_store() {
-    let redis = RedisServer::start();
-    let postgres = PostgresServer::shared().await;
-    let (etcd, zookeeper) = (
-        Ensemble::shared(Store::Etcd).await,
-        Ensemble::shared(Store::ZooKeeper).await,
-    );
-    tokio::join!(
-        Deployment::on(&redis.url(), redis.address()).survives_faults(),
-        Deployment::on(&postgres.fresh_url(), postgres.address()).survives_faults(),
-        Deployment::on(&etcd.fresh_url(), etcd.address(0)).survives_faults(),
-        Deployment::on(&zookeeper.fresh_url(), zookeeper.address(0)).survives_faults(),
-    );
+    on_each_store(async |url, server| Deployment::on(&url, server).survives_faults().await).await;
 }

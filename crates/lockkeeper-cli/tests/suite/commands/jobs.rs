@@ -41,17 +41,20 @@ fn a_job_is_retried_until_it_succeeds_and_then_skipped_in_silence(layout: &str) 
 }
 
 #[test(wire)]
-fn the_mark_is_shown_and_cleared_by_force() {
+fn the_mark_is_shown_and_only_unlock_mark_clears_it() {
     let server = RedisServer::start();
     assert_ran(&call(&server, &[], "true"));
     let found = show(&server, "job");
     assert_eq!((&found["kind"], &found["state"]), (&"job".into(), &"free".into()));
     let mark = found["mark"].as_str().unwrap();
     assert!(mark.ends_with("T00:00:00Z"), "{mark}");
-    for words in [&["show", "job"][..], &["ls", "j*"], &["unlock", "--force", "job"]] {
+    let unlock = |option| result(&run(&server, &["unlock", option, "job"]));
+    assert_eq!(unlock("--force"), (0, "job was already free\n".to_owned()));
+    for words in [&["show", "job"], &["ls", "j*"]] {
         let (code, printed) = result(&run(&server, words));
         assert!(code == 0 && printed.contains(mark), "{words:?}: {printed}");
     }
+    assert_eq!(unlock("--mark"), (0, "the mark of job is cleared\n".to_owned()));
     assert_eq!(result(&call(&server, &[], "echo ran")), (0, "ran\n".to_owned()));
 }
 

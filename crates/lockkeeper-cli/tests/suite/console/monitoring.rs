@@ -1,8 +1,9 @@
 //! `/health` and `/metrics`.
 
 use super::stage::{Console, TIMEOUT, holder, write_redisson_objects};
+use lockkeeper::{Error, Keeper};
 use lockkeeper_testkit::{Proxy, RedisServer, wait_until};
-use std::time::Instant;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// The value of one series.
 fn gauge(text: &str, name: &str, pattern: &str) -> Option<f64> {
@@ -82,4 +83,19 @@ async fn a_failed_scan_does_not_look_like_a_server_without_locks() {
         console.request("GET", "/health", &[], None).status == 200
     })
     .await;
+}
+
+#[test(wire, multi_thread)]
+async fn metrics_have_the_marks_of_the_named_jobs() {
+    let server = RedisServer::start();
+    let keeper = Keeper::connect(&server.url()).await.unwrap();
+    let hour = Duration::from_secs(3600);
+    for name in ["report", "unnamed"] {
+        let job = keeper.job(name).once_per(hour).due(UNIX_EPOCH + 2 * hour);
+        job.run(async |_| Ok::<_, Error>(())).await.unwrap();
+    }
+    let console = Console::at(&server.url(), &["--metrics-job=report", "--metrics-job=new"], &[]).await;
+    let text = console.request("GET", "/metrics", &[], None).body;
+    let marks = Vec::from_iter(text.lines().filter(|line| line.starts_with("lockkeeper_job")));
+    assert_eq!(marks, [r#"lockkeeper_job_mark_timestamp_seconds{name="report"} 7200"#]);
 }

@@ -1,11 +1,13 @@
 //! Counts a keeper's events: in its own totals, and with the feature `metrics-0_25` also in the application's recorder.
 
+mod loops;
 #[cfg(feature = "metrics-0_25")]
 mod recorder;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+pub(crate) use self::loops::{JobMeters, LeaderMeter, RunResult};
 use crate::error::{Error, LossReason};
 
 /// An event that the keeper counts.

@@ -40,7 +40,7 @@ fn working(job: &Job, length: Duration) -> JoinHandle<Result<bool, Error>> {
 }
 
 /// Matches the requests that write a mark.
-fn mark_writes() -> Matcher {
+pub(crate) fn mark_writes() -> Matcher {
     Matcher::requests()
         .when(|call| call.detail.contains("RaiseMark") || call.kind == lockkeeper::simulation::CallKind::Mark)
 }

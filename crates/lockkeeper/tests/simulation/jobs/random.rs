@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use lockkeeper::{HoldHandle, HoldState, Lease, Token};
+use lockkeeper::{HoldHandle, HoldState, JobRun, Lease, Token};
 use lockkeeper_testkit::{first_seed, setting};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -76,9 +76,11 @@ async fn call(replica: &Replica, history: &RefCell<History>, period: u32) {
     history.borrow_mut().unskipped.push(period);
     let job = job.due(hour(0) + PERIOD * period);
     let skipped_before = history.borrow().skipped;
-    let work = async |hold: HoldHandle| {
+    let work = async |run: JobRun| {
+        let hold = run.hold();
+        assert_eq!(run.due(), hour(0) + PERIOD * period);
         assert!(skipped_before < Some(period), "period {period} ran after a skip");
-        history.borrow_mut().start(period, &hold);
+        history.borrow_mut().start(period, hold);
         // Some runs take longer than the period.
         sleep(ms(fastrand::u64(
             ..[30_000, 2_000, 20][fastrand::usize(usize::from(!is_faulty)..3)],

@@ -42,7 +42,9 @@ async fn a_cancelled_close_still_releases_the_other_locks(store: Store) {
     let lost_writes = running.link.on(mark_writes()).inject(Fault::Lose);
     let _run = working(&running.job, secs(1));
     lost_writes.fired().await;
-    tokio::time::timeout(ms(10), running.keeper.close()).await.unwrap_err();
+    tokio::time::timeout(ms(10), running.keeper.close_within(secs(2)))
+        .await
+        .unwrap_err();
     sleep(guard.handle().margin()).await;
     drop(other.keeper.mutex("other").max_wait(secs(1)).lock().await.unwrap());
 }
@@ -55,7 +57,8 @@ async fn a_mark_that_cannot_be_written_leaves_close_the_time_to_release(store: S
     let refused_writes = running.link.on(mark_writes()).refuse(Refusal::OutOfMemory);
     let _run = working(&running.job, secs(1));
     refused_writes.fired().await;
-    assert_eq!(running.keeper.close().await.freed, ["job", "other"]);
+    let report = running.keeper.close_within(secs(10)).await;
+    assert_eq!(report.freed, ["job", "other"]);
 }
 
 #[test(paused, model = STORES)]
@@ -111,7 +114,7 @@ async fn a_run_that_is_recorded_while_its_keeper_closes_has_succeeded(store: Sto
     let slow_write = replica.link.on(mark_writes()).inject(Fault::DelayRequest(ms(300)));
     let run = working(&replica.job, secs(1));
     slow_write.fired().await;
-    assert_eq!(replica.keeper.close().await.freed, ["job"]);
+    assert_eq!(replica.keeper.close_within(secs(2)).await.freed, ["job"]);
     assert_eq!(run.await.unwrap(), Ok(true));
 }
 

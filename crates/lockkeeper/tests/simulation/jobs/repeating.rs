@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex};
 use lockkeeper::Lease;
 
 use super::*;
-use crate::fixture::{WallClock, Warnings, soon, utc};
+use crate::fixture::{WallClock, Warnings, soon, timed, utc};
+use crate::winding_down::{assert_just_after, stop_slowly};
 
 const EVERY_FIVE_MINUTES: &str = "*/5 * * * *";
 
@@ -58,8 +59,9 @@ impl Service {
     }
 }
 
+/// Closes the keeper without any time for a run to finish.
 async fn stop((replica, repeating): (Replica, Loop)) {
-    assert!(!replica.keeper.close().await.timed_out);
+    assert!(!replica.keeper.close_within(secs(2)).await.timed_out);
     soon("the end of the loop", repeating).await.unwrap().unwrap();
 }
 
@@ -105,6 +107,76 @@ async fn a_time_is_tried_through_outages_until_the_next_arrives(store: Store) {
     assert_eq!(service.starts_within(200).await, "09:05");
     replica.link.partition_for(secs(400));
     assert_eq!(service.starts_within(500).await, "09:15");
+    assert_eq!(warnings.count("missed a scheduled time"), 1);
+    assert_eq!(warnings.count("due=2027-01-10T09:10:00Z"), 1);
+}
+
+/// The gap ends before any call has given up on the server.
+#[test(paused, model = STORES)]
+async fn an_outage_that_costs_a_frequent_job_a_time_is_logged(store: Store) {
+    let (service, warnings) = (Service::on(store), Warnings::collect());
+    let replica = service.replica("*/5 * * * * *");
+    service.repeat(replica.job, secs(1), Ok(()));
+    sleep(secs(9)).await;
+    replica.link.partition();
+    sleep(secs(12)).await;
+    assert_eq!(warnings.count("missed a scheduled time"), 2);
+}
+
+#[test(paused, model = STORES)]
+async fn a_hung_run_is_logged_once_and_its_standby_warns_only_of_an_outage(store: Store) {
+    let (service, warnings) = (Service::on(store), Warnings::collect());
+    service.repeat(service.replica(EVERY_FIVE_MINUTES).job, secs(9_000), Ok(()));
+    assert_eq!(service.starts_within(70).await, "09:05");
+    let (standby, _loop) = service.deploy(EVERY_FIVE_MINUTES);
+    sleep(secs(289)).await;
+    assert_eq!(warnings.count(""), 0);
+    sleep(secs(2)).await;
+    assert_eq!(warnings.count("still running"), 1);
+    assert_eq!(service.starts_within(700).await, "");
+    assert_eq!(warnings.count(""), 1);
+    standby.link.partition();
+    sleep(secs(300)).await;
+    assert_eq!(warnings.count("missed a scheduled time"), 1);
+}
+
+#[test(paused, model = STORES)]
+async fn a_panic_is_a_failed_run_whose_tasks_get_time_to_stop(store: Store) {
+    let (service, warnings) = (Service::on(store), Warnings::collect());
+    let [replica, standby] = [(); 2].map(|()| service.replica(EVERY_FIVE_MINUTES));
+    let repeating = spawn(replica.job.clone().repeat(async |run| {
+        stop_slowly(run.hold().clone(), ms(500));
+        panic!("no rows in {}", run.hold().name())
+    }));
+    sleep(secs(60) + ms(100)).await;
+    assert_just_after(timed(standby.keeper.mutex("job").lock()).await.1, ms(400));
+    sleep(secs(300)).await;
+    assert_eq!(warnings.count("it panicked: no rows in job"), 2);
+    assert_eq!(standby.keeper.inspect("job").await.unwrap().mark, None);
+    stop((replica, repeating)).await;
+}
+
+/// A new job has no mark that would supersede the earlier time.
+#[test(paused, model = STORES)]
+async fn a_clock_that_steps_back_starts_no_run(store: Store) {
+    let service = Service::on(store);
+    let _replica = service.deploy(EVERY_FIVE_MINUTES);
+    assert_eq!(service.starts_within(1).await, "");
+    service.clock.step_to(utc("2027-01-10 08:56:00"));
+    assert_eq!(service.starts_within(250).await, "09:00");
+}
+
+#[test(paused, model = STORES)]
+async fn a_widened_schedule_runs_at_deployment_unless_the_mark_is_cleared(store: Store) {
+    let service = Service::on(store);
+    let hourly = service.replica("0 * * * *");
+    assert_eq!(runs(&hourly.job).await, Ok(true));
+    let widened = service.deploy("0,3 * * * *");
+    assert_eq!(service.starts_within(5).await, "09:03");
+    stop(widened).await;
+    hourly.keeper.clear_mark("job").await.unwrap();
+    let _restarted = service.deploy("0,3 * * * *");
+    assert_eq!(service.starts_within(5).await, "");
 }
 
 #[test(paused, model = STORES)]

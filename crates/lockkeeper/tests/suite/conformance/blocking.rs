@@ -9,7 +9,6 @@ use tokio::runtime::Runtime;
 
 use super::capability::Capability;
 use super::{Stage, Stages};
-use crate::fixture::SOON;
 
 const STAGES: Stages = Stages::BOTH_LAYOUTS;
 
@@ -118,7 +117,7 @@ fn a_movable_guard_ends_in_another_thread(pair: &Pair) {
 fn closing_frees(pair: &Pair) {
     let (first, second) = pair.two("closed");
     let guard = first.blocking_lock().unwrap();
-    let report = pair.first.blocking_close(SOON).unwrap();
+    let report = pair.first.blocking_close().unwrap();
     assert_eq!(report.freed, ["closed"]);
     drop(second.blocking_try_lock().unwrap());
     drop(guard);

@@ -96,19 +96,24 @@ async fn a_loop_that_ignores_the_end_does_not_spin(stage: Stage) {
 }
 
 #[test(on = STAGES.core())]
-async fn a_leader_whose_work_returns_has_resigned(stage: Stage) {
+async fn a_leader_whose_work_returns_resigns_and_campaigns_again(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    for result in [Ok(()), Err(None::<Error>)] {
-        let leading = first.election("jobs").lead(async |hold| {
-            assert_eq!(
-                second.election("jobs").leader().await?.unwrap().term,
-                Some(hold.token())
-            );
-            result.clone()
-        });
-        assert_eq!(soon("the term", leading).await, result);
-        assert_eq!(second.election("jobs").leader().await, Ok(None));
-    }
+    let (on_term, mut terms) = tokio::sync::mpsc::unbounded_channel();
+    let observer = second.election("jobs");
+    let leading = tokio::spawn(first.election("jobs").lead(async move |hold| {
+        let seen = observer.leader().await?.and_then(|leader| leader.term);
+        anyhow::Ok(on_term.send((hold.token(), seen))?)
+    }));
+    let (term, seen) = soon("the first term", terms.recv()).await.unwrap();
+    assert_eq!(seen, Some(term));
+    drop(
+        soon("the resignation", second.election("jobs").campaign())
+            .await
+            .unwrap(),
+    );
+    assert!(soon("the next term", terms.recv()).await.unwrap().0 > term);
+    first.close().await;
+    soon("the end of the loop", leading).await.unwrap().unwrap();
 }
 
 #[test(on = STAGES.in_virtual_time())]

@@ -179,7 +179,7 @@ async fn one_of_many_callers_runs_the_job(stage: Stage) {
 }
 
 #[test(on = STAGES.core())]
-async fn a_forced_unlock_ends_the_hold_or_else_clears_the_mark(stage: Stage) {
+async fn a_forced_unlock_ends_the_hold_and_never_clears_the_mark(stage: Stage) {
     let (keeper, one, other) = two_replicas(&stage).await;
     assert_eq!(runs(&one).await, Ok(true));
     let run = Run::start(&one.due(hour(1))).await;
@@ -190,9 +190,10 @@ async fn a_forced_unlock_ends_the_hold_or_else_clears_the_mark(stage: Stage) {
     }
     assert_eq!(runs(&other).await, Ok(false));
 
-    assert_eq!(keeper.force_unlock("job").await, Ok(true));
-    assert_eq!(keeper.inspect("job").await.unwrap().kind, None);
     assert_eq!(keeper.force_unlock("job").await, Ok(false));
+    assert_eq!(keeper.inspect("job").await.unwrap().mark, Some(hour(0)));
+    assert_eq!(keeper.clear_mark("job").await, Ok(true));
+    assert_eq!(keeper.inspect("job").await.unwrap().kind, None);
     assert_eq!(runs(&other).await, Ok(true));
 }
 

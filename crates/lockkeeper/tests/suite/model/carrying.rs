@@ -15,7 +15,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Works for longer than the default lease.
-fn slow<T>(_: HoldHandle<T>) -> BoxFuture<'static, Result<(), Error>> {
+fn slow<T>(_held: T) -> BoxFuture<'static, Result<(), Error>> {
     sleep(MINUTE).map(Ok).boxed()
 }
 
@@ -38,10 +38,11 @@ async fn every_object_stays_held_until_the_work_of_a_cancelled_caller_ends() {
     ];
     for (caller, name) in callers.into_iter().zip(["a", "b", "c", "d", "e", "f", "g"]) {
         timeout(SECOND, caller).await.unwrap_err();
-        timeout(58 * SECOND, keeper.wait_for_carried()).await.unwrap_err();
+        sleep(58 * SECOND).await;
         assert!(is_held(&keeper, name).await, "{name}");
         assert_eq!(keeper.stats().carried, 1);
-        timeout(2 * SECOND, keeper.wait_for_carried()).await.unwrap();
+        sleep(2 * SECOND).await;
+        assert_eq!(keeper.stats().carried, 0);
         assert!(!is_held(&keeper, name).await, "{name}");
     }
     assert_eq!(keeper.stats().lost, 0);
@@ -49,8 +50,10 @@ async fn every_object_stays_held_until_the_work_of_a_cancelled_caller_ends() {
 
 #[test(paused)]
 async fn work_never_starts_without_the_lock() {
+    fn never<T>(_held: T) -> BoxFuture<'static, Result<(), Error>> {
+        panic!("the work started")
+    }
     let keeper = Keeper::embedded();
-    let never = |_| -> BoxFuture<'static, Result<(), Error>> { panic!("the work started") };
     let guard = keeper.mutex("a").lock().await.unwrap();
     timeout(SECOND, keeper.mutex("a").carry(never)).await.unwrap_err();
     assert_eq!(keeper.stats().waiting, 0);
@@ -59,8 +62,7 @@ async fn work_never_starts_without_the_lock() {
     hourly(&keeper, "a").max_wait(SECOND).carry(never).await.unwrap_err();
 
     keeper.close().await;
-    let result = guard.carry(|hold| async move { never(hold).await }).await;
-    assert_lost!(result, LossReason::KeeperClosed);
+    assert_eq!(guard.carry(never).await, Err(Error::Closed));
 }
 
 #[test(paused)]

@@ -6,6 +6,7 @@ mod fair;
 mod handles;
 mod ignored_results;
 mod leases;
+mod loops;
 mod manual_clock;
 mod observing;
 mod outages;

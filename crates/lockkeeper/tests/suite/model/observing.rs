@@ -1,12 +1,13 @@
 //! Metrics and `Debug` output. Logs need a separate binary: see `tests/log_canary.rs`.
 
-use std::time::Duration;
+use std::future::pending;
+use std::time::{Duration, UNIX_EPOCH};
 
-use lockkeeper::Keeper;
+use lockkeeper::{Error, Keeper, ManualClock};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
 use crate::fixture::events::exercise_the_library;
-use crate::fixture::spawn;
+use crate::fixture::{runs, spawn};
 
 fn in_a_runtime<T>(work: impl AsyncFnOnce() -> T) -> T {
     tokio::runtime::Builder::new_current_thread()
@@ -69,6 +70,75 @@ fn an_exporter_that_is_installed_after_the_keeper_gets_the_totals() {
         "lockkeeper_hold_seconds_count 1",
     ];
     assert_exported(&exporter, &samples);
+}
+
+#[test(paused)]
+async fn a_gauge_shows_whether_this_process_leads() {
+    let exporter = PrometheusBuilder::new().build_recorder();
+    let _installed = metrics::set_default_local_recorder(&exporter);
+    let assert_both = async |value: u8| {
+        tokio::time::sleep(Duration::from_secs(40)).await;
+        for name in ["lead", "stand"] {
+            assert_exported(&exporter, &[&format!("lockkeeper_leader{{name=\"{name}\"}} {value}")]);
+        }
+    };
+    let keeper = Keeper::embedded();
+    let _single_term = keeper.election("campaign").campaign().await.unwrap();
+    keeper.set_embedded_reachable(false).unwrap();
+    spawn(keeper.election("lead").lead(|_| pending::<Result<(), Error>>()));
+    let _candidacy = keeper.election("stand").stand().unwrap();
+    for is_reachable in [false, true, false, true] {
+        keeper.set_embedded_reachable(is_reachable).unwrap();
+        assert_both(is_reachable.into()).await;
+    }
+    keeper.close().await;
+    assert_both(0).await;
+    assert!(!exporter.handle().render().contains("campaign"));
+}
+
+#[test]
+async fn a_repeated_job_exports_its_mark_and_its_runs() {
+    const PERIOD: Duration = Duration::from_secs(100);
+    let exporter = PrometheusBuilder::new().build_recorder();
+    let _installed = metrics::set_default_local_recorder(&exporter);
+    let clock = ManualClock::new();
+    let keeper = Keeper::builder().clock(clock.clone()).embedded();
+    let job = keeper.job("job").once_per(PERIOD);
+    let assert_after = async |seconds, mark: u32, runs: [u32; 4]| {
+        clock.advance(Duration::from_secs(seconds)).await;
+        let gauge = format!("lockkeeper_job_mark_timestamp_seconds{{name=\"job\"}} {mark}");
+        for (result, count) in ["succeeded", "failed", "interrupted", "unrecorded"].iter().zip(runs) {
+            let counter = format!("lockkeeper_job_runs_total{{name=\"job\",result=\"{result}\"}} {count}");
+            assert_exported(&exporter, &[&gauge, &counter]);
+        }
+    };
+    clock.advance(PERIOD).await;
+    runs(&job).await.unwrap();
+    assert!(!exporter.handle().render().contains("lockkeeper_job"));
+
+    let own = keeper.clone();
+    spawn(
+        job.clone()
+            .repeat(async move |run| match run.due().duration_since(UNIX_EPOCH)?.as_secs() {
+                300 => anyhow::bail!("the disk is full"),
+                500 => Ok(own.set_embedded_reachable(false)?),
+                600 => pending().await,
+                _ => Ok(()),
+            }),
+    );
+    assert_after(1, 100, [0, 0, 0, 0]).await;
+    assert_after(100, 200, [1, 0, 0, 0]).await;
+    assert_after(100, 200, [1, 1, 0, 0]).await;
+    // An operator repeats the failed run, and another replica is first at the next time.
+    runs(&job).await.unwrap();
+    assert_after(60, 300, [1, 1, 0, 0]).await;
+    runs(&job.due(UNIX_EPOCH + 4 * PERIOD)).await.unwrap();
+    assert_after(40, 400, [1, 1, 0, 0]).await;
+    assert_after(150, 400, [1, 1, 0, 1]).await;
+    keeper.set_embedded_reachable(true).unwrap();
+    assert_after(50, 400, [1, 1, 0, 1]).await;
+    keeper.force_unlock("job").await.unwrap();
+    assert_after(20, 400, [1, 1, 1, 1]).await;
 }
 
 #[test]

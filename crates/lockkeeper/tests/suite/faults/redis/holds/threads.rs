@@ -190,7 +190,7 @@ async fn blocking_calls_in_async_code_are_rejected() {
     let inspected = keeper.block_on(keeper.inspect("blocking"));
     assert_invalid(inspected, "blocking inside async code");
     assert_invalid(
-        keeper.blocking_close(Duration::from_secs(1)),
+        keeper.blocking_close_within(Duration::from_secs(1)),
         "blocking inside async code",
     );
     assert_invalid(

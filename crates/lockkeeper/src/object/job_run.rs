@@ -1,0 +1,26 @@
+//! What the work of a scheduled job receives.
+
+use std::time::SystemTime;
+
+use super::hold_handle::HoldHandle;
+
+/// One run of a job, which a [`Job`](crate::Job) passes to its work.
+#[derive(Clone, Debug)]
+pub struct JobRun {
+    pub(super) due: SystemTime,
+    pub(super) hold: HoldHandle,
+}
+
+impl JobRun {
+    /// The scheduled time of this run. It is the same on every replica, however late the run starts.
+    #[must_use]
+    pub const fn due(&self) -> SystemTime {
+        self.due
+    }
+
+    /// The view of the job's lock, with its fencing token.
+    #[must_use]
+    pub const fn hold(&self) -> &HoldHandle {
+        &self.hold
+    }
+}

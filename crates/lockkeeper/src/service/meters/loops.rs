@@ -1,0 +1,91 @@
+//! The metrics of `repeat`, `lead` and `stand`. A program has few such loops, so these carry the name as a label.
+//!
+//! Their events are rare, so each looks its metric up in the current recorder.
+
+#![cfg_attr(not(feature = "metrics-0_25"), allow(dead_code, unused_variables))]
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use crate::base::name::Name;
+use crate::base::schedule::length;
+
+/// How a run of a job has ended.
+#[derive(Clone, Copy)]
+pub(crate) enum RunResult {
+    Succeeded,
+    Failed,
+    /// The work was cancelled through no fault of its own.
+    Interrupted,
+    /// The work has succeeded, but its mark was not confirmed.
+    Unrecorded,
+}
+
+impl RunResult {
+    const ALL: [Self; 4] = [Self::Succeeded, Self::Failed, Self::Interrupted, Self::Unrecorded];
+
+    const fn label(self) -> &'static str {
+        match self {
+            Self::Succeeded => "succeeded",
+            Self::Failed => "failed",
+            Self::Interrupted => "interrupted",
+            Self::Unrecorded => "unrecorded",
+        }
+    }
+}
+
+pub(crate) struct JobMeters(Name);
+
+impl JobMeters {
+    /// Starts the counters at zero. Prometheus sees no increase in a series that begins at one.
+    pub(crate) fn new(name: &Name) -> Self {
+        let meters = Self(name.clone());
+        for result in RunResult::ALL {
+            meters.add_runs(result, 0);
+        }
+        meters
+    }
+
+    pub(crate) fn count(&self, result: RunResult) {
+        self.add_runs(result, 1);
+    }
+
+    pub(crate) fn set_mark(&self, mark: SystemTime) {
+        let (name, unix_time) = (self.0.to_string(), length(&(UNIX_EPOCH..mark)));
+        #[cfg(feature = "metrics-0_25")]
+        metrics::gauge!("lockkeeper_job_mark_timestamp_seconds", "name" => name).set(unix_time);
+    }
+
+    fn add_runs(&self, result: RunResult, count: u64) {
+        let (name, result) = (self.0.to_string(), result.label());
+        #[cfg(feature = "metrics-0_25")]
+        metrics::counter!("lockkeeper_job_runs_total", "name" => name, "result" => result).increment(count);
+    }
+}
+
+pub(crate) struct LeaderMeter(Name);
+
+impl LeaderMeter {
+    /// Registers the gauge, so that a standby reports zero.
+    pub(crate) fn new(name: &Name) -> Self {
+        let meter = Self(name.clone());
+        #[cfg(feature = "metrics-0_25")]
+        meter.gauge().increment(0);
+        meter
+    }
+
+    /// Raises the gauge until `term` completes or is dropped. Other candidates of this process may share the gauge.
+    pub(crate) async fn while_leading<T>(&self, term: impl Future<Output = T>) -> T {
+        #[cfg(feature = "metrics-0_25")]
+        let _leading = {
+            let gauge = self.gauge();
+            gauge.increment(1);
+            crate::service::OnDrop::new(move || gauge.decrement(1))
+        };
+        term.await
+    }
+
+    #[cfg(feature = "metrics-0_25")]
+    fn gauge(&self) -> metrics::Gauge {
+        metrics::gauge!("lockkeeper_leader", "name" => self.0.to_string())
+    }
+}

@@ -1,0 +1,298 @@
+//! A closing keeper lets running jobs and carried work finish, and starts no more of them.
+
+use std::future::pending;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use lockkeeper::simulation::{Fault, Link, Matcher};
+use lockkeeper::{CloseReport, Error, Job, Keeper, LossReason, MultiLock};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use crate::fixture::fleet::{Fleet, STORES, Store};
+use crate::fixture::{WallClock, Warnings, hourly, locking, ms, runs, secs, soon, spawn, succeeding, timed, utc};
+use crate::jobs::mark_writes;
+use crate::winding_down::{assert_just_after, stop_slowly};
+
+/// Longer than a lease, so the work finishes only if the drain renews it.
+const WORK: Duration = secs(40);
+
+type Task = JoinHandle<Result<(), Error>>;
+
+/// A keeper that is about to close, and another process. Their job is due after one second.
+struct Pair {
+    link: Link,
+    closing: Keeper,
+    other: Keeper,
+    events: Arc<Mutex<Vec<String>>>,
+    _fleet: Fleet,
+}
+
+impl Pair {
+    fn on(store: Store) -> Self {
+        let (fleet, clock) = (Fleet::on(store, 1), WallClock::at("2027-01-10 09:59:59"));
+        let [(link, closing), (_, other)] = [(); 2].map(|()| fleet.process(Keeper::builder().clock(clock.clone())));
+        Self {
+            link,
+            closing,
+            other,
+            events: Arc::default(),
+            _fleet: fleet,
+        }
+    }
+
+    fn repeat(&self, job: Job) -> Task {
+        let events = Arc::clone(&self.events);
+        spawn(job.repeat(|_| work(events, "job")))
+    }
+
+    /// Starts carried work whose caller leaves after a second.
+    async fn abandon_payment(&self) {
+        let order = self.closing.mutex("order");
+        let paying = order.carry(|_| work(Arc::clone(&self.events), "payment"));
+        timeout(secs(1), paying).await.unwrap_err();
+    }
+
+    fn close(&self) -> JoinHandle<CloseReport> {
+        let keeper = self.closing.clone();
+        spawn(async move { keeper.close().await })
+    }
+
+    fn events(&self) -> String {
+        self.events.lock().unwrap().join(", ")
+    }
+
+    async fn is_marked(&self) -> bool {
+        self.other.inspect("job").await.unwrap().mark == Some(utc("2027-01-10 10:00:00"))
+    }
+}
+
+async fn work(events: Arc<Mutex<Vec<String>>>, name: &str) -> Result<(), Error> {
+    events.lock().unwrap().push(format!("{name} starts"));
+    sleep(WORK).await;
+    events.lock().unwrap().push(format!("{name} ends"));
+    Ok(())
+}
+
+fn job(keeper: &Keeper) -> Job {
+    keeper.job("job").once_per(secs(3_600))
+}
+
+fn lead(keeper: &Keeper) -> Task {
+    spawn(keeper.election("leader").lead(|_| pending()))
+}
+
+async fn carry_nothing(keeper: &Keeper) -> Result<(), Error> {
+    keeper.mutex("row").carry(|_| succeeding(async {})).await
+}
+
+/// Drains a job and a payment, and returns the number of requests since `close`. `fault` strikes one of them.
+async fn assert_drains(store: Store, fault: Option<(u64, Fault)>) -> u64 {
+    let pair = Pair::on(store);
+    let loops = [lead(&pair.closing), pair.repeat(job(&pair.closing))];
+    pair.abandon_payment().await;
+    sleep(secs(1)).await;
+    let standby = pair.repeat(job(&pair.other));
+    let requests = Matcher::any().when(|call| !Matcher::signals().matches(call));
+    let earlier = pair.link.count(&requests);
+    if let Some((number, fault)) = fault {
+        pair.link.on(requests.clone()).nth(number).inject(fault);
+    }
+    let report = timed(pair.closing.close()).await.0;
+    assert!(report.unconfirmed.is_empty(), "{fault:?}: {report:?}");
+    pair.link.crash();
+    for task in loops {
+        assert_eq!(soon("the end of a loop", task).await.unwrap(), Ok(()));
+    }
+    sleep(secs(1)).await;
+    assert_eq!(
+        pair.events(),
+        "payment starts, job starts, payment ends, job ends",
+        "{fault:?}"
+    );
+    assert!(pair.is_marked().await, "{fault:?}");
+    for name in ["job", "order", "leader"] {
+        assert!(!pair.other.inspect(name).await.unwrap().is_held(), "{fault:?}: {name}");
+    }
+    standby.abort();
+    (pair.link.count(&requests) - earlier) as u64
+}
+
+#[test(paused, model = STORES)]
+async fn running_work_finishes_once_whichever_reply_is_lost(store: Store) {
+    let log = Warnings::collect();
+    let requests = assert_drains(store, None).await;
+    assert_eq!(log.count_info(r#"count=2 names=["job", "order"]"#), 1);
+    assert_eq!((log.count_info("a run of a job has succeeded"), log.count("")), (1, 0));
+    for number in 1..=requests {
+        for fault in [Fault::LoseReply, Fault::Lose] {
+            assert_drains(store, Some((number, fault))).await;
+        }
+    }
+}
+
+#[test(paused, model = STORES)]
+async fn terms_end_at_once_and_no_work_starts_but_other_calls_are_served(store: Store) {
+    let pair = Pair::on(store);
+    let keeper = &pair.closing;
+    let (_leading, candidacy) = (lead(keeper), keeper.election("standing").stand().unwrap());
+    let _due_during_the_drain = pair.repeat(keeper.job("job").once_per(secs(7)).at_most_once());
+    pair.abandon_payment().await;
+    let closed = pair.close();
+    for name in ["leader", "standing"] {
+        assert_just_after(timed(pair.other.election(name).campaign()).await.1, Duration::ZERO);
+    }
+    assert_eq!(candidacy.next_error().await, Error::Closed);
+    assert_eq!(keeper.election("new").stand().map(drop), Err(Error::Closed));
+    assert_eq!(keeper.election("new").campaign().await.map(drop), Err(Error::Closed));
+    assert_eq!(carry_nothing(keeper).await, Err(Error::Closed));
+    assert_eq!(runs(&job(keeper).at_most_once()).await, Err(Error::Closed));
+
+    let (endless, took) = timed(keeper.mutex("row").run(|_| pending::<Result<(), Error>>())).await;
+    assert_lost!(endless, LossReason::KeeperClosed);
+    assert!(took > WORK - secs(2), "{took:?}");
+    assert_eq!(closed.await.unwrap().freed, ["leader", "row", "standing"]);
+    assert_eq!(pair.events(), "payment starts, payment ends");
+    assert_eq!(pair.other.inspect("job").await.unwrap().mark, None);
+}
+
+#[test(paused, model = STORES)]
+async fn at_most_once_runs_if_the_keeper_closes_during_the_write_of_its_mark(store: Store) {
+    let pair = Pair::on(store);
+    let write = pair.link.on(mark_writes()).nth(1).inject(Fault::LoseReply);
+    pair.repeat(job(&pair.closing).at_most_once());
+    write.fired().await;
+    timed(pair.closing.close()).await;
+    assert_eq!(pair.events(), "job starts, job ends");
+}
+
+#[test(paused, model = STORES)]
+async fn the_loops_return_when_a_dropped_close_has_finished(store: Store) {
+    let (pair, log) = (Pair::on(store), Warnings::collect());
+    let loops = [lead(&pair.closing), pair.repeat(job(&pair.closing))];
+    let _guard = pair.closing.mutex("row").lock().await.unwrap();
+    sleep(secs(2)).await;
+    pair.abandon_payment().await;
+    for _ in 0..2 {
+        assert_eq!(pair.closing.close().now_or_never(), None);
+    }
+    let (first_to_end, ..) = timed(futures_util::future::select_all(loops)).await.0;
+    pair.link.crash();
+    assert_eq!(first_to_end.unwrap(), Ok(()));
+    assert_eq!(pair.events(), "job starts, payment starts, job ends, payment ends");
+    drop(pair.other.mutex("row").try_lock().await.unwrap());
+    assert_eq!(log.count_info("waiting for running"), 1);
+}
+
+#[test(paused, model = STORES)]
+async fn draining_work_may_close_its_keeper_and_start_more_work(store: Store) {
+    for caller in ["repeat", "run", "carry"] {
+        let pair = Pair::on(store);
+        let (keeper, events, leading) = (pair.closing.clone(), Arc::clone(&pair.events), lead(&pair.closing));
+        let closing = async move |_| {
+            let inner_loop = keeper.election("inner").lead(|_| pending::<Result<(), Error>>());
+            keeper.close().await;
+            inner_loop.await?;
+            runs(&hourly(&keeper, "inner job")).await?;
+            keeper.mutex("order").carry(|_| work(events, "payment")).await
+        };
+        let job = job(&pair.closing).due(utc("2027-01-10 10:00:00"));
+        let result = match caller {
+            "repeat" => timed(job.repeat(closing)).await.0,
+            "run" => timed(job.run(closing)).await.0.map(drop),
+            _ => timed(job.carry(closing)).await.0.map(drop),
+        };
+        assert_eq!((result, soon("the close", leading).await.unwrap()), (Ok(()), Ok(())));
+        assert_eq!(pair.events(), "payment starts, payment ends", "{caller}");
+        assert!(pair.is_marked().await, "{caller}");
+    }
+}
+
+#[test(paused, model = STORES)]
+async fn a_leader_may_close_its_keeper(store: Store) {
+    let pair = Pair::on(store);
+    pair.abandon_payment().await;
+    let election = pair.closing.election("leader");
+    let leading = election.lead(|_| succeeding(pair.closing.close().map(drop)));
+    assert_eq!(timed(leading).await.0, Ok(()));
+    assert_eq!(pair.events(), "payment starts, payment ends");
+}
+
+#[test(paused)]
+async fn each_keeper_drains_the_work_under_its_own_locks() {
+    let [first, second, unrelated] = [(); 3].map(|()| Keeper::embedded());
+    let set = MultiLock::new().mutex(first.mutex("a")).mutex(second.mutex("b"));
+    let _guard = unrelated.mutex("c").lock().await.unwrap();
+    let working = set.carry(async move |_| {
+        sleep(WORK).await;
+        Ok::<_, Error>(unrelated.close().await.freed)
+    });
+    let (freed, _) = tokio::join!(working, sleep(secs(1)).then(|()| second.close()));
+    assert_eq!(freed.unwrap(), ["c"]);
+}
+
+#[test(paused, model = STORES)]
+async fn close_within_cancels_hung_work_in_time_for_its_margin_and_release(store: Store) {
+    let (pair, log) = (Pair::on(store), Warnings::collect());
+    spawn(job(&pair.closing).margin(secs(3)).repeat(async |run| {
+        stop_slowly(run.hold().clone(), secs(3_600));
+        pending::<Result<(), Error>>().await
+    }));
+    sleep(secs(2)).await;
+    let (unlimited, standby) = (pair.close(), locking(&pair.other.mutex("job")));
+    sleep(secs(600)).await;
+    assert!(!unlimited.is_finished() && !standby.is_finished());
+
+    let (report, took) = timed(pair.closing.close_within(secs(20))).await;
+    assert_just_after(took, secs(19));
+    assert_eq!((report.freed, report.timed_out), (vec!["job".to_owned()], false));
+    soon("the first call", unlimited).await.unwrap();
+    drop(soon("the lock", standby).await.unwrap().unwrap());
+    assert_eq!(
+        ["cancelling work", "has not stopped", ""].map(|text| log.count(text)),
+        [1, 1, 2]
+    );
+    assert!(!pair.is_marked().await);
+}
+
+/// The loop is no longer polled, as if its work blocked the thread.
+#[test(paused, model = STORES)]
+async fn max_hold_bounds_the_drain_of_work_that_never_yields(store: Store) {
+    let pair = Pair::on(store);
+    let job = job(&pair.closing).max_hold(secs(60));
+    let mut repeating = pin!(job.repeat(|_| pending::<Result<(), Error>>()));
+    timeout(secs(2), &mut repeating).await.unwrap_err();
+    assert_just_after(timed(pair.closing.close()).await.1, secs(60));
+}
+
+#[test(paused, model = STORES)]
+async fn an_outage_ends_the_drain_with_the_lease(store: Store) {
+    let pair = Pair::on(store);
+    let repeating = pair.repeat(job(&pair.closing));
+    sleep(secs(2)).await;
+    pair.link.partition();
+    let took = timed(pair.closing.close()).await.1;
+    assert!(took < secs(40), "{took:?}");
+    assert_eq!(soon("the end of the loop", repeating).await.unwrap(), Ok(()));
+    assert_eq!(pair.events(), "job starts");
+}
+
+#[test(paused)]
+async fn only_a_loop_that_is_called_after_close_fails_and_not_at_once() {
+    let (pair, log) = (Pair::on(None), Warnings::collect());
+    let loops = || [lead(&pair.closing), pair.repeat(job(&pair.closing))];
+    let not_yet_polled = loops();
+    pair.closing.close().await;
+    for task in not_yet_polled {
+        assert_eq!(task.await.unwrap(), Ok(()));
+    }
+    let late = loops();
+    sleep(ms(999)).await;
+    assert!(!late.iter().any(Task::is_finished));
+    for task in late {
+        assert_eq!(soon("the error", task).await.unwrap(), Err(Error::Closed));
+    }
+    assert_eq!(log.count_info("closing"), 0);
+}

@@ -1,0 +1,155 @@
+//! Three processes on each store, whose work fails, panics, or is running when SIGTERM arrives.
+
+use std::time::{Duration, SystemTime};
+
+use lockkeeper::{Error, Keeper};
+use lockkeeper_testkit::lanes::worker;
+use lockkeeper_testkit::{Process, setting, wait_until};
+use tempfile::TempDir;
+
+use crate::log::Log;
+use crate::on_each_store;
+use crate::replica::{MARGIN, PERIOD, Work, job};
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+struct Trial<'a> {
+    url: &'a str,
+    observer: &'a Keeper,
+    name: String,
+    work: Work,
+    log: Log,
+    folder: TempDir,
+}
+
+impl Trial<'_> {
+    fn start(&self) -> Process {
+        let mut command = worker("replica::main");
+        command.env("LOCKKEEPER_URL", self.url).env("NAME", &self.name);
+        command.env("WORK", format!("{:?}", self.work));
+        command.env("GATE", self.folder.path().join("gate"));
+        command.env("RUST_BACKTRACE", "0").stderr(self.log.writer());
+        Process::from_command(command).unwrap()
+    }
+
+    /// Waits until `count` lines of the log contain `text`.
+    async fn logs(&self, count: usize, text: &str) {
+        wait_until(
+            &format!("{count} times {text:?} on {}", self.url),
+            TIMEOUT,
+            async || {
+                let log = self.log.read();
+                (log.matches(text).count() >= count).then_some(()).ok_or(log)
+            },
+        )
+        .await;
+    }
+
+    fn starts_and_finishes(&self) -> Vec<String> {
+        let log = self.log.read();
+        let events = log.lines().filter_map(|line| Some(line.split_once("event: ")?.1));
+        let of_work = events.filter(|event| event.starts_with("start") || event.starts_with("finish"));
+        of_work.map(str::to_owned).collect()
+    }
+
+    async fn assert_exits_cleanly(&self, mut replica: Process) {
+        assert!(replica.wait(TIMEOUT).await.unwrap().success(), "{}", self.log.read());
+    }
+
+    async fn stop(&self, replicas: Vec<Process>) {
+        for replica in replicas {
+            assert!(replica.is_running(), "{}", self.log.read());
+            replica.terminate();
+            self.assert_exits_cleanly(replica).await;
+        }
+    }
+
+    async fn start_three(&self) -> Vec<Process> {
+        let replicas = vec![self.start(), self.start(), self.start()];
+        self.logs(3, "event: ready").await;
+        replicas
+    }
+
+    /// Records the previous time, so that a new replica runs the job at once. Returns the time of that run.
+    async fn make_job_due(&self) -> SystemTime {
+        let previous = job(self.observer, &self.name).due(SystemTime::now() - PERIOD);
+        previous.run(async |_| Ok::<_, Error>(())).await.unwrap();
+        self.mark().await.unwrap() + PERIOD
+    }
+
+    async fn mark(&self) -> Option<SystemTime> {
+        self.observer.inspect(&self.name).await.unwrap().mark
+    }
+
+    /// A fourth term shows that a replica has campaigned again.
+    async fn leaders_go_on(&self, message: &str) {
+        let replicas = self.start_three().await;
+        self.logs(4, message).await;
+        self.stop(replicas).await;
+    }
+
+    async fn replicas_survive_a_panic(&self) {
+        self.make_job_due().await;
+        let mut replicas = self.start_three().await;
+        self.logs(3, "it panicked: the report is empty").await;
+        replicas.push(self.start());
+        self.logs(4, "it panicked: the report is empty").await;
+        self.stop(replicas).await;
+    }
+
+    /// Sends SIGTERM to the replica that works, whose work then needs `time_left`.
+    async fn work_finishes_alone(&self, time_left: Duration) {
+        let mut replicas = self.start_three().await;
+        self.logs(1, "event: start").await;
+        let start = self.starts_and_finishes().remove(0);
+        let is_working = |replica: &Process| start == format!("start {}", replica.pid());
+        let working = replicas.remove(replicas.iter().position(is_working).unwrap());
+        let expected = [start, format!("finish {}", working.pid())];
+
+        working.terminate();
+        self.logs(1, "event: closing").await;
+        tokio::time::sleep(time_left).await;
+        std::fs::write(self.folder.path().join("gate"), "").unwrap();
+        self.assert_exits_cleanly(working).await;
+        self.stop(replicas).await;
+        assert!(self.starts_and_finishes().starts_with(&expected), "{}", self.log.read());
+    }
+
+    async fn job_completes_once(&self, time_left: Duration) {
+        let due = self.make_job_due().await;
+        self.work_finishes_alone(time_left).await;
+        assert_eq!(self.starts_and_finishes().len(), 2, "{}", self.log.read());
+        assert_eq!(self.mark().await, Some(due));
+    }
+
+    async fn run(self) {
+        match self.work {
+            Work::FailingLeader => self.leaders_go_on("the query has failed").await,
+            Work::ReturningLeader => self.leaders_go_on("work has returned").await,
+            Work::PanickingJob => self.replicas_survive_a_panic().await,
+            Work::AbandonedCarry => self.work_finishes_alone(2 * MARGIN).await,
+            Work::BlockingJob | Work::AtMostOnceJob => self.job_completes_once(2 * MARGIN).await,
+            Work::JobWithinMargin => self.job_completes_once(MARGIN / 3).await,
+        }
+    }
+}
+
+/// `LOCKKEEPER_ROUNDS` sets the number of trials on each store.
+#[test(timed = Work::ALL)]
+async fn a_failure_stays_in_the_work_and_a_shutdown_lets_it_finish(work: Work) {
+    on_each_store(async |url, _server| {
+        let observer = Keeper::connect_lazy(&url).unwrap();
+        for round in 0..setting("LOCKKEEPER_ROUNDS").unwrap_or(1) {
+            let trial = Trial {
+                url: &url,
+                observer: &observer,
+                name: format!("lock:{round}"),
+                work,
+                log: Log::new(),
+                folder: TempDir::new().unwrap(),
+            };
+            trial.run().await;
+        }
+    })
+    .await;
+}

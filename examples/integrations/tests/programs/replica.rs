@@ -1,0 +1,124 @@
+//! A replica whose work fails, or lasts until the test lets it finish. `lifecycle.rs` starts it as a process.
+
+use std::env::var;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use lockkeeper::{HoldHandle, Job, JobRun, Keeper};
+use lockkeeper_testkit::block_until;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
+use tracing::info;
+
+pub(crate) const MARGIN: Duration = Duration::from_millis(300);
+pub(crate) const PERIOD: Duration = Duration::from_secs(400 * 24 * 3600);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Work {
+    FailingLeader,
+    ReturningLeader,
+    PanickingJob,
+    AbandonedCarry,
+    BlockingJob,
+    JobWithinMargin,
+    AtMostOnceJob,
+}
+
+impl Work {
+    pub(crate) const ALL: [Self; 7] = [
+        Self::FailingLeader,
+        Self::ReturningLeader,
+        Self::PanickingJob,
+        Self::AbandonedCarry,
+        Self::BlockingJob,
+        Self::JobWithinMargin,
+        Self::AtMostOnceJob,
+    ];
+}
+
+pub(crate) fn job(keeper: &Keeper, name: &str) -> Job {
+    keeper.job(name).once_per(PERIOD).margin(MARGIN)
+}
+
+fn report(event: &str) {
+    info!("event: {event} {}", std::process::id());
+}
+
+fn wait_for_gate() {
+    let gate = var("GATE").unwrap();
+    block_until("the gate", Duration::from_secs(60), || Path::new(&gate).exists());
+}
+
+async fn failing(_hold: HoldHandle) -> Result<()> {
+    report("start");
+    bail!("the query has failed")
+}
+
+async fn returning(_hold: HoldHandle) -> Result<()> {
+    report("start");
+    Ok(())
+}
+
+async fn panicking(_run: JobRun) -> Result<()> {
+    report("start");
+    panic!("the report is empty")
+}
+
+async fn cancellable(_held: impl Sized) -> Result<()> {
+    report("start");
+    spawn_blocking(wait_for_gate).await?;
+    report("finish");
+    Ok(())
+}
+
+async fn blocking(run: JobRun) -> Result<()> {
+    let thread = spawn_blocking(move || {
+        report("start");
+        wait_for_gate();
+        report("finish");
+        drop(run);
+    });
+    Ok(thread.await?)
+}
+
+async fn serve(keeper: &Keeper, name: &str, work: Work) -> Result<()> {
+    match work {
+        Work::FailingLeader => keeper.election(name).lead(failing).await,
+        Work::ReturningLeader => keeper.election(name).lead(returning).await,
+        Work::PanickingJob => job(keeper, name).repeat(panicking).await,
+        Work::BlockingJob | Work::JobWithinMargin => job(keeper, name).repeat(blocking).await,
+        Work::AtMostOnceJob => job(keeper, name).at_most_once().repeat(cancellable).await,
+        Work::AbandonedCarry => {
+            let (mutex, (leave, client_leaves)) = (keeper.mutex(name).margin(MARGIN), oneshot::channel());
+            let payment = mutex.carry(|hold| {
+                leave.send(()).unwrap();
+                cancellable(hold)
+            });
+            tokio::select! {
+                _ = payment => Ok(()),
+                _ = client_leaves => Ok(()),
+            }
+        }
+    }
+}
+
+#[test(worker)]
+async fn main() {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    let keeper = Keeper::connect_lazy(&var("LOCKKEEPER_URL").unwrap()).unwrap();
+    let (name, work) = (var("NAME").unwrap(), var("WORK").unwrap());
+    let work = Work::ALL
+        .into_iter()
+        .find(|known| format!("{known:?}") == work)
+        .unwrap();
+    let mut terminate = signal(SignalKind::terminate()).unwrap();
+    report("ready");
+    let shutdown = async {
+        terminate.recv().await;
+        report("closing");
+        Ok(keeper.close().await)
+    };
+    tokio::try_join!(serve(&keeper, &name, work), shutdown).unwrap();
+}
