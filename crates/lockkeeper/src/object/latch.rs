@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::options::QueueRef;
-use crate::engine::{Action, Busy, LATCH, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Outcome, public_count};
+use crate::engine::{Action, Busy, LATCH, LatchState, Outcome, StepError, public_count};
 use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::service::wait_queue::WaitQueue;
@@ -199,17 +199,21 @@ impl CountDownLatch {
             loop {
                 let heard = watch.signal_counts();
                 let answer = watch.query(Action::AwaitLatch { since }).await?;
-                let (time_left, version) = match answer.reply {
-                    Outcome::Latch { time_left, version, .. } => (time_left, version),
-                    _ => (None, None),
+                let Outcome::Latch {
+                    state,
+                    time_left,
+                    version,
+                } = answer.reply
+                else {
+                    return Err(StepError::not_offered(target).into_error("waiting", target));
                 };
                 // A latch that is gone counts as open, unless the waiter has seen it closed while subscribed. In that
                 // case, the messages since then can say how it ended.
-                match (answer.reply.number(), closed) {
-                    (LATCH_OPENED, _) | (LATCH_GONE, None) => return Ok(LatchEnd::Open),
-                    (LATCH_REMOVED, _) => return Ok(LatchEnd::Removed),
-                    (LATCH_GONE, Some(closed)) => return self.end_from_messages(&watch, closed).await,
-                    _ => {
+                match (state, closed) {
+                    (LatchState::Opened, _) | (LatchState::Gone, None) => return Ok(LatchEnd::Open),
+                    (LatchState::Removed, _) => return Ok(LatchEnd::Removed),
+                    (LatchState::Gone, Some(closed)) => return self.end_from_messages(&watch, closed).await,
+                    (LatchState::Closed(_), _) => {
                         since = version.or(answer.server_time);
                         closed = heard;
                     }

@@ -56,7 +56,9 @@ impl Options {
             margin: set.margin.or(self.margin),
             max_hold: set.max_hold.or(self.max_hold),
             polling: set.polling.or(self.polling),
-            ..self.clone()
+            wait: self.wait,
+            candidate: self.candidate.clone(),
+            total_permits: self.total_permits,
         }
     }
 

@@ -13,7 +13,7 @@ use super::snapshot::{Role, Snapshot};
 use super::store::{NameChange, NewEntry, RecordWrite};
 use crate::base::owner::Owner;
 use crate::base::random::{HashMap, HashSet};
-use crate::engine::{BarrierSeat, InFlightRequests, Outcome, StepError};
+use crate::engine::{BarrierSeat, InFlightRequests, LatchState, Outcome, StepError};
 
 /// The result of an operation on a draft.
 ///
@@ -55,8 +55,7 @@ pub(super) struct LocalWaiters {
 
 #[derive(Clone, Copy)]
 pub(super) struct SeenLatchEnd {
-    /// `LATCH_OPENED` or `LATCH_REMOVED`.
-    pub(super) how: i64,
+    pub(super) how: LatchState,
     /// The version that the record had just before.
     pub(super) after: u64,
 }

@@ -18,7 +18,7 @@ use super::draft::{DraftOutcome, RecordDraft, SeenLatchEnd};
 use super::record::RecordFields;
 use crate::base::kind::ObjectKind;
 use crate::base::owner::Owner;
-use crate::engine::{Action, Inspection, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Operation, Outcome, StepError};
+use crate::engine::{Action, Inspection, LatchState, Operation, Outcome, StepError};
 
 /// Applies operations to the draft of a latch, and returns the outcome of each.
 pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> Vec<DraftOutcome> {
@@ -51,11 +51,11 @@ fn apply(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
             count - 1
         }
         Action::CountDown if count == 1 => {
-            end(draft, LATCH_OPENED);
+            end(draft, LatchState::Opened);
             0
         }
         Action::RemoveLatch if count > 0 => {
-            end(draft, LATCH_REMOVED);
+            end(draft, LatchState::Removed);
             1
         }
         Action::Count => count,
@@ -65,7 +65,7 @@ fn apply(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
         Action::AwaitLatch { .. } if draft.record != draft.stored => return Ok(None),
         Action::AwaitLatch { since } => {
             return Ok(Some(Outcome::Latch {
-                count: wait(draft, &operation.idempotency_key, count, since)?,
+                state: wait(draft, &operation.idempotency_key, count, since)?,
                 time_left: None,
                 version: Some(draft.version()),
             }));
@@ -77,8 +77,8 @@ fn apply(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
 /// Applies a waiter's step, and adds the entry of this process if it is missing.
 ///
 /// `since` is the version at which the waiter last saw the latch closed, if it has looked before. Returns how the latch
-/// has ended since then, such as `LATCH_OPENED`, or else the current count.
-fn wait(draft: &mut RecordDraft<'_>, waiter: &Owner, count: i64, since: Option<u64>) -> Result<i64, StepError> {
+/// has ended since then, or else the current count.
+fn wait(draft: &mut RecordDraft<'_>, waiter: &Owner, count: i64, since: Option<u64>) -> Result<LatchState, StepError> {
     if let Some(since) = since {
         if let Some(end) = draft.waiters.latch_end.filter(|end| end.after >= since) {
             return Ok(end.how);
@@ -86,26 +86,26 @@ fn wait(draft: &mut RecordDraft<'_>, waiter: &Owner, count: i64, since: Option<u
         // The record that the waiter saw has been deleted, so it is unknown how that latch ended. Any record that
         // exists now belongs to a later latch: its first version, `created`, is above `since`.
         if count == 0 || record(draft).get::<u64>("created")? > since {
-            return Ok(LATCH_GONE);
+            return Ok(LatchState::Gone);
         }
-    } else if count == 0 || !draft.waiters.is_watched {
-        // This is the caller's first step, and it needs no entry. Either the latch is already open, or the caller will
-        // not wait: one that waits is subscribed to the latch's signals, which `is_watched` reports.
-        return Ok(count);
+    } else if count == 0 {
+        return Ok(LatchState::Opened);
+    } else if !draft.waiters.is_watched {
+        // A caller that will wait has subscribed, so this one needs no entry.
+        return Ok(LatchState::Closed(count));
     }
     let entry = draft.waiters.latch_entry.as_ref();
     if draft.joining.is_empty() && entry.and_then(|owner| draft.snapshot.entry_of(owner)).is_none() {
         draft.waiters.latch_entry = Some(waiter.clone());
         draft.joining.push(waiter.clone());
     }
-    Ok(count)
+    Ok(LatchState::Closed(count))
 }
 
-/// Ends the latch. `how` is `LATCH_OPENED` or `LATCH_REMOVED`.
-fn end(draft: &mut RecordDraft<'_>, how: i64) {
+fn end(draft: &mut RecordDraft<'_>, how: LatchState) {
     let (version, now, record) = (draft.version(), draft.now, record(draft));
     record.set("count", 0);
-    record.set("end", how);
+    record.set("end", how.code());
     record.set("end_after", version);
     // The last process to leave deletes the record, but that process may crash. So the record is marked as expired,
     // which lets a sweep delete it once no process has an entry.
@@ -116,7 +116,7 @@ fn end(draft: &mut RecordDraft<'_>, how: i64) {
 /// Remembers how the latch last ended, for local waiters whose next step comes after the record has been deleted.
 fn remember_end(draft: &mut RecordDraft<'_>) {
     if let Some(record) = &draft.record
-        && let (Ok(how), Ok(after)) = (record.get("end"), record.get("end_after"))
+        && let (Ok(how), Ok(after)) = (record.get("end").map(LatchState::from_code), record.get("end_after"))
         && draft.waiters.latch_end.is_none_or(|known| known.after < after)
     {
         draft.waiters.latch_end = Some(SeenLatchEnd { how, after });

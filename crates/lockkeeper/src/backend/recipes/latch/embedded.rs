@@ -4,7 +4,7 @@ use super::{CLOSED_MESSAGE, LATCH_END_TTL, LatchSteps, OPEN_MESSAGE};
 use crate::backend::recipes::number::{read_counter, refresh_kind, write_kind_record};
 use crate::backend::recipes::steps::Steps;
 use crate::backend::recipes::store::{Store, Value, signed, wrong_kind};
-use crate::engine::{Action, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED, Operation, Outcome, StepError, Target};
+use crate::engine::{Action, LatchState, Operation, Outcome, StepError, Target};
 
 impl Steps for LatchSteps {
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
@@ -39,17 +39,17 @@ impl Steps for LatchSteps {
             Action::AwaitLatch { since } => {
                 let end = last_end(store, target);
                 // `since` is the server time at which the waiter last saw the latch closed.
-                // If the latch has ended after that, the reply has `LATCH_OPENED` or `LATCH_REMOVED` in place of the
-                // count. That holds even if the latch has been set again, or a slow waiter would miss the opening.
-                let count = match end {
+                // A later end counts even if the latch has been set again, or a slow waiter would miss the opening.
+                let state = match end {
                     Some((how, at)) if since.is_some_and(|since| at > since) => how,
-                    _ if count > 0 || since.is_none() => count,
+                    _ if count > 0 => LatchState::Closed(count),
+                    _ if since.is_none() => LatchState::Opened,
                     // The latch has vanished without an end record, as when it expires or another library ends it.
-                    _ => LATCH_GONE,
+                    _ => LatchState::Gone,
                 };
-                let time_left = store.ttl(key).filter(|_| count > 0);
+                let time_left = store.ttl(key).filter(|_| matches!(state, LatchState::Closed(_)));
                 return Ok(Outcome::Latch {
-                    count,
+                    state,
                     time_left,
                     // The waiter's next `since` is `version`, or without one the server time of this reply. But
                     // `end_latch` may date an end slightly after that time. The waiter then gets that date, or its next
@@ -64,11 +64,11 @@ impl Steps for LatchSteps {
 }
 
 /// Reads the end record: how and when a Lockkeeper step last ended the latch. The latch may have been set again since.
-fn last_end(store: &mut Store<'_>, target: &Target) -> Option<(i64, u64)> {
+fn last_end(store: &mut Store<'_>, target: &Target) -> Option<(LatchState, u64)> {
     let (how, at) = store.text(&target.end_record_key())?.split_once(' ')?;
     let how = match how {
-        "open" => LATCH_OPENED,
-        "removed" => LATCH_REMOVED,
+        "open" => LatchState::Opened,
+        "removed" => LatchState::Removed,
         _ => return None,
     };
     Some((how, at.parse().ok()?))

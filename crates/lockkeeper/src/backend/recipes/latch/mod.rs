@@ -11,7 +11,7 @@ mod embedded;
 mod redis;
 
 use crate::backend::recipes::library::{LuaLibrary, library};
-use crate::engine::{IDEMPOTENCY_TTL, LATCH_GONE, LATCH_OPENED, LATCH_REMOVED};
+use crate::engine::{IDEMPOTENCY_TTL, LatchState};
 
 /// TTL of the end record in milliseconds. It exceeds the time between two polls of a waiter, so no waiter misses it.
 const LATCH_END_TTL: u64 = IDEMPOTENCY_TTL;
@@ -22,6 +22,10 @@ const LATCH_END_TTL: u64 = IDEMPOTENCY_TTL;
 const OPEN_MESSAGE: i64 = 0;
 /// The message that the latch was set or removed.
 const CLOSED_MESSAGE: i64 = 1;
+
+const LATCH_OPENED: i64 = LatchState::Opened.code();
+const LATCH_REMOVED: i64 = LatchState::Removed.code();
+const LATCH_GONE: i64 = LatchState::Gone.code();
 
 const LATCH_LUA: LuaLibrary = library!(
     "shared.lua",

@@ -11,8 +11,8 @@ use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Acquired, Action, Busy, COUNTING_SEMAPHORE, Cause, Inspection, LATCH, LATCH_GONE, LATCH_OPENED,
-    LATCH_REMOVED, ObjectSpec, Operation, Outcome, Released, Renewed, SEMAPHORE, StepError, Target,
+    Acquire, Acquired, Action, Busy, COUNTING_SEMAPHORE, Cause, Inspection, LATCH, LatchState, ObjectSpec, Operation,
+    Outcome, Released, Renewed, SEMAPHORE, StepError, Target,
 };
 
 /// A stage whose steps all go to one semaphore or latch.
@@ -73,6 +73,14 @@ impl CounterStage {
 
     fn operate(&self, action: Action) -> i64 {
         self.operate_as(action, &self.owners.next()).unwrap()
+    }
+
+    fn latch_since(&self, since: Option<u64>) -> LatchState {
+        let step = Operation::new(&self.target, Action::AwaitLatch { since }, &self.owners.next());
+        match self.reply(step) {
+            Ok(Outcome::Latch { state, .. }) => state,
+            other => panic!("{other:?}"),
+        }
     }
 
     fn counts(&self) -> (i64, i64) {
@@ -311,35 +319,33 @@ fn leased_permits_are_no_plain_number(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_waiter_learns_how_a_latch_ended_since_its_last_poll(side: Side) {
     let stage = CounterStage::on(side, &LATCH);
-    assert_eq!(stage.operate(Action::AwaitLatch { since: None }), LATCH_OPENED);
+    assert_eq!(stage.latch_since(None), LatchState::Opened);
     stage.operate(Action::SetCount(1));
-    assert_eq!(stage.operate(Action::AwaitLatch { since: None }), 1);
+    assert_eq!(stage.latch_since(None), LatchState::Closed(1));
     let looked = stage.now();
     stage.pass(1);
     stage.operate(Action::CountDown);
     stage.operate(Action::SetCount(7));
     assert_eq!(
-        stage.operate(Action::AwaitLatch { since: Some(looked) }),
-        LATCH_OPENED,
+        stage.latch_since(Some(looked)),
+        LatchState::Opened,
         "though it is closed again"
     );
     stage.pass(1);
     assert_eq!(
-        stage.operate(Action::AwaitLatch {
-            since: Some(stage.now())
-        }),
-        7,
+        stage.latch_since(Some(stage.now())),
+        LatchState::Closed(7),
         "for a later waiter"
     );
     stage.pass(1);
     stage.operate(Action::RemoveLatch);
-    assert_eq!(stage.operate(Action::AwaitLatch { since: Some(looked) }), LATCH_REMOVED);
+    assert_eq!(stage.latch_since(Some(looked)), LatchState::Removed);
     stage.pass(1);
     let looked = stage.now();
     stage.put_foreign("s", Foreign::Text("1".to_owned()), None);
-    assert_eq!(stage.operate(Action::AwaitLatch { since: Some(looked) }), 1);
+    assert_eq!(stage.latch_since(Some(looked)), LatchState::Closed(1));
     stage.remove_key("s");
-    assert_eq!(stage.operate(Action::AwaitLatch { since: Some(looked) }), LATCH_GONE);
+    assert_eq!(stage.latch_since(Some(looked)), LatchState::Gone);
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
@@ -374,16 +380,25 @@ fn the_ends_of_a_latch_are_told_apart_while_the_time_stands_still() {
         );
         let answer = stage.embedded().perform_now(step).unwrap();
         match answer.reply {
-            Outcome::Latch { count: 1, version, .. } => version.or(answer.server_time),
+            Outcome::Latch {
+                state: LatchState::Closed(1),
+                version,
+                ..
+            } => version.or(answer.server_time),
             other => panic!("{other:?}"),
         }
     };
     stage.operate(Action::SetCount(1));
-    for (action, end) in [(Action::CountDown, LATCH_OPENED), (Action::RemoveLatch, LATCH_REMOVED)].repeat(2) {
+    for (action, end) in [
+        (Action::CountDown, LatchState::Opened),
+        (Action::RemoveLatch, LatchState::Removed),
+    ]
+    .repeat(2)
+    {
         let since = version_when_closed();
-        assert_eq!(stage.operate(Action::AwaitLatch { since }), 1);
+        assert_eq!(stage.latch_since(since), LatchState::Closed(1));
         stage.operate(action);
         stage.operate(Action::SetCount(1));
-        assert_eq!(stage.operate(Action::AwaitLatch { since }), end);
+        assert_eq!(stage.latch_since(since), end);
     }
 }
