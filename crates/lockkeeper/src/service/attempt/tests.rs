@@ -27,7 +27,7 @@ pub(crate) fn request(wait_timeout: WaitTimeout) -> Request {
 }
 
 #[test(paused)]
-async fn a_handoff_after_a_long_sleep_or_a_failed_request_must_be_confirmed() {
+async fn a_handoff_with_extra_tokens_or_after_a_long_sleep_or_a_failed_request_must_be_confirmed() {
     let server = Arc::new(EmbeddedEngine::new());
     let executor = Executor::shared(tokio::runtime::Handle::current());
     let core = Core::new(
@@ -45,6 +45,9 @@ async fn a_handoff_after_a_long_sleep_or_a_failed_request_must_be_confirmed() {
     let busy_at = waiter.replied_at().unwrap();
     let message = remote_grant(busy_at, 1, busy_at / 1_000 + 10_000, Duration::from_secs(10));
     assert!(waiter.handed_off(message, core.now()).is_some());
+
+    let more_tokens_than_asked_for = RemoteGrant { block: 2, ..message };
+    assert!(waiter.handed_off(more_tokens_than_asked_for, core.now()).is_none());
 
     // The possible clock drift of ten minutes would take six seconds from the lease.
     let late = RemoteGrant {

@@ -174,6 +174,26 @@ async fn each_local_guard_has_its_whole_fixed_lease(layout: Layout) {
     assert_eq!(turns.bed.server().ttl("turns"), Some(ms(5051) - ROUND_TRIP / 2));
 }
 
+/// The reply and the first guard each use less than the budget, but together they exceed it.
+#[test(paused, model = LAYOUTS)]
+async fn a_slow_reply_uses_up_the_budget_of_a_fixed_lease_only(layout: Layout) {
+    for (lease, end) in [
+        (Lease::fixed(secs(5)), Unlocked::Freed),
+        (Lease::renewed(secs(5)), Unlocked::HandedOff),
+    ] {
+        let bed = Bed::new(layout);
+        let keeper = bed.client_from(Keeper::builder().handoff_budget(ms(50), 100));
+        keeper.link.on(acquires("turns")).delay_replies(ms(30));
+        let mutex = keeper.mutex("turns").lease(lease);
+        let holder = mutex.lock().await.unwrap();
+        let (first, _second) = (queued(&mutex), queued(&mutex));
+        holder.unlock().await.unwrap();
+        let first = soon("the first guard", first).await.unwrap();
+        sleep(ms(30)).await;
+        assert_eq!(first.unlock().await.unwrap(), end);
+    }
+}
+
 #[test(paused, model = LAYOUTS)]
 async fn a_hold_lost_by_deadline_is_not_handed_off(layout: Layout) {
     let builder = || Keeper::builder().handoff_budget(secs(7200), 100);

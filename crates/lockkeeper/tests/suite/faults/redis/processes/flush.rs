@@ -100,3 +100,17 @@ async fn the_timeout_of_a_resignation_starts_after_the_margin() {
     time_to_end(candidacy);
     assert_eq!(keeper.election("a").leader().await, Ok(None));
 }
+
+#[test(timed)]
+async fn the_end_of_a_thread_waits_for_the_release_of_a_lost_hold() {
+    let (bed, builder) = (
+        Bed::new(Layout::Redisson),
+        Keeper::builder().flush_timeout(LONG_TIMEOUT),
+    );
+    let keeper = builder.connect(&bed.server().url()).await.unwrap();
+    let guard = keeper.mutex("a").max_hold(ms(500)).lock().await.unwrap();
+    let _view_of_running_work = guard.handle();
+    guard.lost().await;
+    time_to_end(guard);
+    assert!(!bed.is_locked("a").await);
+}
