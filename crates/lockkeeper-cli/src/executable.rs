@@ -17,6 +17,17 @@ pub(crate) fn current_program() -> Command {
     command
 }
 
+/// Names this process after its first word. Linux names a process of [`current_program`] `exe` otherwise.
+#[cfg(target_os = "linux")]
+pub(crate) fn set_process_name() {
+    let program = std::path::PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    if let Some(name) = program.file_name()
+        && let Ok(name) = std::ffi::CString::new(name.as_encoded_bytes())
+    {
+        let _ = rustix::thread::set_name(&name);
+    }
+}
+
 /// Replaces this process with a new run of the CLI, which gets the cleaned arguments and the URL in its environment.
 ///
 /// Returns only on failure.

@@ -27,7 +27,7 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
         Ok(holder) => holder,
         Err(problem) => return failed(problem),
     };
-    supervisor.stand_by(&arguments.work.words());
+    supervisor.stand_by();
     let mut is_recording = false;
     let (exit, was_held) = match supervisor.wait_for(&outcome) {
         Ok(Waited::Done(Ok(held))) => {

@@ -7,15 +7,19 @@ use crate::arguments::inheritable;
 use crate::executable::current_program;
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
+use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 pub(super) const CHILD: &str = "__child";
 pub(super) const GUARDIAN: &str = "__guardian";
 
-/// A command that runs the CLI as the helper `name`, without the server's password in its environment.
-pub(super) fn command(name: &str) -> Command {
+/// The guardian's process name. It lacks "lockkeeper", so that the guardian outlives `pkill -9 lockkeeper`.
+const GUARDIAN_NAME: &str = "guardian";
+
+/// A command that runs the CLI as the guardian, without the server's password in its environment.
+pub(super) fn guardian_command() -> Command {
     let mut command = current_program();
-    command.arg(name);
+    command.arg0(GUARDIAN_NAME).arg(GUARDIAN);
     for (variable, value) in inheritable() {
         match value {
             Some(value) => command.env(variable, value),

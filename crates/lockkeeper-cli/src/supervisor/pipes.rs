@@ -50,6 +50,8 @@ pub(super) enum Report {
     Started(Pid),
     /// If its `exec` fails, the process reports that itself, before the guardian reports its exit.
     Ended(Termination),
+    /// The guardian is killing the command, because its deadline was not extended in time.
+    DeadlinePassed,
 }
 
 impl Report {
@@ -59,6 +61,7 @@ impl Report {
             Self::Ended(Termination::Exited(code)) => (b"exit", code.into()),
             Self::Ended(Termination::Signalled(signal)) => (b"kill", signal),
             Self::Ended(Termination::NotStarted(problem)) => (b"fail", problem.raw_os_error().unwrap_or(0)),
+            Self::DeadlinePassed => (b"late", 0),
         };
         pipe.write_all([*kind, number.to_ne_bytes()].as_flattened())
     }
@@ -70,6 +73,7 @@ impl Report {
             b"exit" => Self::Ended(Termination::Exited(number.try_into().ok()?)),
             b"kill" => Self::Ended(Termination::Signalled(number)),
             b"fail" => Self::Ended(Termination::NotStarted(io::Error::from_raw_os_error(number))),
+            b"late" => Self::DeadlinePassed,
             _ => return None,
         })
     }

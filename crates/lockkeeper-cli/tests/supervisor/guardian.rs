@@ -45,6 +45,21 @@ fn killed_with_its_group_it_leaves_nothing_either() {
     await_end(&processes);
 }
 
+/// `pkill` searches the name of each process, and `pkill -f` its arguments.
+#[test]
+fn a_kill_by_name_spares_the_guardian() {
+    let stage = Stage::new(LONG_LEASE, 100);
+    let (running, processes) = family(&stage);
+    let guardian = guardian(running.number()).expect("a guardian");
+    for file in ["comm", "cmdline"] {
+        let shown = std::fs::read_to_string(format!("/proc/{guardian}/{file}")).expect("a process");
+        assert!(!shown.contains("lockkeeper") && !shown.contains("sleep"), "{shown:?}");
+    }
+    kill(Pid::from_raw(processes[0]), Signal::SIGKILL).expect("killed");
+    running.signal(Signal::SIGKILL);
+    await_end(&processes);
+}
+
 #[test]
 fn a_suspended_guardian_does_not_keep_the_lock() {
     let stage = Stage::new(LONG_LEASE, 100);

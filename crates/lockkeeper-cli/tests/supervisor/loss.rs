@@ -90,6 +90,18 @@ fn the_guardian_kills_the_command_of_a_stalled_supervisor() {
     assert_eq!(running.code(), Some(79));
 }
 
+#[test(timed)]
+fn a_kill_on_a_stale_deadline_is_a_loss() {
+    let stage = Stage::new(Lease::Renewed(600), 100);
+    stage.touch("just-renewed");
+    let running = stage.script("echo $$ >ready; exec sleep 300");
+    let command = stage.await_processes("ready")[0];
+    running.signal(Signal::SIGSTOP);
+    eventually("killed by the guardian", || !runs(command));
+    running.signal(Signal::SIGCONT);
+    assert_eq!(running.code(), Some(79));
+}
+
 /// Only root can signal a process of another user. Such a command keeps running, and the supervisor warns about it.
 #[test(wire)]
 fn a_command_that_became_another_user_is_reported() {

@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode};
 
 pub(crate) const SUBCOMMAND: &str = "__secrecy";
 
-/// Re-executes as the CLI's `main` does, then prints the command line that `ps` would show, and the URL.
+/// Re-executes like the CLI's `main`, then prints the command line that `ps` would show, the URL and the name.
 pub(crate) fn show_ourselves() -> ExitCode {
     let words: Vec<_> = std::env::args_os().collect();
     if let Some(hidden) = hide_passwords(&words) {
@@ -16,6 +16,7 @@ pub(crate) fn show_ourselves() -> ExitCode {
     let shown = std::fs::read("/proc/self/cmdline").expect("our command line");
     println!("{} {}", std::process::id(), text(&shown).replace('\0', " "));
     println!("{}", std::env::var(URL_VARIABLE).expect("a URL"));
+    print!("{}", std::fs::read_to_string("/proc/self/comm").expect("our name"));
     ExitCode::SUCCESS
 }
 
@@ -37,8 +38,9 @@ fn a_password_moves_from_the_command_line_to_the_environment() {
     let number = child.id();
     let output = text(&child.wait_with_output().expect("output").stdout);
     let expected = format!(
-        "{number} {} {SUBCOMMAND} name -- kept \nredis://user:ca%2Fnary@host:1/2\n",
-        program.display()
+        "{number} {} {SUBCOMMAND} name -- kept \nredis://user:ca%2Fnary@host:1/2\n{:.15}\n",
+        program.display(),
+        program.file_name().expect("a name").to_string_lossy()
     );
     assert_eq!(output, expected);
 }

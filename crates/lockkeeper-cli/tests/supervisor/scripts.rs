@@ -1,7 +1,7 @@
 //! Tests a supervised shell script that has started a service. A signal ends the script at once, but the service needs
 //! time to stop. The lock must stay held until the service has ended too.
 
-use crate::processes::{eventually, is_reaped, is_stopped, runs};
+use crate::processes::{eventually, is_reaped, is_stopped, parent, runs};
 use crate::screen::Screen;
 use crate::stage::{LONG_LEASE, Running, Stage};
 use nix::sys::signal::{Signal, kill};
@@ -123,6 +123,28 @@ fn the_interrupt_key_is_not_repeated_and_sigterm_replaces_it_where_it_is_ignored
     stage.touch("go");
     screen.expect_code(130);
     assert_eq!(stage.read("signals"), "INT\n");
+}
+
+#[test]
+fn an_ignored_interrupt_key_counts_if_it_reaches_a_service_that_handles_it() {
+    let stage = Stage::new(LONG_LEASE, 100);
+    std::fs::write(stage.path("service"), SERVICE).expect("written");
+    std::fs::write(stage.path("script"), "env --default-signal=INT sh service; exit").expect("written");
+    let mut screen = Screen::shell();
+    let words = stage.words(&["sh", "script"]).join(" ");
+    screen.command(&format!(
+        "cd {}; env --ignore-signal=INT {words}",
+        stage.path("").display()
+    ));
+    let script = stage.await_processes("ready")[0];
+    screen.type_keys("\u{3}");
+    stage.await_file("signals");
+    // This signal is handled after the key, and ends the script without being a request to stop.
+    kill(Pid::from_raw(parent(parent(script))), Signal::SIGUSR1).expect("signalled");
+    eventually("the script's end", || is_reaped(script));
+    stage.touch("go");
+    screen.expect_code(138);
+    assert!(stage.path("asked-to-end").exists());
 }
 
 #[test(timed)]

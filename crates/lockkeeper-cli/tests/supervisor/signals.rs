@@ -1,6 +1,6 @@
 //! Tests how the supervisor handles the signals that it receives.
 
-use crate::processes::{eventually, is_stopped};
+use crate::processes::{eventually, is_reaped, is_stopped};
 use crate::stage::{LONG_LEASE, Stage, text};
 use nix::sys::signal::Signal;
 
@@ -73,32 +73,73 @@ fn a_signal_ends_the_wait_for_the_lock() {
     }
 }
 
+/// A script that runs `nohup lockkeeper .. &` leaves these signals ignored.
+const IGNORED: [Signal; 3] = [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT];
+const IGNORING: [&str; 2] = ["env", "--ignore-signal=HUP,INT,QUIT"];
+
 #[test]
-fn an_ignored_hangup_does_not_end_the_wait() {
+fn an_ignored_signal_does_not_end_the_wait() {
     let stage = Stage::new(LONG_LEASE, 100);
     stage.touch("busy");
-    let running = stage.start_through(&["env", "--ignore-signal=HUP"], &["true"]);
+    let running = stage.start_through(&IGNORING, &["true"]);
     eventually("the wait", || stage.path("waiting").exists());
-    running.signal(Signal::SIGHUP);
-    // The kernel delivers the lower number first, so SIGHUP would decide the exit code if it were not ignored.
+    for signal in IGNORED {
+        running.signal(signal);
+    }
+    // The kernel delivers the lower numbers first, so those would decide the exit code if they were not ignored.
     running.signal(Signal::SIGTERM);
     assert_eq!(running.code(), Some(128 + Signal::SIGTERM as i32));
 }
 
 #[test]
-fn an_ignored_hangup_stays_ignored() {
+fn an_ignored_signal_reaches_a_command_that_handles_it() {
+    for signal in IGNORED {
+        let stage = Stage::new(LONG_LEASE, 100);
+        let script = format!(
+            "trap 'exit 0' {}; echo >ready; while :; do sleep 0.02; done",
+            signal as i32
+        );
+        let running = stage.start_through(&IGNORING, &["env", "--default-signal", "sh", "-c", &script]);
+        stage.await_file("ready");
+        running.signal(signal);
+        assert_eq!(running.code(), Some(0));
+        assert_eq!(
+            stage.path("asked-to-end").exists(),
+            signal != Signal::SIGHUP,
+            "{signal}"
+        );
+    }
+}
+
+#[test]
+fn a_signal_that_the_command_ignores_too_changes_nothing() {
     let stage = Stage::new(LONG_LEASE, 100);
-    let script = "trap 'echo got-TERM; exit 9' TERM; echo >ready; while :; do sleep 0.02; done";
-    let running = stage.start_through(&["env", "--ignore-signal=HUP"], &["sh", "-c", script]);
+    let script = "trap 'exit 0' USR1; echo >ready; while :; do sleep 0.02; done";
+    let running = stage.start_through(&IGNORING, &["sh", "-c", script]);
     stage.await_file("ready");
-    running.signal(Signal::SIGHUP);
-    // Signals are forwarded in order, so a forwarded SIGHUP would have ended the command first.
-    running.signal(Signal::SIGTERM);
-    let output = running.end();
-    assert_eq!(
-        (text(&output.stdout), output.status.code()),
-        ("got-TERM\n".to_owned(), Some(9))
-    );
+    for signal in IGNORED {
+        running.signal(signal);
+    }
+    // Signals are handled in order, so this one comes last.
+    running.signal(Signal::SIGUSR1);
+    assert_eq!(running.code(), Some(0));
+    assert!(!stage.path("asked-to-end").exists());
+}
+
+/// After a signal to the whole group, the supervisor may be too late to see whether the command ignored it.
+#[test]
+fn an_ignored_interrupt_counts_if_the_command_has_exited_first() {
+    let stage = Stage::new(LONG_LEASE, 100);
+    let mut running = stage.start_through(&IGNORING, &["sh", "-c", "echo $$ >ready; read line"]);
+    let command = stage.await_processes("ready")[0];
+    running.signal(Signal::SIGSTOP);
+    eventually("the stop", || is_stopped(running.number()));
+    running.signal(Signal::SIGINT);
+    running.type_in("go\n");
+    eventually("the command's end", || is_reaped(command));
+    running.signal(Signal::SIGCONT);
+    assert_eq!(running.code(), Some(0));
+    assert!(stage.path("asked-to-end").exists());
 }
 
 #[test]

@@ -4,7 +4,8 @@
 //!
 //! Files in the folder control the lock. `busy` prevents the acquisition, and `waiting` appears once the wait has
 //! begun. `lose` makes the lock lost. `pause` contains the milliseconds to wait after the command exits, and
-//! `pausing` appears then. `elect` selects the rules of that subcommand.
+//! `pausing` appears then. `elect` selects the rules of that subcommand. With `just-renewed`, each query finds a whole
+//! lease left, even after a pause. `asked-to-end` appears if the run has counted as stopped.
 
 use lockkeeper_cli::exit::Exit;
 use lockkeeper_cli::supervisor::{
@@ -25,13 +26,18 @@ struct SimulatedHold {
     status: Mutex<HoldStatus>,
     lease: Duration,
     margin: Duration,
+    is_just_renewed: bool,
 }
 
 struct Shared(Arc<SimulatedHold>);
 
 impl Hold for Shared {
     fn status(&self) -> HoldStatus {
-        self.0.now()
+        if self.0.is_just_renewed {
+            self.0.granted(Moment::now())
+        } else {
+            self.0.now()
+        }
     }
 }
 
@@ -83,13 +89,14 @@ pub(crate) fn main(words: &[OsString]) -> Exit {
     let pause = std::fs::read_to_string(folder.join("pause"))
         .ok()
         .map(|text| milliseconds(&text.into()));
-    let pausing = folder.join("pausing");
+    let (pausing, asked_to_end) = (folder.join("pausing"), folder.join("asked-to-end"));
     thread::spawn(move || {
         acquire(&folder);
         let hold = SimulatedHold {
             status: Mutex::new(HoldStatus::Lost { kill_at: Moment::now() }),
             lease,
             margin,
+            is_just_renewed: folder.join("just-renewed").exists(),
         };
         *hold.status.lock().expect("no panic") = hold.granted(Moment::now());
         let hold = Arc::new(hold);
@@ -115,6 +122,9 @@ pub(crate) fn main(words: &[OsString]) -> Exit {
     let ended = supervisor
         .run(command, &environment.variables(), &hold)
         .expect("supervised");
+    if ended.asked_to_end {
+        std::fs::write(asked_to_end, "").expect("written");
+    }
     let Some(pause) = pause else {
         return ended.exit();
     };

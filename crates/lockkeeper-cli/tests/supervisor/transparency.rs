@@ -21,6 +21,13 @@ fn input_output_and_error_pass_through() {
 }
 
 #[test]
+fn arguments_may_be_empty_or_larger_than_a_pipe() {
+    let long = "x".repeat(100_000);
+    let [supervised, direct] = both_ways(&["env"], &["printf", "<%s>", "", "a b\n", &long, ""]);
+    assert_eq!(supervised, direct);
+}
+
+#[test]
 fn the_commands_code_is_ours() {
     for code in [0, 1, 7, 75, 126, 127, 255] {
         assert_eq!(
