@@ -159,6 +159,7 @@ impl Mutex {
     /// # Errors
     /// - [`Error::TimedOut`] if the [wait timeout](Self::max_wait) is reached, or [`Error::Busy`] if that timeout is
     ///   zero.
+    /// - [`Error::AttemptsExhausted`] if the [attempts](crate::Polling::attempts) are limited, and used up first.
     /// - [`Error::Unreachable`] if the server does not reply within the wait timeout. Without a wait timeout, the call
     ///   gives up after [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.

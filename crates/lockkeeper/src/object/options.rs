@@ -74,6 +74,7 @@ impl Options {
                 total_permits: self.total_permits,
             },
             polling: self.polling,
+            attempt_limit: self.polling.and_then(|polling| polling.limit()),
             wait_timeout,
             will_wait: wait_timeout != WaitTimeout::Try,
         })

@@ -9,21 +9,24 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::{Core, Settings};
+use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
 use crate::engine::{Busy, Channel, Target};
+use crate::error::{BusyCause, Error};
+
+const MIN_PAUSE: Duration = Duration::from_millis(1);
 
 /// A schedule for waiting by polling instead of pub/sub signals.
 ///
 /// Use it on deployments without pub/sub, or to match the behaviour of other clients. The first pause is `pause`. Each
-/// later pause is `growth` times as long, up to `longest`. Up to 10% of random jitter is added to spread waiters out.
-/// If attempts are limited, the call fails with [`Error::AttemptsExhausted`](crate::Error::AttemptsExhausted) after the
-/// last one.
+/// later pause is about `growth` times as long, up to `longest`. Up to 10% of random jitter is added to spread waiters
+/// out.
 ///
 /// ```
 /// use lockkeeper::Polling;
 /// use std::time::Duration;
 ///
-/// // Retry 50 times, sleep 40 milliseconds in between.
+/// // 50 attempts with pauses of 40 milliseconds, so about two seconds.
 /// let fixed = Polling::every(Duration::from_millis(40)).attempts(50);
 /// // 1 ms, 2 ms, 4 ms ... 128 ms.
 /// let growing = Polling::every(Duration::from_millis(1)).growing(2.0, Duration::from_millis(128));
@@ -59,29 +62,96 @@ impl Polling {
         self
     }
 
-    /// Limits the number of attempts. At least one is always made.
+    /// Limits the wait to the time that this many attempts take. At least one is always made.
+    ///
+    /// The callers of one keeper share their requests, so the limit is a time: the sum of the pauses between the
+    /// attempts, with jitter. Four attempts every 200 ms take 600 to 660 ms. The call then waits for the reply to one
+    /// last attempt. If the object is still busy, or an earlier caller gets it, the call fails with
+    /// [`Error::AttemptsExhausted`](crate::Error::AttemptsExhausted).
+    ///
+    /// A shorter [wait timeout](crate::Mutex::max_wait) ends the call first. Set one to bound the wait for a silent
+    /// server too.
     pub const fn attempts(mut self, attempts: u32) -> Self {
         self.attempts = Some(attempts);
         self
     }
 
-    /// The most attempts that the caller allows, if it has set a limit.
-    pub(super) fn limit(&self) -> Option<u32> {
-        self.attempts.map(|attempts| attempts.max(1))
+    /// The limit for one call, if the attempts are limited.
+    pub(crate) fn limit(&self) -> Option<AttemptLimit> {
+        let attempts = self.attempts?.max(1);
+        let last_after = jittered(self.sum_of_pauses(attempts - 1));
+        Some(AttemptLimit { attempts, last_after })
+    }
+
+    fn first_pause(&self) -> Duration {
+        self.pause.max(MIN_PAUSE)
     }
 
     /// The longest pause, without jitter.
     pub(super) fn longest_pause(&self) -> Duration {
-        self.longest.max(self.pause)
+        self.longest.max(self.first_pause())
     }
 
-    /// The pause after the attempt with the number `attempts`, where the first attempt is 1.
-    pub(super) fn pause_after(&self, attempts: u32) -> Duration {
-        let exponent = i32::try_from(attempts.saturating_sub(1)).unwrap_or(i32::MAX);
-        let longest = self.longest_pause().as_secs_f64();
-        let seconds = (self.pause.as_secs_f64() * self.growth.max(1.0).powi(exponent)).min(longest);
-        jittered(Duration::try_from_secs_f64(seconds).unwrap_or(self.longest)).max(Duration::from_millis(1))
+    /// The factor by which pauses grow. It is finite, and at least 1.
+    fn factor(&self) -> f64 {
+        let to_longest = self.longest_pause().div_duration_f64(self.first_pause());
+        self.growth.max(1.0).min(to_longest)
     }
+
+    /// The next pause of a waiter that first found the object busy `waited` ago.
+    pub(super) fn pause_after(&self, waited: Duration) -> Duration {
+        // Each term of a geometric series is the first one, plus `factor - 1` times the sum of all earlier ones.
+        let pause = self.first_pause().saturating_add(scaled(waited, self.factor() - 1.0));
+        jittered(pause.min(self.longest_pause()))
+    }
+
+    /// The sum of the first `count` pauses, without jitter.
+    fn sum_of_pauses(&self, count: u32) -> Duration {
+        let (first, longest, factor) = (self.first_pause(), self.longest_pause(), self.factor());
+        if factor <= 1.0 {
+            return first.saturating_mul(count);
+        }
+        let growing = longest.div_duration_f64(first).log(factor).ceil().min(count.into());
+        let while_growing = scaled(first, (factor.powf(growing) - 1.0) / (factor - 1.0));
+        while_growing.saturating_add(scaled(longest, f64::from(count) - growing))
+    }
+}
+
+/// What [`Polling::attempts`] means for one call.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AttemptLimit {
+    attempts: u32,
+    /// The time from the start of the call to its last attempt.
+    last_after: Duration,
+}
+
+impl AttemptLimit {
+    pub(super) fn last_attempt_at(self, started: Moment) -> Moment {
+        started.plus(self.last_after)
+    }
+
+    pub(super) const fn allows_retry(self) -> bool {
+        !self.last_after.is_zero()
+    }
+
+    /// The limit for the rest of a call that has already `waited`.
+    pub(super) const fn after(mut self, waited: Duration) -> Self {
+        self.last_after = self.last_after.saturating_sub(waited);
+        self
+    }
+
+    pub(super) fn exhausted(self, target: &Target, cause: BusyCause) -> Error {
+        Error::AttemptsExhausted {
+            name: target.name.to_string(),
+            attempts: self.attempts,
+            cause,
+        }
+    }
+}
+
+/// Like [`Duration::mul_f64`], but saturates.
+fn scaled(time: Duration, factor: f64) -> Duration {
+    Duration::try_from_secs_f64(time.as_secs_f64() * factor).unwrap_or(Duration::MAX)
 }
 
 /// Adds up to 10% of random jitter, so that waiters do not retry at the same moment.
@@ -113,7 +183,7 @@ pub(super) fn recheck_after(settings: &Settings, target: &Target, busy: Busy, li
         .map_or(cap, |left| {
             Duration::from_millis(left.saturating_add(settings.expiry_delay_ms)).min(cap)
         })
-        .max(Duration::from_millis(1))
+        .max(MIN_PAUSE)
 }
 
 /// Waits until the server confirms a new subscription, at most for the setting `recheck_unsubscribed`.
@@ -135,11 +205,13 @@ mod tests {
     #[test]
     fn pauses_grow_to_the_cap_and_stay_there() {
         let polling = Polling::every(Duration::from_millis(10)).growing(3.0, Duration::from_millis(100));
-        let within = |attempts: u32, base: u64| {
-            let pause = polling.pause_after(attempts);
+        let within = |waited: u64, base: u64| {
+            let pause = polling.pause_after(Duration::from_millis(waited));
             pause >= Duration::from_millis(base) && pause <= Duration::from_millis(base + base / 10 + 1)
         };
-        assert!(within(1, 10) && within(2, 30) && within(3, 90) && within(4, 100) && within(4_000_000_000, 100));
+        assert!(within(0, 10) && within(10, 30) && within(40, 90) && within(130, 100) && within(u64::MAX, 100));
+        let sums = [0, 1, 2, 3, 4, 1_003].map(|count| polling.sum_of_pauses(count));
+        assert_eq!(sums, [0, 10, 40, 130, 230, 100_130].map(Duration::from_millis));
     }
 
     #[test]
@@ -147,7 +219,10 @@ mod tests {
         let polling = Polling::every(Duration::ZERO)
             .growing(f64::NAN, Duration::ZERO)
             .attempts(0);
-        assert_eq!(polling.limit(), Some(1));
-        assert_eq!(polling.pause_after(7), Duration::from_millis(1));
+        assert!(!polling.limit().unwrap().allows_retry());
+        assert_eq!(polling.pause_after(Duration::from_secs(7)).as_millis(), 1);
+        let endless = polling.growing(f64::INFINITY, Duration::MAX).attempts(u32::MAX);
+        assert_eq!(endless.pause_after(Duration::ZERO).as_millis(), 1);
+        assert_eq!(endless.limit().unwrap().last_after, Duration::MAX);
     }
 }

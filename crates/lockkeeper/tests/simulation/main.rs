@@ -3,6 +3,7 @@
 #[macro_use]
 extern crate lockkeeper_testkit;
 
+mod attempts;
 mod bursts;
 mod candidacies;
 mod draining;

@@ -21,6 +21,7 @@ pub(crate) fn request(wait_timeout: WaitTimeout) -> Request {
     Request {
         spec,
         polling: None,
+        attempt_limit: None,
         wait_timeout,
         will_wait: wait_timeout != WaitTimeout::Try,
     }

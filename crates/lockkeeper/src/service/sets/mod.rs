@@ -82,6 +82,7 @@ impl<'a> SetTimeout<'a> {
     async fn acquire(&self, queue: &Arc<WaitQueue>, request: &Request, wait_timeout: WaitTimeout) -> GuardResult {
         let request = Request {
             wait_timeout,
+            attempt_limit: request.attempt_limit.map(|limit| limit.after(self.waited())),
             will_wait: request.will_wait || wait_timeout != WaitTimeout::Try,
             ..request.clone()
         };

@@ -237,7 +237,7 @@ impl Model {
                 } else if !waits {
                     return;
                 }
-                let waiter = self.bench.state.enqueue_first(&waiting(), now).unwrap();
+                let waiter = self.bench.state.enqueue_first(&waiting(), now);
                 self.waiters.push_front(Arc::clone(&waiter));
                 (waiter, None)
             }

@@ -89,7 +89,6 @@ impl Bench {
         let subscription = crate::engine::Engine::subscribe(&channel, &self.target, &Topic::CHANGE);
         self.state.subscribed(Topic::CHANGE, subscription.channel());
         let seen = subscription.channel().seen(Audience::All);
-        self.state.count_attempt(waiter);
         self.state
             .found_busy(waiter, Busy::until(None), Some(seen), &self.settings, self.now());
     }
@@ -179,17 +178,13 @@ fn a_try_does_not_overtake_waiters() {
 fn a_busy_reply_concerns_only_the_caller_who_asked() {
     let mut bench = Bench::new(&SEMAPHORE);
     assert!(matches!(bench.arrive(&waiting()), Admission::Direct(_)));
-    let greedy = bench
-        .state
-        .enqueue_first(&waiting().with_permits(5), bench.now())
-        .unwrap();
+    let greedy = bench.state.enqueue_first(&waiting().with_permits(5), bench.now());
     let modest = bench.queued(&waiting());
     assert!(Arc::ptr_eq(&bench.attempted(), &greedy));
     assert!(!bench.state.commands.wake_dispatcher);
     bench.state.leave(&greedy);
     assert!(bench.state.commands.wake_dispatcher);
     bench.find_busy(&greedy);
-    assert_eq!(modest.attempts.load(Ordering::Relaxed), 0);
     assert!(
         Arc::ptr_eq(&bench.attempted(), &modest),
         "no attempt for one permit was made yet"
@@ -200,9 +195,10 @@ fn a_busy_reply_concerns_only_the_caller_who_asked() {
 fn the_last_attempt_of_one_caller_is_no_pause_for_the_next() {
     let mut bench = Bench::new(&SEMAPHORE);
     let once_more = polling(Polling::every(Duration::from_secs(30)).attempts(2));
-    let first = bench.state.enqueue_first(&once_more, bench.now()).unwrap();
+    let first = bench.state.enqueue_first(&once_more, bench.now());
     let next = bench.queued(&waiting());
     assert!(Arc::ptr_eq(&bench.attempted(), &first));
+    bench.state.begin_last_attempt(&first);
     bench.find_busy(&first);
     assert!(
         matches!(&bench.state.commands.fail[..], [(waiter, Error::AttemptsExhausted { attempts: 2, .. })] if Arc::ptr_eq(waiter, &first))
@@ -214,7 +210,7 @@ fn the_last_attempt_of_one_caller_is_no_pause_for_the_next() {
 fn the_pause_of_a_polling_waiter_is_not_inherited() {
     let mut bench = Bench::new(&MUTEX);
     let rarely = polling(Polling::every(Duration::from_secs(30)));
-    let first = bench.state.enqueue_first(&rarely, bench.now()).unwrap();
+    let first = bench.state.enqueue_first(&rarely, bench.now());
     let next = bench.queued(&waiting());
     assert!(Arc::ptr_eq(&bench.attempted(), &first));
     bench.find_busy(&first);
@@ -226,7 +222,7 @@ fn the_pause_of_a_polling_waiter_is_not_inherited() {
 #[test]
 fn an_equal_waiter_resumes_the_pause_of_one_that_left() {
     let mut bench = Bench::new(&MUTEX);
-    let first = bench.state.enqueue_first(&waiting(), bench.now()).unwrap();
+    let first = bench.state.enqueue_first(&waiting(), bench.now());
     bench.queued(&waiting());
     bench.attempted();
     bench.find_busy(&first);
@@ -238,7 +234,7 @@ fn an_equal_waiter_resumes_the_pause_of_one_that_left() {
 fn an_outage_counts_from_the_arrival_of_each_waiter() {
     let mut bench = Bench::new(&MUTEX);
     let silent = || StepError::possible(Cause::no_reply("reply", "host", Duration::from_secs(2)));
-    let old = bench.state.enqueue_first(&waiting(), bench.now()).unwrap();
+    let old = bench.state.enqueue_first(&waiting(), bench.now());
     let fail = |bench: &mut Bench, waiter: &Arc<LocalWaiter>| {
         let (began, settings) = (bench.now(), bench.settings.clone());
         bench.now += 2_000;
@@ -275,7 +271,7 @@ fn a_waiter_behind_an_unanswered_release_learns_the_name_and_the_server() {
 #[test]
 fn an_outage_counts_from_an_answer_to_others_in_the_middle_of_an_attempt() {
     let mut bench = Bench::new(&MUTEX);
-    let waiter = bench.state.enqueue_first(&waiting(), bench.now()).unwrap();
+    let waiter = bench.state.enqueue_first(&waiting(), bench.now());
     let silence = StepError::possible(Cause::no_reply("reply", "host", Duration::from_secs(2)));
     let (settings, mut answered) = (bench.settings.clone(), Moment::ZERO);
     // Each request times out. The flag says whether the server has just answered another one.
@@ -303,7 +299,7 @@ fn an_outage_counts_from_an_answer_to_others_in_the_middle_of_an_attempt() {
 #[test]
 fn a_guard_that_is_not_picked_up_is_taken_back() {
     let mut bench = Bench::new(&MUTEX);
-    let waiter = bench.state.enqueue_first(&waiting(), bench.now()).unwrap();
+    let waiter = bench.state.enqueue_first(&waiting(), bench.now());
     bench.attempted();
     let hold = bench.grant(&waiting());
     let settings = bench.settings.clone();
@@ -341,7 +337,7 @@ fn revoking_a_waiter_does_not_hide_a_release() {
 fn only_a_semaphore_asks_for_as_many_waiters_as_were_just_granted_or_released() {
     for (spec, expected) in [(&SEMAPHORE, [0, 3, 0, 2, 0, 5]), (&WRITER, [0; 6])] {
         let mut bench = Bench::new(spec);
-        let head = bench.state.enqueue_first(&waiting(), bench.now()).unwrap();
+        let head = bench.state.enqueue_first(&waiting(), bench.now());
         let mut requests = vec![waiting(); 8];
         requests[5] = waiting().with_permits(2);
         requests.iter().for_each(|request| drop(bench.queued(request)));

@@ -1,0 +1,117 @@
+//! Tests that `Polling::attempts` bounds the wait of every caller, wherever it stands in the queue.
+
+use futures_util::future::join_all;
+use lockkeeper::simulation::Matcher;
+use lockkeeper::{Error, Keeper, Layout, Polling};
+use tokio::time::sleep;
+
+use crate::fixture::fleet::{Fleet, STORES, Store};
+use crate::fixture::{Bed, locking, ms, secs, timed};
+
+const FOUR: Polling = Polling::every(ms(200)).attempts(4);
+
+/// Asserts that a call gives up after the three pauses of [`FOUR`], their jitter and a few round trips.
+async fn gives_up<T>(call: impl Future<Output = Result<T, Error>>) {
+    let (result, took) = timed(call).await;
+    let error = result.err();
+    assert!(
+        matches!(error, Some(Error::AttemptsExhausted { attempts: 4, .. })),
+        "{error:?}"
+    );
+    assert!((ms(600)..ms(690)).contains(&took), "{took:?}");
+}
+
+#[test(paused, model = STORES)]
+async fn all_callers_give_up_together(store: Store) {
+    for is_held_locally in [false, true] {
+        let fleet = Fleet::on(store, 1);
+        let [keeper, other] = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
+        let holder = if is_held_locally { &keeper } else { &other };
+        let _held = (
+            holder.mutex("mutex").lock().await.unwrap(),
+            holder.fair_mutex("fair").lock().await.unwrap(),
+            holder.rwlock("rwlock").write().await.unwrap(),
+            holder.semaphore("permit").permits(1).acquire().await.unwrap(),
+        );
+        let caller = async |_| {
+            gives_up(keeper.mutex("mutex").polling(FOUR).lock()).await;
+            gives_up(keeper.fair_mutex("fair").polling(FOUR).lock()).await;
+            gives_up(keeper.rwlock("rwlock").polling(FOUR).read()).await;
+            gives_up(keeper.rwlock("rwlock").polling(FOUR).write()).await;
+            gives_up(keeper.semaphore("permit").polling(FOUR).acquire()).await;
+        };
+        join_all((0..8).map(caller)).await;
+    }
+}
+
+#[test(paused)]
+async fn a_caller_gives_up_behind_one_that_keeps_waiting() {
+    let bed = Bed::new(Layout::Redisson);
+    let held = bed.client().mutex("a").lock().await.unwrap();
+    let mutex = bed.client().mutex("a");
+    let patient = locking(&mutex);
+    bed.somebody_listens("a").await;
+    gives_up(mutex.polling(FOUR).lock()).await;
+    held.unlock().await.unwrap();
+    let (served, took) = timed(patient).await;
+    assert!(served.unwrap().is_ok() && took < ms(10), "{took:?}");
+}
+
+#[test(paused)]
+async fn the_members_of_a_multi_lock_share_the_attempts() {
+    let bed = Bed::new(Layout::Redisson);
+    bed.server().occupy("a", bed.layout, Some(ms(380)));
+    bed.server().occupy("b", bed.layout, Some(secs(60)));
+    gives_up(bed.client().multi_lock(["a", "b"]).polling(FOUR).lock()).await;
+}
+
+#[test(paused, model = STORES)]
+async fn the_last_attempt_acquires_a_lock_that_has_just_become_free(store: Store) {
+    for seed in 0..5 {
+        let fleet = Fleet::on(store, seed);
+        let [mutex, other] = [(); 2].map(|()| fleet.process(Keeper::builder()).1.mutex("a").polling(FOUR));
+        let held = other.lock().await.unwrap();
+        let waiter = locking(&mutex);
+        sleep(ms(580)).await;
+        held.unlock().await.unwrap();
+        drop(timed(waiter).await.0.unwrap().unwrap());
+    }
+}
+
+#[test(paused, model = STORES)]
+async fn the_last_attempt_waits_for_a_slow_server(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let (link, keeper) = fleet.process(Keeper::builder());
+    let _session = keeper.mutex("other").lock().await.unwrap();
+    let _slow = link.on(Matcher::any()).delay_replies(ms(2_650));
+    // The second call is queued, because the release of the first is still in flight.
+    for attempts in [1, 1, 4] {
+        drop(
+            timed(keeper.mutex("a").polling(FOUR.attempts(attempts)).lock())
+                .await
+                .0
+                .unwrap(),
+        );
+    }
+}
+
+#[test(paused)]
+async fn the_shorter_of_attempts_and_wait_timeout_wins() {
+    let bed = Bed::new(Layout::Redisson);
+    let mutex = bed.client().mutex("a").polling(FOUR);
+    let _held = mutex.lock().await.unwrap();
+    gives_up(mutex.clone().max_wait(ms(700)).lock()).await;
+    let (result, took) = timed(mutex.max_wait(ms(300)).lock()).await;
+    assert!(matches!(result, Err(Error::TimedOut { .. })), "{result:?}");
+    assert_eq!(took, ms(300));
+}
+
+#[test(paused, model = [1_u32, 4])]
+async fn a_silent_server_is_not_reported_as_busy(attempts: u32) {
+    let bed = Bed::new(Layout::Redisson);
+    bed.network.freeze(0);
+    let mutex = bed.client().mutex("a").polling(FOUR.attempts(attempts));
+    let (result, took) = timed(mutex.lock()).await;
+    assert!(result.as_ref().is_err_and(Error::is_unreachable), "{result:?}");
+    assert!(took < secs(11), "{took:?}");
+}
