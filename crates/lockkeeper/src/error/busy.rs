@@ -15,6 +15,9 @@
 pub enum BusyCause {
     /// A lock was held, too few permits were free, a latch was closed, or a barrier lacked participants.
     InUse,
+    /// The lock is held through the caller's own keeper: by another task, or by the caller itself, which needs a
+    /// [`Scope`](crate::Scope) to lock it again. A semaphore reports `InUse` instead.
+    HeldByThisProcess,
     /// The object is a semaphore whose [number of permits](crate::Semaphore::permits) is not set. A counting
     /// semaphore is only a number, and reports `InUse` in that case.
     PermitsNotSet,

@@ -100,6 +100,9 @@ run_and_carry! {
         /// would release the lock while the database is still committing. This method waits for the lock in the
         /// caller's future, and runs the work and the release in a task of their own.
         ///
+        /// Work that locks the same name again waits for itself. To allow re-entry, write
+        /// [`scope.lock(&mutex).await?.carry(..)`](crate::guide::redisson#re-entry), and move the scope into the work.
+        ///
         /// The [guide](crate::guide::cancellation#finishing-work-when-the-caller-is-cancelled) covers hung work and
         /// shutdown.
         ///

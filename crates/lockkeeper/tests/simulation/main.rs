@@ -12,6 +12,7 @@ mod jobs;
 mod kubernetes;
 mod leaders;
 mod network;
+mod own_holds;
 mod pauses;
 mod quorum;
 mod redis;

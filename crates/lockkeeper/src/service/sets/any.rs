@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use super::search::Search;
 use super::{GuardResult, SetTimeout};
 use crate::engine::{Freshness, StepOrigin};
-use crate::error::Error;
+use crate::error::{Error, TimeoutCause};
 use crate::service::attempt::Request;
 use crate::service::wait_queue::WaitQueue;
 
@@ -59,7 +59,10 @@ pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) ->
         *name = format!("{} or {others} other{plural}", first.target.name);
     }
     // The error is about all the names, so the holder of just one of them would mislead.
-    if let (Err(Error::TimedOut { held_by, .. }), 2..) = (&mut result, queues.len()) {
+    if let (Err(Error::TimedOut { held_by, cause, .. }), 2..) = (&mut result, queues.len()) {
+        if let TimeoutCause::Busy(_) = cause {
+            *cause = TimeoutCause::IN_USE;
+        }
         *held_by = None;
     }
     let queue = result.as_ref().map_or(first, |guard| &guard.queue);
