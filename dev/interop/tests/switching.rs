@@ -1,4 +1,6 @@
 //! Runs the code of the guide's chapter on switching: each old lock and its replacement exclude each other.
+//!
+//! It also runs the one example of the chapter on Redisson that needs a server.
 
 use std::time::Duration;
 
@@ -40,6 +42,17 @@ async fn with_both(keeper: &Keeper, client: &mut Client, work: impl Future<Outpu
     Ok(())
 }
 
+async fn sell_one(keeper: &Keeper) -> Result<Option<u64>, lockkeeper::Error> {
+    let updates = keeper.optimistic().expect("one Redis master");
+    let sale = updates.update(&["stock:1"], |values, changes| {
+        let stock: u64 = str::from_utf8(values[0].as_ref()?).ok()?.parse().ok()?;
+        let left = stock.checked_sub(1)?; // `None` if it is sold out
+        changes.set("stock:1", left.to_string());
+        Some(left)
+    });
+    sale.await
+}
+
 async fn assert_busy(keeper: Keeper) -> Outcome {
     let attempt = keeper.mutex("lock:order:1").try_lock().await;
     assert!(matches!(attempt, Err(Error::Busy { .. })), "two holders: {attempt:?}");
@@ -49,13 +62,28 @@ async fn assert_busy(keeper: Keeper) -> Outcome {
 #[test]
 fn this_file_has_the_code_of_the_chapter() {
     let chapter = include_str!("../../../crates/lockkeeper/src/guide/switching.md");
-    let chapter = chapter.replace("\nasync fn ", "\nfn ");
+    let (_, watch) = include_str!("../../../crates/lockkeeper/src/guide/redisson.md")
+        .split_once("# WATCH")
+        .unwrap();
+    let chapter = [chapter, watch].concat().replace("\nasync fn ", "\nfn ");
     let functions = Vec::from_iter(chapter.split("\nfn ").skip(1));
-    assert_eq!(functions.len(), 5);
+    assert_eq!(functions.len(), 6);
     for function in functions {
         let (code, _) = function.split_once("\n}\n").unwrap();
         assert!(include_str!("switching.rs").contains(code), "{code}");
     }
+}
+
+#[tokio::test]
+async fn from_watch_and_multi() {
+    let server = RedisServer::start();
+    server.query::<()>(redis::cmd("SET").arg("stock:1").arg(2)).await;
+    let keeper = Keeper::connect(&server.url()).await.unwrap();
+    let mut left = futures_util::future::try_join_all([&keeper; 3].map(sell_one))
+        .await
+        .unwrap();
+    left.sort_unstable();
+    assert_eq!(left, [None, Some(0), Some(1)]);
 }
 
 #[tokio::test]

@@ -54,6 +54,7 @@ pub struct Lease {
 impl Lease {
     /// A lease that expires after `duration` and is not renewed.
     #[must_use]
+    #[doc(alias("leaseTime"))]
     pub const fn fixed(duration: Duration) -> Self {
         Self {
             duration,
@@ -63,6 +64,7 @@ impl Lease {
 
     /// A lease of `duration`, renewed every `duration / 3` while the guard lives.
     #[must_use]
+    #[doc(alias("watchdog", "lockWatchdogTimeout"))]
     pub const fn renewed(duration: Duration) -> Self {
         Self {
             duration,

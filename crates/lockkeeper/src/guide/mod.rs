@@ -19,7 +19,7 @@ macro_rules! chapters {
 
 chapters! {
     tutorial choosing reading semaphores fleets recipes fencing cancellation testing failover managed postgres consensus
-    kubernetes switching moving security observing
+    kubernetes redisson switching moving security observing
 }
 
 #[cfg(test)]

@@ -57,6 +57,7 @@ pub use url::StoreUrl;
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```
 #[derive(Clone, Debug)]
+#[doc(alias("RedissonClient", "Redlock", "RedissonRedLock"))]
 pub struct Keeper {
     pub(crate) core: Arc<Core>,
     /// `None` if the keeper uses a server.

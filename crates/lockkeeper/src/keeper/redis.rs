@@ -20,6 +20,7 @@ impl Keeper {
     /// This needs a single Redis master, with or without Sentinel. It returns `None` on a cluster, a quorum and all
     /// other stores.
     #[must_use]
+    #[doc(alias("WATCH", "MULTI"))]
     pub fn optimistic(&self) -> Option<Updates> {
         self.optimistic.clone()
     }

@@ -65,6 +65,7 @@ const MAX_PARTIES: u32 = 10_000;
 /// ```
 #[derive(Clone, Debug)]
 #[must_use = "a handle does nothing until it is waited on"]
+#[doc(alias("CyclicBarrier"))]
 pub struct Barrier {
     queue: QueueRef,
     parties: u32,

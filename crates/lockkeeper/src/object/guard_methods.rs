@@ -57,6 +57,7 @@ macro_rules! hold_methods {
             ///
             /// Each renewal moves the deadline.
             #[must_use]
+            #[doc(alias("remainTimeToLive"))]
             pub fn remaining(&self) -> std::time::Duration {
                 $crate::object::guard::Holds::least_remaining(&self.0)
             }
@@ -67,6 +68,7 @@ macro_rules! hold_methods {
             /// A fixed lease is never renewed, so on Redis its holder sends no requests. A forced unlock then goes
             /// unnoticed until [`extend`](Self::extend), [`unlock`](Self::unlock) or the deadline.
             #[must_use]
+            #[doc(alias("isHeldByCurrentThread"))]
             pub fn state(&self) -> $crate::HoldState {
                 $crate::object::guard::Holds::worst_state(&self.0)
             }

@@ -51,6 +51,7 @@ use crate::service::watch::{SignalCounts, Watch};
 /// ```
 #[derive(Clone, Debug)]
 #[must_use = "a handle does nothing until it is used"]
+#[doc(alias("RCountDownLatch"))]
 pub struct CountDownLatch {
     queue: QueueRef,
     timeout: Option<Duration>,

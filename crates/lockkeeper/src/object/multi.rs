@@ -76,6 +76,7 @@ const MAX_NAMES: usize = 1_000;
 /// names, they may disagree on that order. They are then slower under contention, but still served.
 #[derive(Clone, Debug, Default)]
 #[must_use = "a handle does nothing until it is locked"]
+#[doc(alias("RedissonMultiLock", "getMultiLock"))]
 pub struct MultiLock {
     options: Options,
     layout: Option<Layout>,

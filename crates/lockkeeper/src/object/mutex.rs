@@ -11,6 +11,7 @@ use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::object::guard_methods::hold_methods;
 use crate::service::hold::Unlocked;
+use crate::service::operation::is_held;
 use crate::service::wait_queue::GuardInner;
 use crate::service::waiting::SPINNING;
 
@@ -47,6 +48,7 @@ use crate::service::waiting::SPINNING;
 /// ```
 #[derive(Clone, Debug)]
 #[must_use = "a handle does nothing until it is locked"]
+#[doc(alias("RLock", "getLock"))]
 pub struct Mutex {
     pub(crate) options: Options,
     pub(crate) queue: QueueRef,
@@ -79,6 +81,7 @@ impl Keeper {
     /// assert_eq!(keeper.inspect("lock:ledger").await?.token, Some(guard.token()));
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
+    #[doc(alias("RFencedLock", "getFencedLock"))]
     pub fn redisson_fenced_mutex(&self, name: impl AsRef<str>) -> Mutex {
         Mutex::new(self, &FENCED_MUTEX, name.as_ref())
     }
@@ -103,6 +106,7 @@ impl Keeper {
     /// guard.unlock().await?;
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
+    #[doc(alias("getFairLock"))]
     pub fn fair_mutex(&self, name: impl AsRef<str>) -> Mutex {
         Mutex::new(self, &FAIR_MUTEX, name.as_ref())
     }
@@ -121,6 +125,7 @@ impl Keeper {
     /// assert!(keeper.spin_mutex("lock:seat:12").try_lock().await.is_err());
     /// # drop(guard); Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
+    #[doc(alias("getSpinLock"))]
     pub fn spin_mutex(&self, name: impl AsRef<str>) -> Mutex {
         self.mutex(name).polling(SPINNING)
     }
@@ -185,9 +190,35 @@ impl Mutex {
     ///
     /// # Cancelling
     /// If the server grants the lock anyway, the keeper releases it in the background.
+    #[doc(alias("tryLock"))]
     pub async fn try_lock(&self) -> Result<MutexGuard, Error> {
         let request = self.options.trying()?;
         Ok(MutexGuard(self.queue.get()?.acquire(&request).await?))
+    }
+
+    /// Whether any caller holds the lock now, in this process or another. This only reads.
+    ///
+    /// The result can be outdated when it arrives, so use [`try_lock`](Self::try_lock) to decide who works. The kind of
+    /// object is not checked, so other data under this name may count as a holder.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`], [`Error::Unreachable`], [`Error::Refused`]. Like [`Keeper::inspect`], the call does not retry
+    /// a failed request.
+    ///
+    /// # Cancelling
+    /// Nothing changes.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// let import = lockkeeper::Keeper::embedded().mutex("lock:import");
+    /// let guard = import.lock().await?;
+    /// assert!(import.is_locked().await?);
+    /// # drop(guard); Ok::<(), lockkeeper::Error>(()) }).unwrap();
+    /// ```
+    #[doc(alias("isLocked"))]
+    pub async fn is_locked(&self) -> Result<bool, Error> {
+        let queue = self.queue.get()?;
+        is_held(&queue.core, &queue.target).await
     }
 }
 

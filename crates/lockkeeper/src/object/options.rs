@@ -102,6 +102,7 @@ macro_rules! lease_options {
         /// Sets the maximum total time of a renewed hold.
         ///
         /// This stops hung work from keeping the lock forever. By default there is no limit.
+        #[doc(alias("lockAtMostFor"))]
         pub const fn max_hold(mut self, max_hold: std::time::Duration) -> Self {
             self.options.max_hold = Some(max_hold);
             self
@@ -120,6 +121,7 @@ macro_rules! hold_options {
         ///
         /// The call returns on time even if the server is frozen or down. Its error distinguishes *busy* from
         /// *unreachable*.
+        #[doc(alias("waitTime"))]
         pub const fn max_wait(mut self, wait: std::time::Duration) -> Self {
             self.options.wait = Some(wait);
             self

@@ -71,6 +71,7 @@ impl Polling {
     ///
     /// A shorter [wait timeout](crate::Mutex::max_wait) ends the call first. Set one to bound the wait for a silent
     /// server too.
+    #[doc(alias("retry", "retries", "retryCount"))]
     pub const fn attempts(mut self, attempts: u32) -> Self {
         self.attempts = Some(attempts);
         self

@@ -48,6 +48,7 @@ use crate::service::waiting::Polling;
 /// ```
 #[derive(Clone, Debug)]
 #[must_use = "a handle does nothing until a permit is acquired"]
+#[doc(alias("RSemaphore"))]
 pub struct CountingSemaphore {
     queue: QueueRef,
     options: Options,

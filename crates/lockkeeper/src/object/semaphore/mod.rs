@@ -68,6 +68,7 @@ const MAX_HELD: u32 = 1_000;
 /// ```
 #[derive(Clone, Debug)]
 #[must_use = "a handle does nothing until a permit is acquired"]
+#[doc(alias("RPermitExpirableSemaphore"))]
 pub struct Semaphore {
     queue: QueueRef,
     options: Options,

@@ -9,6 +9,16 @@ use crate::fixture::{ms, soon, spawn};
 
 const STAGES: Stages = Stages::BOTH_LAYOUTS;
 
+#[test(on = STAGES)]
+async fn is_locked_sees_the_holder_of_any_process(stage: Stage) {
+    let (own, other) = stage.two("seen").await;
+    assert_eq!(other.is_locked().await, Ok(false));
+    let guard = own.lock().await.unwrap();
+    assert_eq!((own.is_locked().await, other.is_locked().await), (Ok(true), Ok(true)));
+    drop(guard);
+    assert_eq!(own.is_locked().await, Ok(false));
+}
+
 /// Two tasks of one thread are separate callers, and any task may release a guard.
 #[test(on = STAGES.shared_layer())]
 async fn ownership_belongs_to_the_guard(stage: Stage) {
