@@ -202,8 +202,8 @@ impl Mutex {
     /// object is not checked, so other data under this name may count as a holder.
     ///
     /// # Errors
-    /// [`Error::Invalid`], [`Error::Unreachable`], [`Error::Refused`]. Like [`Keeper::inspect`], the call does not retry
-    /// a failed request.
+    /// [`Error::Invalid`], [`Error::Unreachable`], [`Error::Refused`]. Like [`Keeper::inspect`], the call does not
+    /// retry a failed request.
     ///
     /// # Cancelling
     /// Nothing changes.

@@ -19,8 +19,7 @@ const MIN_PAUSE: Duration = Duration::from_millis(1);
 /// A schedule for waiting by polling instead of pub/sub signals.
 ///
 /// Use it on deployments without pub/sub, or to match the behaviour of other clients. The first pause is `pause`. Each
-/// later pause is about `growth` times as long, up to `longest`. Up to 10% of random jitter is added to spread waiters
-/// out.
+/// later pause is `growth` times as long, up to `longest`. Up to 10% of random jitter is added to spread waiters out.
 ///
 /// ```
 /// use lockkeeper::Polling;
@@ -99,11 +98,11 @@ impl Polling {
         self.growth.max(1.0).min(to_longest)
     }
 
-    /// The next pause of a waiter that first found the object busy `waited` ago.
-    pub(super) fn pause_after(&self, waited: Duration) -> Duration {
-        // Each term of a geometric series is the first one, plus `factor - 1` times the sum of all earlier ones.
-        let pause = self.first_pause().saturating_add(scaled(waited, self.factor() - 1.0));
-        jittered(pause.min(self.longest_pause()))
+    /// The pause that follows the `previous` one, both without jitter.
+    pub(super) fn pause_after(&self, previous: Option<Duration>) -> Duration {
+        previous.map_or(self.first_pause(), |pause| {
+            scaled(pause, self.factor()).min(self.longest_pause())
+        })
     }
 
     /// The sum of the first `count` pauses, without jitter.
@@ -112,6 +111,7 @@ impl Polling {
         if factor <= 1.0 {
             return first.saturating_mul(count);
         }
+        // The pauses below the longest form a geometric series.
         let growing = longest.div_duration_f64(first).log(factor).ceil().min(count.into());
         let while_growing = scaled(first, (factor.powf(growing) - 1.0) / (factor - 1.0));
         while_growing.saturating_add(scaled(longest, f64::from(count) - growing))
@@ -156,7 +156,7 @@ fn scaled(time: Duration, factor: f64) -> Duration {
 }
 
 /// Adds up to 10% of random jitter, so that waiters do not retry at the same moment.
-fn jittered(pause: Duration) -> Duration {
+pub(super) fn jittered(pause: Duration) -> Duration {
     pause.saturating_add(pause.mul_f64(fastrand::f64() / 10.0))
 }
 
@@ -206,11 +206,8 @@ mod tests {
     #[test]
     fn pauses_grow_to_the_cap_and_stay_there() {
         let polling = Polling::every(Duration::from_millis(10)).growing(3.0, Duration::from_millis(100));
-        let within = |waited: u64, base: u64| {
-            let pause = polling.pause_after(Duration::from_millis(waited));
-            pause >= Duration::from_millis(base) && pause <= Duration::from_millis(base + base / 10 + 1)
-        };
-        assert!(within(0, 10) && within(10, 30) && within(40, 90) && within(130, 100) && within(u64::MAX, 100));
+        let pauses = [None, Some(10), Some(90), Some(100)].map(|ms| polling.pause_after(ms.map(Duration::from_millis)));
+        assert_eq!(pauses, [10, 30, 100, 100].map(Duration::from_millis));
         let sums = [0, 1, 2, 3, 4, 1_003].map(|count| polling.sum_of_pauses(count));
         assert_eq!(sums, [0, 10, 40, 130, 230, 100_130].map(Duration::from_millis));
     }
@@ -221,9 +218,9 @@ mod tests {
             .growing(f64::NAN, Duration::ZERO)
             .attempts(0);
         assert!(!polling.limit().unwrap().allows_retry());
-        assert_eq!(polling.pause_after(Duration::from_secs(7)).as_millis(), 1);
+        assert_eq!(polling.pause_after(Some(MIN_PAUSE)), MIN_PAUSE);
         let endless = polling.growing(f64::INFINITY, Duration::MAX).attempts(u32::MAX);
-        assert_eq!(endless.pause_after(Duration::ZERO).as_millis(), 1);
+        assert_eq!(endless.pause_after(None), MIN_PAUSE);
         assert_eq!(endless.limit().unwrap().last_after, Duration::MAX);
     }
 }

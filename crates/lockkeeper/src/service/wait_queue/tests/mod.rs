@@ -2,7 +2,6 @@
 
 mod exploration;
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock, mpsc};
 use std::time::Duration;
 
