@@ -42,7 +42,7 @@ async fn with_both(keeper: &Keeper, client: &mut Client, work: impl Future<Outpu
     Ok(())
 }
 
-async fn sell_one(keeper: &Keeper) -> Result<Option<u64>, lockkeeper::Error> {
+async fn sell_one(keeper: &Keeper) -> Result<Option<u64>, Error> {
     let updates = keeper.optimistic().expect("one Redis master");
     let sale = updates.update(&["stock:1"], |values, changes| {
         let stock: u64 = str::from_utf8(values[0].as_ref()?).ok()?.parse().ok()?;
