@@ -156,7 +156,7 @@ impl Model {
         let now = self.bench.now();
         match event {
             Event::Lock | Event::TryLock => self.arrive(event == Event::Lock),
-            Event::CancelHead => self.bench.state.leave(&self.waiters.pop_front().unwrap()),
+            Event::CancelHead => _ = self.bench.state.leave(&self.waiters.pop_front().unwrap()),
             Event::Dispatch => self.dispatch(),
             Event::Grant | Event::Busy | Event::Fail => self.reply(event),
             Event::Signal => self.subscription.channel().signal(),
