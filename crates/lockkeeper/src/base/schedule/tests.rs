@@ -30,6 +30,35 @@ fn a_call_belongs_to_the_latest_time_unless_it_is_slightly_early() {
     }
 }
 
+#[test]
+fn six_fields_need_weekdays_that_every_dialect_reads_alike() {
+    for weekdays in [
+        "2-6", "1", "0", "6#3", "6L", "MON,3", "MON-5", "FRI#3,2", "2/2", "+2", "MON/2",
+    ] {
+        let error = Schedule::cron(&format!("0 0 13 ? * {weekdays}"), "UTC").expect_err(weekdays);
+        assert!(error.to_string().contains("MON-FRI"), "{error}");
+    }
+}
+
+#[test]
+fn names_steps_and_the_numbers_of_a_crontab_are_accepted() {
+    let saturday = utc("2027-01-02 00:01:00");
+    for (expression, next) in [
+        ("0 0 13 ? * MON-FRI", "2027-01-04 13:00:00"),
+        ("0 0 13 ? * tue-fri/2", "2027-01-05 13:00:00"),
+        ("0 0 13 ? * FRI#3", "2027-01-15 13:00:00"),
+        ("0 0 13 ? * FRIL", "2027-01-29 13:00:00"),
+        ("0 13 * * 0", "2027-01-03 13:00:00"),
+        ("0 13 * * 7", "2027-01-03 13:00:00"),
+        ("0 0/5 * * * ?", "2027-01-02 00:05:00"),
+        ("0 0 13 15 * MON", "2027-01-04 13:00:00"),
+        ("3/5 * * * *", "2027-01-02 00:03:00"),
+    ] {
+        let schedule = Schedule::cron(expression, "UTC").unwrap();
+        assert_eq!(schedule.gap_at(saturday).unwrap().end, utc(next), "{expression}");
+    }
+}
+
 /// The search backwards must find the same times as the search forwards, or a late call would run a second time.
 #[test]
 fn the_gaps_fit_together_when_the_clocks_change() {
