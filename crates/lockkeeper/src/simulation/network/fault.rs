@@ -34,6 +34,8 @@ pub enum Fault {
     ResetInsteadOfReply,
     /// The server replies with an error, and does not run the request.
     Refuse(Refusal),
+    /// The request has no effect because it is too late, as when an overloaded process is slow to send it.
+    MissUseBy,
     /// The process is cut off from all servers for this long, starting with this call.
     Partition(Duration),
     /// The server freezes for this long, before this call arrives.

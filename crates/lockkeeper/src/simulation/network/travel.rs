@@ -16,7 +16,6 @@ use super::rule::{Effect, Leg};
 use super::{Call, Fault, Link, Outage, Rule, State};
 use crate::base::lock;
 use crate::engine::{Cause, StepError};
-use crate::error::Refusal;
 use crate::service::OnDrop;
 
 /// The combined effect of all faults on one leg of a call.
@@ -26,7 +25,7 @@ struct Route {
     /// The rules that hold the message back. It travels on when all of them have been removed.
     holds: Vec<Rule>,
     repeat_after: Option<Duration>,
-    refusal: Option<Refusal>,
+    refusal: Option<Cause>,
     is_lost: bool,
     is_unsent: bool,
     is_reset: bool,
@@ -166,10 +165,10 @@ impl Trip {
         let is_awake = |state: &State| !matches!(state.outages.get(&node), Some(Outage::Frozen(_)));
         self.link.until(is_awake).await;
         let outage = self.link.network().state().outages.get(&node).copied();
-        match (outage, route.refusal) {
+        match (outage, route.refusal.clone()) {
             (Some(Outage::Stopped), _) => Some(Err(self.reset())),
             (Some(_), _) => None,
-            (None, Some(refusal)) => Some(Err(StepError::none(Cause::Refused(refusal, refusal.to_string())))),
+            (None, Some(cause)) => Some(Err(StepError::none(cause))),
             (None, None) => {
                 self.note(Event::Ran);
                 Some(run())
@@ -234,7 +233,8 @@ impl Trip {
             Fault::Repeat(after) => route.repeat_after = Some(after),
             Fault::RefuseConnection => route.is_unsent = true,
             Fault::ResetAfterRequest | Fault::ResetInsteadOfReply => route.is_reset = true,
-            Fault::Refuse(refusal) => route.refusal = Some(refusal),
+            Fault::Refuse(refusal) => route.refusal = Some(Cause::Refused(refusal, refusal.to_string())),
+            Fault::MissUseBy => route.refusal = Some(Cause::Late),
             Fault::Partition(length) => self.link.partition_for(length),
             Fault::Freeze(length) => self.link.network().freeze_for(self.call.node, length),
             Fault::Crash => self.link.crash(),

@@ -2,6 +2,7 @@
 
 mod closing;
 mod data;
+mod late_requests;
 mod leases;
 mod outages;
 mod refusals;

@@ -1,0 +1,53 @@
+//! Requests that miss their use-by, as those of an overloaded client do. They count like timeouts.
+
+use lockkeeper::Layout;
+use lockkeeper::simulation::{Fault, Matcher, Rule};
+use tokio::time::sleep;
+
+use super::{times_out_after, unreachable_after};
+use crate::fixture::{Bed, Client, locking, ms, secs};
+
+/// One server, and a quorum.
+const NODES: [usize; 2] = [1, 3];
+
+/// A client whose requests for "late" miss their use-by, and which inspects another name twice a second.
+fn overloaded(nodes: usize) -> (Bed, Client, Rule) {
+    let bed = match nodes {
+        1 => Bed::new(Layout::Redisson),
+        _ => Bed::quorum(nodes, Layout::Redisson),
+    };
+    let client = bed.client();
+    let late = client
+        .link
+        .on(Matcher::requests().named("late"))
+        .inject(Fault::MissUseBy);
+    let keeper = client.keeper.clone();
+    tokio::spawn(async move {
+        for _ in 0..100 {
+            drop(keeper.inspect("other").await);
+            sleep(ms(500)).await;
+        }
+    });
+    (bed, client, late)
+}
+
+#[test(paused, model = NODES)]
+async fn other_replies_excuse_late_requests(nodes: usize) {
+    let (_bed, client, late) = overloaded(nodes);
+    let mutex = client.mutex("late");
+    assert_eq!(times_out_after(mutex.clone().max_wait(secs(5)).lock()).await, secs(5));
+    let unlimited = locking(&mutex);
+    sleep(secs(20)).await;
+    late.remove();
+    drop(unlimited.await.unwrap().unwrap());
+}
+
+/// The client also finds a request late without sending it, so that shows nothing about the server.
+#[test(paused, model = NODES)]
+async fn late_requests_are_no_sign_of_life(nodes: usize) {
+    let (_bed, client, _late) = overloaded(nodes);
+    let _silence = client.link.on(Matcher::requests().named("other")).black_hole();
+    let mutex = client.mutex("late");
+    assert_eq!(unreachable_after(mutex.clone().max_wait(secs(5)).lock()).await, secs(5));
+    assert!(unreachable_after(mutex.lock()).await < secs(11));
+}
