@@ -102,6 +102,13 @@ async fn locks_are_seen_as_they_change_and_markup_is_text() {
     browser.fill("#pattern", "order:*").await;
     browser.click("#filter button").await;
     shows(&browser, "#count", "1 in total, 1 held").await;
+    let _bracketed = holder(&server, &[], "cart[7]:items").await;
+    for (part, name) in [("newe", "z-newer"), ("t[7]", "cart[7]:items")] {
+        browser.fill("#pattern", part).await;
+        browser.click("#filter button").await;
+        shows(&browser, "tbody:nth-of-type(1) th", name).await;
+        shows(&browser, "#count", "1 in total, 1 held").await;
+    }
     browser.fill("#pattern", "nobody:*").await;
     browser.click("#filter button").await;
     shows(&browser, "#empty", "Nothing matches").await;
