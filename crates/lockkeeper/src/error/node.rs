@@ -103,10 +103,18 @@ impl fmt::Display for NodeOutcome {
     }
 }
 
+/// The nodes of a new quorum look restarted too, so this is often the first error that a user sees.
+const QUARANTINE_ADVICE: &str = "a node that has just started may have lost locks, so wait until its quarantine ends, \
+    or add durable=true to the URL if all nodes have appendonly yes and appendfsync always";
+
+/// Lists the outcome on each node, followed by advice if one is in quarantine.
 pub(super) fn joined(nodes: &[NodeReport]) -> String {
+    let is_restarted = |node: &NodeReport| matches!(node.outcome, NodeOutcome::Restarted { .. });
+    let advice = nodes.iter().any(is_restarted).then(|| QUARANTINE_ADVICE.to_owned());
     let nodes: Vec<_> = nodes
         .iter()
         .map(|node| format!("{} {}", node.address, node.outcome))
+        .chain(advice)
         .collect();
     nodes.join("; ")
 }
