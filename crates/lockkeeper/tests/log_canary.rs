@@ -47,7 +47,7 @@ impl<'a> MakeWriter<'a> for Lines {
 /// A fair mutex has a channel for each waiter, named after its owner id. The server refuses the subscription.
 async fn a_refused_subscription(lines: &Lines, owners: &mut Vec<String>) {
     let server = RedisServer::builder()
-        .user("deaf", "on nopass ~* resetchannels +@all")
+        .user("deaf", "on nopass ~* +@all -subscribe")
         .start();
     let address = server.address();
     let holder = Keeper::connect(&format!("redis://{address}")).await.unwrap();

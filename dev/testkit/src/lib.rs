@@ -84,7 +84,7 @@ pub use process::Process;
 pub use proxy::{Matcher, Proxy, Rule};
 pub use relay::Relay;
 pub use replicated::ReplicatedGroup;
-pub use server::{RedisServer, ServerBuilder, ServerVersion};
+pub use server::{RedisFeature, RedisServer, ServerBuilder, ServerVersion, acl_rules};
 pub use session_store::SessionStore;
 pub use setting::{first_seed, setting};
 pub use url::with_parameters;

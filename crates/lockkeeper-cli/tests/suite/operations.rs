@@ -95,7 +95,10 @@ fn doctor_checks_a_quorum_and_each_of_its_nodes() {
 fn each_node_of_a_quorum_may_have_its_own_password() {
     let users = ["one", "two", "three"].map(|user| {
         let rules = format!("on >{user}-hunter2 ~* &* +@all");
-        let server = RedisServer::builder().user("default", "off").user(user, &rules).start();
+        let server = RedisServer::builder()
+            .user("default", "off +hello")
+            .user(user, &rules)
+            .start();
         (user, server)
     });
     let hosts = users

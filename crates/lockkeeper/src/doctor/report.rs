@@ -205,9 +205,3 @@ pub(crate) fn counted(number: u64, noun: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{plural}")
 }
-
-/// Parses a version such as `3.6.5` or `9.0.0-rc1` into its major, minor and patch numbers.
-pub(crate) fn parse_version(version: &str) -> Option<(u32, u32, u32)> {
-    let mut numbers = version.split(['.', '-']).map(|number| number.parse().ok());
-    Some((numbers.next()??, numbers.next()??, numbers.next()??))
-}

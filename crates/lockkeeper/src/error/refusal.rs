@@ -28,7 +28,7 @@ pub enum Refusal {
     CrossSlot,
     /// The server has reached its limit of connections, or on Kubernetes its limit of requests (HTTP 429).
     TooManyClients,
-    /// The server is older than the oldest supported version, such as Redis 6.2.
+    /// The server is older than the oldest supported version, such as Redis 6.0.6.
     TooOld,
     /// The server, or a proxy in front of it, lacks something that the request needs, such as a command or RESP3.
     Unsupported,

@@ -1,12 +1,10 @@
 //! A real Redis cluster for one test: masters with one replica each, on free loopback ports.
-//!
-//! Needs version 7.0 or later, where the cluster bus port is configurable.
 
 use std::time::Duration;
 
-use redis::{FromRedisValue, Value, cmd};
+use redis::{Value, cmd};
 
-use crate::server::{RedisServer, ServerBuilder};
+use crate::server::{RedisFeature, RedisServer, ServerBuilder};
 use crate::wait::wait_until;
 
 /// Timeout for forming the cluster, a failover or a slot migration.
@@ -36,7 +34,7 @@ impl RedisCluster {
     ///
     /// # Panics
     ///
-    /// If it does not come up in half a minute, or the server is too old.
+    /// If it does not come up in half a minute.
     pub async fn start(masters: usize, with_replicas: bool) -> Self {
         Self::start_with(masters, with_replicas, |node| node).await
     }
@@ -74,6 +72,17 @@ impl RedisCluster {
     #[must_use]
     pub fn replica(&self, index: usize) -> &RedisServer {
         &self.replicas[index]
+    }
+
+    /// The channels with subscribers on the initial master of a shard. From Redis 7 on, only sharded ones count.
+    pub async fn channels_of(&self, index: usize) -> Vec<String> {
+        let master = self.master(index);
+        let kind = if master.version().has_sharded_channels() {
+            "SHARDCHANNELS"
+        } else {
+            "CHANNELS"
+        };
+        master.query(cmd("PUBSUB").arg(kind)).await
     }
 
     /// All servers.
@@ -188,9 +197,8 @@ impl RedisCluster {
 
     async fn share_slots(&self) {
         for (index, master) in self.masters.iter().enumerate() {
-            let range = self.range(index);
             let mut command = cmd("CLUSTER");
-            command.arg("ADDSLOTSRANGE").arg(range.start()).arg(range.end());
+            command.arg("ADDSLOTS").arg(Vec::from_iter(self.range(index)));
             let _: String = master.query(&command).await;
         }
     }
@@ -198,13 +206,11 @@ impl RedisCluster {
     async fn introduce(&self) {
         let first = &self.masters[0];
         for node in self.nodes().skip(1) {
-            let bus: u16 = setting(node, "cluster-port").await;
             let mut command = cmd("CLUSTER");
             command
                 .arg("MEET")
                 .arg(node.address().ip().to_string())
-                .arg(node.address_for_peers().port())
-                .arg(bus);
+                .arg(node.address_for_peers().port());
             let _: String = first.query(&command).await;
         }
         let count = self.nodes().count();
@@ -265,23 +271,16 @@ impl RedisCluster {
 }
 
 fn node() -> ServerBuilder {
-    let bus = crate::free_address().port();
-    RedisServer::builder()
-        .config("cluster-enabled", "yes")
-        .config("cluster-port", &bus.to_string())
-        .config("cluster-node-timeout", "1000")
+    let mut node = RedisServer::builder().cluster_node();
+    if RedisFeature::ReplicaMigrationSetting.exists() {
+        node = node.config("cluster-allow-replica-migration", "no");
+    }
+    node.config("cluster-node-timeout", "1000")
         .config("cluster-require-full-coverage", "no")
         .config("cluster-replica-validity-factor", "0")
-        .config("cluster-allow-replica-migration", "no")
         .config("repl-diskless-sync-delay", "0")
 }
 
 async fn id(node: &RedisServer) -> String {
     node.query(cmd("CLUSTER").arg("MYID")).await
-}
-
-async fn setting<T: std::str::FromStr<Err: std::fmt::Debug>>(node: &RedisServer, name: &str) -> T {
-    let reported: Vec<String> =
-        Vec::from_redis_value(node.query(cmd("CONFIG").arg("GET").arg(name)).await).expect("a setting and its value");
-    reported[1].parse().expect("a number")
 }

@@ -172,9 +172,8 @@ impl GroupBuilder {
             builder = builder.config("sentinel", &of_master("auth-pass", password));
         }
         if let Some(password) = &self.sentinel_password {
-            builder = builder
-                .password(password)
-                .config("sentinel", &format!("sentinel-pass {password}"));
+            // A sentinel also logs in to the others with its own password.
+            builder = builder.password(password);
         }
         builder.start()
     }

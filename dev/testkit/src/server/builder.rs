@@ -1,15 +1,12 @@
 //! Configures and starts a server.
 
-use std::env;
 use std::ffi::OsString;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 #[cfg(doc)]
 use super::RedisServer;
 use crate::certificates::{Authority, Identity};
-
-/// Environment variable that names the server program.
-pub const BINARY_VARIABLE: &str = "LOCKKEEPER_REDIS_SERVER";
 
 /// Options of a server that is about to start. Made by [`RedisServer::builder`].
 #[derive(Debug, Clone)]
@@ -18,6 +15,8 @@ pub struct ServerBuilder {
     pub(super) binary: PathBuf,
     pub(super) append_only: bool,
     pub(super) own_clock: bool,
+    /// Chooses each address on which the server listens.
+    pub(super) free_address: fn() -> SocketAddr,
     pub(super) password: Option<String>,
     pub(super) tls: Option<(Identity, PathBuf)>,
     pub(super) lines: Vec<String>,
@@ -27,11 +26,10 @@ pub struct ServerBuilder {
 impl ServerBuilder {
     pub(super) fn new() -> Self {
         Self {
-            binary: env::var_os(BINARY_VARIABLE)
-                .filter(|name| !name.is_empty())
-                .map_or_else(|| PathBuf::from("redis-server"), PathBuf::from),
+            binary: super::version::default_binary(),
             append_only: false,
             own_clock: false,
+            free_address: crate::free_address,
             password: None,
             tls: None,
             lines: Vec::new(),
@@ -73,6 +71,12 @@ impl ServerBuilder {
         self
     }
 
+    /// Makes the server a cluster node, which has no slots yet.
+    pub fn cluster_node(mut self) -> Self {
+        self.free_address = crate::port::free_cluster_address;
+        self.config("cluster-enabled", "yes")
+    }
+
     /// Like [`tls`](Self::tls), for a cluster node. Nodes use TLS between them and announce their TLS ports.
     pub fn tls_cluster(self, identity: &Identity, authority: &Authority) -> Self {
         self.tls(identity, authority)
@@ -80,9 +84,9 @@ impl ServerBuilder {
             .config("tls-replication", "yes")
     }
 
-    /// Adds a user with ACL rules: `user("bob", "on >secret ~lock:* +@all")`.
+    /// Adds a user with [ACL rules](super::acl_rules): `user("bob", "on >secret ~lock:* +@all")`.
     pub fn user(self, name: &str, rules: &str) -> Self {
-        self.config("user", &format!("{name} {rules}"))
+        self.config("user", &format!("{name} {}", super::acl_rules(rules).join(" ")))
     }
 
     /// Limits the memory for data, in bytes.

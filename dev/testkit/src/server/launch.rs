@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-use super::builder::{BINARY_VARIABLE, ServerBuilder};
-use super::{RedisServer, Running, ServerVersion, wall_clock};
-use crate::{free_address, signal};
+use super::builder::ServerBuilder;
+use super::{BINARY_VARIABLE, RedisServer, Running, ServerVersion, wall_clock};
+use crate::signal;
 
 /// How many ports to try before giving up.
 const PORTS: usize = 10;
@@ -83,8 +83,8 @@ fn first_start(builder: ServerBuilder) -> io::Result<RedisServer> {
         wall_clock::prepare(folder.path())?;
     }
     for _ in 0..PORTS {
-        let address = free_address();
-        let tls_address = builder.tls.is_some().then(free_address);
+        let address = (builder.free_address)();
+        let tls_address = builder.tls.is_some().then(builder.free_address);
         write_configuration(&builder, version, folder.path(), address, tls_address)?;
         match launch(&builder, folder.path()) {
             Ok(running) => {
@@ -140,7 +140,7 @@ fn missing(binary: &Path, error: io::Error) -> io::Error {
     io::Error::new(
         ErrorKind::NotFound,
         format!(
-            "no server program {}: install Redis 6.2 or newer (packages: redis-server, redis) or Valkey, \
+            "no server program {}: install Redis 6.0.6 or newer (packages: redis-server, redis) or Valkey, \
              or name the program in {BINARY_VARIABLE}",
             binary.display()
         ),

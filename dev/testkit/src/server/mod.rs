@@ -5,6 +5,7 @@
 
 mod append_only;
 mod builder;
+mod feature;
 mod inspect;
 mod launch;
 mod version;
@@ -20,9 +21,10 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-pub use builder::{BINARY_VARIABLE, ServerBuilder};
+pub use builder::ServerBuilder;
+pub use feature::{RedisFeature, acl_rules};
 pub use inspect::{CommandStatistics, ConnectedClient};
-pub use version::{ServerKind, ServerVersion};
+pub use version::{BINARY_VARIABLE, ServerKind, ServerVersion};
 pub(crate) use wall_clock::has_c_compiler;
 
 use crate::signal;

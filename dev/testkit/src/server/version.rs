@@ -1,11 +1,22 @@
 //! Detects the server's product, version and features.
 
 use std::collections::HashMap;
+use std::env;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{LazyLock, Mutex, PoisonError};
+
+/// Environment variable that names the server program.
+pub const BINARY_VARIABLE: &str = "LOCKKEEPER_REDIS_SERVER";
+
+/// The server program of the tests.
+pub(super) fn default_binary() -> PathBuf {
+    env::var_os(BINARY_VARIABLE)
+        .filter(|name| !name.is_empty())
+        .map_or_else(|| PathBuf::from("redis-server"), PathBuf::from)
+}
 
 /// The two server programs that speak the same protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -4,7 +4,7 @@
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use lockkeeper_testkit::{Matcher, Proxy, RedisCluster, RedisServer};
+use lockkeeper_testkit::{Matcher, Proxy, RedisCluster, RedisFeature, RedisServer};
 use nix::sys::signal::Signal;
 use redis::cmd;
 
@@ -233,6 +233,7 @@ async fn one_machine_runs_the_job_after_writes_were_paused() {
 
 #[test(long)]
 async fn one_machine_runs_the_job_after_replicas_were_missing() {
+    RedisFeature::MinReplicasInScripts.require();
     let server = RedisServer::builder().config("min-replicas-to-write", "1").start();
     let outage = async {
         tokio::time::sleep(OUTAGE).await;

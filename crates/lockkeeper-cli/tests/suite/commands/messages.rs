@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use lockkeeper_testkit::RedisServer;
+use lockkeeper_testkit::{RedisFeature, RedisServer};
 
 use super::stage::{Background, code, run, show, until};
 
@@ -34,6 +34,7 @@ fn a_waiter_names_the_holder_and_verbose_reports_each_stage() {
 
 #[test(timed)]
 fn the_first_report_gives_the_error_of_a_server_that_grants_nothing() {
+    RedisFeature::MinReplicasInScripts.require();
     let server = RedisServer::builder().config("min-replicas-to-write", "1").start();
     let waiters = [
         ("run", &["--as", "mutex"][..]),

@@ -137,7 +137,7 @@ pub(super) fn of_server(facts: &ServerFacts) -> Option<Guarantee> {
     } else if is_confirmed {
         CONFIRMED_REPLICAS
     } else if facts.known_replicas() > 0 {
-        let is_guarded = stops_when_isolated(&facts.settings.0);
+        let is_guarded = stops_when_isolated(facts.version(), &facts.settings.0);
         if is_guarded { GUARDED_REPLICAS } else { REPLICAS }
     } else {
         // The setting `save` is empty if snapshots are off, and `None` if the server does not reveal it.

@@ -33,7 +33,7 @@ use self::facts::ServerFacts;
 use self::permissions::confining_rule;
 use crate::backend::recipes::script::PubSubKind;
 use crate::backend::redis::{Deployment, RedisConfig};
-use crate::doctor::report::{Diagnosis, Findings, parse_version};
+use crate::doctor::report::{Diagnosis, Findings};
 use crate::error::{Error, Refusal};
 
 /// The checks of one server. Findings of equal severity are reported in this order.
@@ -127,9 +127,7 @@ async fn diagnose_masters(
 /// If the URL sets a prefix, the first diagnosis also gets the ACL rule that confines a user to it on those masters.
 fn with_masters(mut diagnoses: Vec<Diagnosis>, reached: &[ServerFacts]) -> Diagnosed {
     // From version 7 on, a cluster uses sharded pub/sub. Its commands have other names, so the ACL rule differs.
-    let is_sharded = |facts: &ServerFacts| {
-        facts.config.of_cluster && parse_version(facts.program_and_version().1) >= Some((7, 0, 0))
-    };
+    let is_sharded = |facts: &ServerFacts| facts.config.of_cluster && facts.version() >= (7, 0, 0);
     let masters = Masters {
         nodes: reached.iter().map(|facts| facts.config.clone()).collect(),
         pubsub: if reached.iter().all(is_sharded) {
@@ -138,6 +136,7 @@ fn with_masters(mut diagnoses: Vec<Diagnosis>, reached: &[ServerFacts]) -> Diagn
             PubSubKind::Ordinary
         },
     };
-    diagnoses[0].acl_rule = confining_rule(&masters.nodes, masters.pubsub);
+    let oldest = reached.iter().map(ServerFacts::version).min();
+    diagnoses[0].acl_rule = oldest.and_then(|oldest| confining_rule(&masters.nodes, masters.pubsub, oldest));
     Diagnosed { diagnoses, masters }
 }

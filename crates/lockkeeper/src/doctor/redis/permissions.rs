@@ -17,13 +17,18 @@ use crate::backend::redis::connection::sharding::PROBE_PREFIX;
 use crate::backend::redis::inspect::INSPECT;
 use crate::backend::redis::process::PROCESS_RECORD_PREFIX;
 use crate::backend::redis::slot::clock_key_with;
+use crate::base::version::VersionNumbers;
 use crate::engine::{Target, all_specs};
+
+/// An older server allows all channels to every user, and rejects an ACL rule about them.
+pub(super) const CHANNEL_RULES_SINCE: VersionNumbers = (6, 2, 0);
 
 const EVERY_STEP: &[&str] = &["evalsha", "time"];
 
 /// The commands that every deployment needs, by their purpose.
-pub(crate) const BASE: [(&str, &[&str]); 4] = [
+pub(crate) const BASE: [(&str, &[&str]); 5] = [
     ("connecting and every step", EVERY_STEP),
+    ("connecting to Redis 6", &["hello"]),
     ("loading scripts, unless they are preloaded", &["script|load"]),
     ("being woken by signals", &["ping", "subscribe", "unsubscribe"]),
     ("naming connections in CLIENT LIST", &["client|setname"]),
@@ -89,7 +94,7 @@ pub(crate) static OBJECT_NEEDS: LazyLock<Vec<ObjectCommands>> = LazyLock::new(||
 });
 
 /// The ACL rules of a user who may use every object under the prefix of these servers. `None` without a prefix.
-pub(crate) fn confining_rule(nodes: &[RedisConfig], pubsub: PubSubKind) -> Option<String> {
+pub(crate) fn confining_rule(nodes: &[RedisConfig], pubsub: PubSubKind, version: VersionNumbers) -> Option<String> {
     let node = nodes.first().filter(|node| !node.prefix.as_str().is_empty())?;
     let (mut keys, mut channels) = (BTreeSet::new(), BTreeSet::new());
     // Find the patterns by building all keys for the placeholder name `\0`. No prefix has a control character, so the
@@ -122,7 +127,11 @@ pub(crate) fn confining_rule(nodes: &[RedisConfig], pubsub: PubSubKind) -> Optio
     // In an ACL rule, `~` allows a key pattern, `&` a channel pattern, and `+` a command.
     let [keys, channels, commands] = [('~', keys), ('&', channels), ('+', commands)]
         .map(|(sign, words)| Vec::from_iter(words.iter().map(|word| format!("{sign}{word}"))).join(" "));
-    Some(format!("resetkeys {keys} resetchannels {channels} -@all {commands}"))
+    Some(if version < CHANNEL_RULES_SINCE {
+        format!("resetkeys {keys} -@all {commands}")
+    } else {
+        format!("resetkeys {keys} resetchannels {channels} -@all {commands}")
+    })
 }
 
 /// The commands of a service that uses every object on these servers.

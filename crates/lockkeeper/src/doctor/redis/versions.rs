@@ -1,8 +1,9 @@
 //! The doctor's check for Redis and Valkey versions that are too old, or have known vulnerabilities in the Lua engine.
 
 use super::facts::ServerFacts;
+use crate::base::version::parse_version;
+use crate::doctor::report::Findings;
 use crate::doctor::report::Severity::{Serious, Warning};
-use crate::doctor::report::{Findings, parse_version};
 
 /// The first release of each series that fixes CVE-2025-49844, -46817, -46818 and -46819 (October 2025).
 const FIXED_REDIS: [(u32, u32, u32); 5] = [(6, 2, 20), (7, 2, 11), (7, 4, 6), (8, 0, 4), (8, 2, 2)];
@@ -35,7 +36,7 @@ fn is_vulnerable(is_valkey: bool, version: &str) -> Option<bool> {
 pub(super) fn report_too_old(error: &str, out: &mut Findings) {
     out.add(Serious, "too-old", error)
         .why("The server lacks commands and expiry rules that the locks rely on.")
-        .remedy("Run Redis 6.2, Valkey 7.2, or later.");
+        .remedy("Run Redis 6.0.6, Valkey 7.2, or later.");
 }
 
 #[cfg(test)]

@@ -5,8 +5,9 @@
 use super::consensus::{MemberFacts, MemberRole};
 use crate::backend::etcd::member;
 use crate::backend::session::config::SessionConfig;
+use crate::base::version::parse_version;
+use crate::doctor::report::Findings;
 use crate::doctor::report::Severity::{Note, Serious, Warning};
-use crate::doctor::report::{Findings, parse_version};
 use crate::engine::StepError;
 
 /// Asks the member at this index in the URL about its role, its version and its cluster.

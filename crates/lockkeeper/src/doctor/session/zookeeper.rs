@@ -13,9 +13,9 @@ use super::consensus::{MemberFacts, MemberRole};
 use crate::backend::session::config::SessionConfig;
 use crate::backend::zookeeper::ZooKeeperEnsemble;
 use crate::base::clock::SystemClock;
+use crate::base::version::parse_version;
 use crate::connect::{HostAddress, HostSearch, TlsSettings};
 use crate::doctor::report::Severity::{Note, Serious};
-use crate::doctor::report::parse_version;
 use crate::engine::StepError;
 
 /// The most that is read of the reply to `srvr`.

@@ -17,7 +17,7 @@
 --          {${NOT_THERE}, server time}         not held by this owner, which no longer waits
 --          {${WRONG_KIND}, server time, kind}  a key holds another kind of object
 --
--- Cost     5 commands without waiters, about 16 for a hand-off, each O(log(waiters)). A waiter that gives up is
+-- Cost     5 commands without waiters, about 18 for a hand-off, each O(log(waiters)). A waiter that gives up is
 --          searched for from the head. Redisson waiters and dead heads cost as in fair_mutex/acquire.
 local owner = ARGV.owner
 local was_held, removed = end_hold(KEYS.lock, owner)

@@ -22,7 +22,7 @@
 --          {${NOT_HELD}, server time}                   the read hold does not exist
 --          TOKENEXHAUSTED                               no token is left, or a token key is invalid
 --
--- Cost     17 commands when granted, and up to 2 per reader. With more than ${MAX_READ_HOLDS} read holds, the lock
+-- Cost     18 commands when granted, and up to 2 per reader. With more than ${MAX_READ_HOLDS} read holds, the lock
 --          counts as held until it expires.
 local function check(owner)
   local mode, kind = mode_of(KEYS.lock)

@@ -2,6 +2,8 @@
 
 use std::net::TcpListener;
 
+use lockkeeper_testkit::RedisFeature;
+
 use super::*;
 use crate::error::{Effect, Refusal};
 
@@ -152,6 +154,8 @@ async fn connections_are_named_and_speak_resp3() {
         .filter(|client| client.name().contains(":lockkeeper-"))
         .collect();
     assert_eq!(ours.len(), 3, "foreground, background, signals: {clients:?}");
-    assert!(ours.iter().all(|client| client.field("resp") == "3"));
+    if RedisFeature::ClientProtocols.exists() {
+        assert!(ours.iter().all(|client| client.field("resp") == "3"));
+    }
     assert_eq!(ours.iter().map(|client| client.subscriptions()).sum::<u64>(), 1);
 }

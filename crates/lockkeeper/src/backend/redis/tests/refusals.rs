@@ -1,5 +1,7 @@
 //! Server errors, and the state that they leave.
 
+use lockkeeper_testkit::RedisFeature;
+
 use super::*;
 use crate::backend::recipes::store::wrong_kind;
 use crate::base::kind::ObjectKind;
@@ -83,10 +85,12 @@ async fn a_set_is_reported_and_left_alone() {
 #[test(wire)]
 async fn server_states_have_distinct_errors() {
     let stage = Stage::new().await;
-    stage.ask::<()>(&["CONFIG", "SET", "min-replicas-to-write", "1"]).await;
-    let (class, effect, _) = refusal(&stage, "a").await;
-    assert_eq!((class, effect), (Refusal::Durability, Effect::None));
-    stage.ask::<()>(&["CONFIG", "SET", "min-replicas-to-write", "0"]).await;
+    if RedisFeature::MinReplicasInScripts.exists() {
+        stage.ask::<()>(&["CONFIG", "SET", "min-replicas-to-write", "1"]).await;
+        let (class, effect, _) = refusal(&stage, "a").await;
+        assert_eq!((class, effect), (Refusal::Durability, Effect::None));
+        stage.ask::<()>(&["CONFIG", "SET", "min-replicas-to-write", "0"]).await;
+    }
 
     // Make the server a replica of an unreachable master.
     stage.ask::<()>(&["REPLICAOF", "127.0.0.1", "1"]).await;
@@ -121,13 +125,15 @@ async fn a_server_busy_with_somebodys_script_is_not_ready() {
 /// ACL rules with the commands that the scripts need, except one. The caller adds the channel rules.
 fn user(without: &str, rest: &str) -> String {
     let needed = [
+        "hello",
         "evalsha",
         "script|load",
         "time",
         "type",
         "hstrlen",
         "zadd",
-        "zmscore",
+        "zcount",
+        "zscore",
         "hexists",
         "hset",
         "hdel",

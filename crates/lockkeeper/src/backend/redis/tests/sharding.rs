@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use lockkeeper_testkit::managed::WITHHELD_COMMANDS;
-use lockkeeper_testkit::{ManagedRedis, Restriction};
+use lockkeeper_testkit::{ManagedRedis, RedisFeature, Restriction};
 
 use super::*;
 use crate::backend::redis::connection::Connection;
@@ -134,6 +134,7 @@ async fn a_probe_needs_only_its_own_keys(may_probe: bool) {
 /// The first check fails without a result, which must not count as a single server.
 #[test(wire)]
 async fn replicas_are_rejected_behind_a_proxy_after_a_failed_probe() {
+    RedisFeature::MinReplicasInScripts.require();
     let redis = ManagedRedis::start(Restriction::RoutesByFirstKey).await;
     let client = Client::of(&format!("{}?replicas=1", redis.url()));
     for (replicas, expected) in [(1, Refusal::Durability), (0, Refusal::Unsupported)] {

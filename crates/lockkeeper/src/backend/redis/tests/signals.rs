@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use lockkeeper_testkit::{Matcher, Proxy, wait_until};
+use lockkeeper_testkit::{Matcher, Proxy, RedisFeature, wait_until};
 
 use super::*;
 use crate::base::timeouts::PING_INTERVAL;
@@ -168,6 +168,7 @@ async fn a_server_that_was_away_is_listened_to_again() {
 /// A channel that the user may not access stays silent, without affecting other channels.
 #[test(wire)]
 async fn a_refused_subscription_does_not_spoil_the_next() {
+    RedisFeature::ChannelRules.require();
     let server = RedisServer::builder()
         .user("bob", "on >hunter2 ~* +@all resetchannels &allowed*")
         .start();

@@ -71,7 +71,7 @@ async fn a_pair_takes_two_requests_and_few_commands() {
         assert_eq!(stage.counting(pair).await, (FREED, 2));
         assert_eq!(stage.server.calls("evalsha").await, scripts);
         let mut total = 0;
-        for command in "evalsha time exists zmscore zadd pexpire hset hdel publish set getrange del".split(' ') {
+        for command in "evalsha time exists zcount zscore zadd pexpire hset hdel publish set getrange del".split(' ') {
             total += stage.server.calls(command).await;
         }
         assert_eq!(total, commands, "{layout:?}");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper_testkit::{RedisServer, assert_invalid, wait_until};
+use lockkeeper_testkit::{RedisFeature, RedisServer, acl_rules, assert_invalid, wait_until};
 
 use super::*;
 use crate::doctor::report::Severity;
@@ -96,12 +96,6 @@ async fn each_weakness_is_found() {
             "P1",
         ),
         (vec![("maxmemory", "1")], "memory", Severity::Serious, "P1"),
-        (
-            vec![("min-replicas-to-write", "1")],
-            "too-few-replicas",
-            Severity::Serious,
-            "P1",
-        ),
     ] {
         let server = RedisServer::start();
         for (name, value) in &settings {
@@ -121,17 +115,35 @@ async fn each_weakness_is_found() {
 }
 
 #[test(wire)]
+async fn missing_replicas_are_reported_only_if_they_prevent_grants() {
+    let server = RedisServer::builder().config("min-replicas-to-write", "1").start();
+    let write = redis::cmd("EVAL").arg(("redis.call('SET', KEYS[1], 1)", 1, "a")).take();
+    let is_refused = write.exec_async(&mut server.connection().await).await.is_err();
+    assert_eq!(is_refused, RedisFeature::MinReplicasInScripts.exists());
+    let report = diagnosis(&server.url()).await;
+    assert_eq!(
+        severity(&report, "too-few-replicas"),
+        is_refused.then_some(Severity::Serious)
+    );
+}
+
+#[test(wire)]
 async fn open_channels_are_reported_only_with_several_users() {
     let server = RedisServer::start();
     let add_user = async |name: &str, channels: &str| {
-        let rules = ["on", ">hunter2", "~*", "+@all", channels];
-        let set = redis::cmd("ACL").arg("SETUSER").arg(name).arg(&rules).to_owned();
+        let rules = format!("on >hunter2 ~* +@all {channels}");
+        let set = redis::cmd("ACL")
+            .arg("SETUSER")
+            .arg(name)
+            .arg(acl_rules(&rules))
+            .to_owned();
         let _: () = server.query(&set).await;
         severity(&diagnosis(&server.url()).await, "open-channels")
     };
     assert_eq!(severity(&diagnosis(&server.url()).await, "open-channels"), None);
     assert_eq!(add_user("shop", "&*").await, Some(Severity::Warning));
-    assert_eq!(add_user("store", "&redisson_lock__channel:{store:*").await, None);
+    let finding = add_user("store", "resetchannels &redisson_lock__channel:{store:*").await;
+    assert_eq!(finding.is_none(), RedisFeature::ChannelRules.exists());
 }
 
 #[test(wire)]
@@ -165,10 +177,15 @@ async fn a_master_with_replicas_and_the_replica_are_reported() {
     }
     // A master with a long or disabled lag limit still grants alongside the new master.
     let _: () = master.query(&set("min-replicas-to-write", "1")).await;
+    let is_obeyed = RedisFeature::MinReplicasInScripts.exists();
     for (lag, guarantee, goes_on) in [
         ("0", "P3", Some(Severity::Warning)),
         ("10", "P3", Some(Severity::Warning)),
-        ("1", "P4", None),
+        if is_obeyed {
+            ("1", "P4", None)
+        } else {
+            ("1", "P3", Some(Severity::Warning))
+        },
     ] {
         let _: () = master.query(&set("min-replicas-max-lag", lag)).await;
         let report = diagnosis(&master.url()).await;
@@ -180,7 +197,7 @@ async fn a_master_with_replicas_and_the_replica_are_reported() {
     let (report, blind) = tokio::join!(diagnosis(&url), diagnosis(&without_settings));
     assert_eq!(
         severity(&blind, "old-master-goes-on"),
-        Some(Severity::Note),
+        Some(if is_obeyed { Severity::Note } else { Severity::Warning }),
         "{blind:?}"
     );
     assert_eq!(severity(&report, "replica"), Some(Severity::Serious), "{report:?}");

@@ -1,6 +1,6 @@
 //! Diagnoses of a master behind sentinels.
 
-use lockkeeper_testkit::ReplicatedGroup;
+use lockkeeper_testkit::{RedisFeature, ReplicatedGroup};
 
 use super::{Severity, diagnosis, set, severity};
 
@@ -26,7 +26,12 @@ async fn the_sentinels_of_a_master_are_checked() {
     for name in ["min-replicas-to-write", "min-replicas-max-lag"] {
         let _: () = group.nodes()[0].query(&set(name, "1")).await;
     }
-    assert_eq!(diagnosis(&group.url()).await.guarantee.unwrap().id, "P4");
+    let guarded = if RedisFeature::MinReplicasInScripts.exists() {
+        "P4"
+    } else {
+        "P3"
+    };
+    assert_eq!(diagnosis(&group.url()).await.guarantee.unwrap().id, guarded);
 
     // All replicas confirm, or some, or more than there are.
     let with = |replicas: u32| format!("{}?replicas={replicas}", group.url());
@@ -41,7 +46,7 @@ async fn the_sentinels_of_a_master_are_checked() {
         Some(Severity::Warning),
         "{report:?}"
     );
-    assert_eq!(report.guarantee.unwrap().id, "P4");
+    assert_eq!(report.guarantee.unwrap().id, guarded);
     let report = diagnosis(&with(3)).await;
     assert_eq!(
         severity(&report, "too-few-to-confirm"),
@@ -58,25 +63,27 @@ async fn the_sentinels_of_a_master_are_checked() {
         Some(Severity::Warning),
         "{report:?}"
     );
-    let user = redis::cmd("ACL")
-        .arg(&[
-            "SETUSER",
-            "app",
-            "on",
-            ">hunter2",
-            "&*",
-            "+sentinel|get-master-addr-by-name",
-        ])
-        .to_owned();
-    let _: () = group.sentinels()[2].query(&user).await;
-    let url = format!("{}?sentinel-login=app:hunter2", of(&hosts[2..]));
-    let report = diagnosis(&url).await;
-    assert_eq!(
-        severity(&report, "sentinels-hidden"),
-        Some(Severity::Note),
-        "{report:?}"
-    );
-    assert_eq!(severity(&report, "sentinels-silent"), None, "{report:?}");
+    if RedisFeature::SentinelUsers.exists() {
+        let user = redis::cmd("ACL")
+            .arg(&[
+                "SETUSER",
+                "app",
+                "on",
+                ">hunter2",
+                "&*",
+                "+sentinel|get-master-addr-by-name",
+            ])
+            .to_owned();
+        let _: () = group.sentinels()[2].query(&user).await;
+        let url = format!("{}?sentinel-login=app:hunter2", of(&hosts[2..]));
+        let report = diagnosis(&url).await;
+        assert_eq!(
+            severity(&report, "sentinels-hidden"),
+            Some(Severity::Note),
+            "{report:?}"
+        );
+        assert_eq!(severity(&report, "sentinels-silent"), None, "{report:?}");
+    }
     group.sentinels()[2].kill();
     let report = diagnosis(&group.url()).await;
     assert_eq!(

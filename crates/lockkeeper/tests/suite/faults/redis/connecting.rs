@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::{Credentials, Error, Keeper, KeeperBuilder, Lease, Refusal};
-use lockkeeper_testkit::{RedisServer, ReplicatedGroup, independent_masters, wait_until};
+use lockkeeper_testkit::{RedisServer, ReplicatedGroup, acl_rules, independent_masters, wait_until};
 use redis::cmd;
 
 use super::cluster::tolerant_cluster;
@@ -53,7 +53,7 @@ impl Vault {
     async fn rotate(&self, servers: &[&RedisServer], password: &'static str) {
         let rule = format!(">{password}");
         let add = cmd("ACL")
-            .arg(&["SETUSER", "shop", "on", "~*", "&*", "+@all", &rule])
+            .arg(("SETUSER", "shop", acl_rules("on ~* &* +@all"), &rule))
             .take();
         join_all(servers.iter().map(|server| server.query::<()>(&add))).await;
         self.set(password);
@@ -274,4 +274,20 @@ async fn a_client_of_the_driver_gives_address_password_and_database() {
     let careful = Keeper::builder().connect_client(&client, "replicas=1").await.unwrap();
     let error = careful.mutex("other").try_lock().await.unwrap_err();
     assert!(matches!(error, Error::Unconfirmed { wanted: 1, .. }), "{error:?}");
+}
+
+#[test(wire)]
+async fn a_url_that_does_not_fit_the_server_gets_a_remedy() {
+    let (single, node) = (RedisServer::start(), RedisServer::builder().cluster_node().start());
+    for (url, remedy) in [
+        (format!("redis+cluster://{}", single.address()), "use redis://"),
+        (format!("redis://{}/16", single.address()), "lower database number"),
+        (format!("redis://{}/1", node.address()), "only database 0"),
+    ] {
+        let url = format!("{url}?connect-timeout=20s");
+        let of_doctor = Keeper::builder().diagnose(&url, None).await.unwrap_err();
+        for error in [Keeper::connect(&url).await.unwrap_err(), of_doctor] {
+            assert!(error.to_string().contains(remedy), "{error}");
+        }
+    }
 }

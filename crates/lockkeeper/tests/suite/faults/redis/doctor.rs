@@ -3,7 +3,7 @@
 use lockkeeper::Keeper;
 use lockkeeper::doctor::{Diagnosis, Severity, Verdict};
 use lockkeeper_testkit::managed::WITHHELD_COMMANDS;
-use lockkeeper_testkit::{ManagedRedis, RedisServer, Restriction, independent_masters, with_parameters};
+use lockkeeper_testkit::{ManagedRedis, RedisFeature, RedisServer, Restriction, independent_masters, with_parameters};
 
 use super::cluster::tolerant_cluster;
 use crate::fixture::bed::CLOCK_KEY;
@@ -223,6 +223,7 @@ async fn a_high_water_mark_that_leads_the_clock_is_found_in_any_slot_of_a_cluste
 
 #[test(stores)]
 async fn a_forbidden_channel_is_not_taken_for_a_missing_command() {
+    RedisFeature::ChannelRules.require();
     let (_server, url) = user("~* resetchannels +@all");
     let report = diagnose(&url).await;
     assert_trial(&report, "signal", Verdict::Slow, "no subscription");

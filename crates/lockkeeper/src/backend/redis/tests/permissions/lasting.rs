@@ -1,11 +1,13 @@
 //! A forbidden expiry together with another restriction. No lock may stay without expiry.
 
+use lockkeeper_testkit::RedisFeature;
+
 use super::super::*;
 
 /// `None` before Redis 7, which brought selectors and lets a script ask for its permissions.
 async fn recent_stage() -> Option<Stage> {
     let stage = Stage::new().await;
-    (stage.server.version().major >= 7).then_some(stage)
+    RedisFeature::PermissionQueries.exists().then_some(stage)
 }
 
 /// The same, with a user who may set an expiry only on the key `a`.

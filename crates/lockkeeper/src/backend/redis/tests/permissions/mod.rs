@@ -9,7 +9,7 @@ use self::patterns::{ANY_TAG, CLOCK_TAG, channels, clean_up_keys, keys, specs};
 use self::trial::{PREFIX, Trial, rules_without};
 use std::collections::BTreeSet;
 
-use lockkeeper_testkit::{Need, needs};
+use lockkeeper_testkit::{Need, RedisFeature, needs};
 
 use super::*;
 use crate::backend::recipes::samples;
@@ -19,6 +19,7 @@ use crate::engine::{MUTEX, PLAIN_MUTEX};
 
 #[test(stores)]
 async fn each_object_works_with_these_commands_and_with_none_less() {
+    RedisFeature::SubcommandRules.require();
     let mut idle = Vec::new();
     for needs in &*OBJECT_NEEDS {
         let trial = Trial::of(needs).await;
@@ -60,6 +61,7 @@ async fn a_forbidden_command_is_named_and_leaves_nothing_half_written() {
 
 #[test(stores)]
 async fn each_object_works_with_these_patterns_and_with_none_less() {
+    RedisFeature::ChannelRules.require();
     for needs in &*OBJECT_NEEDS {
         let trial = Trial::of(needs).await;
         let without = async |key: Option<&str>, channel: Option<&str>| {
@@ -140,7 +142,7 @@ fn the_guide_has_the_key_of_a_quorums_clean_up() {
 #[test(wire)]
 fn the_confining_rule_has_the_patterns_of_every_row() {
     let config = RedisConfig::from_url(&format!("redis://host?prefix={PREFIX}")).unwrap();
-    let rule = confining_rule(&[config], PubSubKind::Ordinary).unwrap();
+    let rule = confining_rule(&[config], PubSubKind::Ordinary, (7, 0, 0)).unwrap();
     for needs in &*OBJECT_NEEDS {
         for (sign, starts) in [('~', keys(&needs.object)), ('&', channels(&needs.object))] {
             for pattern in starts.iter().map(|start| format!(" {sign}{start}{PREFIX}* ")) {
@@ -187,10 +189,13 @@ async fn a_user_limited_to_one_prefix_reaches_no_other() {
 
 #[test(wire)]
 async fn each_base_permission_is_needed() {
+    RedisFeature::SubcommandRules.require();
     let needs = &OBJECT_NEEDS[0];
     let trial = Trial::of(needs).await;
     let url = format!("redis://u:hunter2@{}", trial.stage.server.address());
-    for command in BASE.iter().flat_map(|(_, commands)| *commands) {
+    // Only Redis 6 can forbid `HELLO`.
+    let commands = BASE.iter().flat_map(|(_, commands)| *commands);
+    for command in commands.filter(|command| **command != "hello") {
         trial.set_user(&[&format!("-{command}")]).await;
         trial.admin(&["SCRIPT", "FLUSH"]).await;
         trial.admin(&["ACL", "LOG", "RESET"]).await;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockkeeper_testkit::ServerBuilder;
+use lockkeeper_testkit::{ServerBuilder, acl_rules};
 use redis::Value;
 use redis::aio::MultiplexedConnection;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -72,8 +72,8 @@ impl Trial {
 
     /// Changes the user's ACL rules.
     pub(super) async fn set_user(&self, rules: &[&str]) {
-        let rules = rules.iter().filter(|rule| !rule.is_empty());
-        let words: Vec<_> = ["ACL", "SETUSER", "u"].iter().chain(rules).copied().collect();
+        let rules = rules.iter().flat_map(|rule| acl_rules(rule));
+        let words: Vec<_> = ["ACL", "SETUSER", "u"].into_iter().chain(rules).collect();
         let _: () = self.stage.ask(&words).await;
     }
 
@@ -147,8 +147,8 @@ impl Trial {
         log.iter()
             .filter(|entry| field(entry, "username") == "u")
             .map(|entry| (field(entry, "reason"), field(entry, "object")))
-            // This command exists since 7.2, and cannot be allowed on older servers.
-            .filter(|(_, object)| object != "client|setinfo")
+            // This command exists since 7.2, and cannot be allowed on older servers. Redis 6 logs no subcommands.
+            .filter(|(_, object)| object != "client|setinfo" && object != "client")
             .collect()
     }
 

@@ -105,7 +105,7 @@ async fn waiters_on_every_shard_are_woken_by_messages_of_their_shard() {
         });
         let channel = format!("redisson_lock__channel:{{{name}}}");
         wait_until("a subscription in the shard", SOON, async || {
-            let reported: Vec<String> = cluster.master(index).query(cmd("PUBSUB").arg("SHARDCHANNELS")).await;
+            let reported = cluster.channels_of(index).await;
             if reported.contains(&channel) {
                 Ok(())
             } else {
@@ -240,7 +240,7 @@ pub(crate) async fn listened(cluster: &RedisCluster, prefix: &str, name: &str) {
     wait_until("a subscription in a shard", SOON, async || {
         let mut all = Vec::new();
         for index in 0..3 {
-            let reported: Vec<String> = cluster.master(index).query(cmd("PUBSUB").arg("SHARDCHANNELS")).await;
+            let reported = cluster.channels_of(index).await;
             all.extend(reported);
         }
         let found = all

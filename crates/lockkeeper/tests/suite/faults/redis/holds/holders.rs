@@ -95,19 +95,10 @@ async fn every_kind_of_hold_names_its_process() {
 
 #[test(stores)]
 async fn a_missing_permission_is_not_reported_as_a_missing_connection() {
-    let server = RedisServer::start();
-    execute(
-        &server,
-        "ACL SETUSER blind on >pw ~* &* +@all -client",
-        "+client|setname",
-    )
-    .await;
-    execute(
-        &server,
-        "ACL SETUSER unnamed on >pw ~* &* +@all -client",
-        "+client|list",
-    )
-    .await;
+    let server = RedisServer::builder()
+        .user("blind", "on >pw ~* &* +@all -client +client|setname")
+        .user("unnamed", "on >pw ~* &* +@all -client +client|list")
+        .start();
     let url = |user| server.url().replace("://", &format!("://{user}:pw@"));
     let keeper = Keeper::connect(&url("unnamed")).await.unwrap();
     record_key(&server).await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkeeper::{Error, Keeper};
-use lockkeeper_testkit::{RedisCluster, wait_until};
+use lockkeeper_testkit::{RedisCluster, RedisFeature, wait_until};
 use redis::cmd;
 
 use crate::fixture::spawn;
@@ -82,6 +82,7 @@ async fn everything(cluster: &RedisCluster) -> Result<(), Error> {
 
 #[test(long, multi_thread)]
 async fn each_permission_for_a_cluster_is_needed() {
+    RedisFeature::SubcommandRules.require();
     let cluster = RedisCluster::start(2, false).await;
     set_user(&cluster, None).await;
     everything(&cluster).await.unwrap();

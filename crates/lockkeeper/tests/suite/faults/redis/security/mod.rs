@@ -13,7 +13,13 @@ mod tls_cluster;
 mod tls_quorum;
 mod tls_sentinel;
 
-use lockkeeper_testkit::RedisServer;
+use lockkeeper_testkit::server::ConnectedClient;
+use lockkeeper_testkit::{RedisFeature, RedisServer};
+
+/// Whether a client has connected to `port`, as far as the server shows that.
+fn uses_port(client: &ConnectedClient, port: &str) -> bool {
+    !RedisFeature::ClientPorts.exists() || client.field("laddr").ends_with(port)
+}
 
 /// Asserts that the keeper is connected to each node, and only over TLS.
 async fn are_encrypted(nodes: impl Iterator<Item = &RedisServer>) {
@@ -25,9 +31,6 @@ async fn are_encrypted(nodes: impl Iterator<Item = &RedisServer>) {
             .filter(|client| client.name().contains(":lockkeeper-"))
             .collect();
         assert!(!ours.is_empty(), "{clients:?}");
-        assert!(
-            ours.iter().all(|client| client.field("laddr").ends_with(&port)),
-            "{clients:?}"
-        );
+        assert!(ours.iter().all(|client| uses_port(client, &port)), "{clients:?}");
     }
 }

@@ -27,6 +27,23 @@ async fn a_short_password_leaves_no_trace_in_a_refusal() {
 }
 
 #[test(wire)]
+async fn a_login_works_without_the_default_user_or_names_the_remedy() {
+    let connect = async |default| {
+        let server = RedisServer::builder()
+            .user("default", default)
+            .user("app", "on >secret ~* +@all")
+            .start();
+        Keeper::connect(&format!("redis://app:secret@{}?{LONG_CONNECT}", server.address()))
+            .await
+            .map(drop)
+    };
+    if let Err(error) = connect("off -@all").await {
+        assert!(error.to_string().contains("+hello to the user default"), "{error}");
+        connect("off -@all +hello").await.unwrap();
+    }
+}
+
+#[test(wire)]
 async fn a_refused_database_is_explained_despite_a_password() {
     let server = RedisServer::builder().password("e").start();
     let url = format!("redis://:e@{}/99?{LONG_CONNECT}", server.address());

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::{Effect, Error, Keeper, Layout, Lease, MutexGuard, Refusal};
-use lockkeeper_testkit::{RedisCluster, RedisServer, ReplicatedGroup};
+use lockkeeper_testkit::{RedisCluster, RedisFeature, RedisServer, ReplicatedGroup};
 
 use crate::fixture::clock::SteeredClock;
 use crate::fixture::{HOUR, spawn};
@@ -14,10 +14,7 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(10);
 /// A server with a user that relies on preloaded scripts.
 fn server() -> RedisServer {
     RedisServer::builder()
-        .user(
-            "app",
-            "on >hunter2 ~* &* +@all -eval -evalsha_ro -eval_ro -script -fcall -function -@admin",
-        )
+        .user("app", "on >hunter2 ~* &* +@all -@scripting +evalsha -@admin")
         .start()
 }
 
@@ -104,11 +101,13 @@ async fn a_missing_script_error_names_the_remedy() {
         "{text}"
     );
     assert!(!text.contains("hunter2"), "{text}");
-    let stats = server.command_stats().await;
-    assert_eq!(
-        stats["script|load"].rejected, 1,
-        "a refused load is not retried: {stats:?}"
-    );
+    if RedisFeature::SubcommandRules.exists() {
+        let stats = server.command_stats().await;
+        assert_eq!(
+            stats["script|load"].rejected, 1,
+            "a refused load is not retried: {stats:?}"
+        );
+    }
 }
 
 #[test(wire)]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkeeper::{Error, Keeper};
-use lockkeeper_testkit::{RedisServer, wait_until};
+use lockkeeper_testkit::{RedisFeature, RedisServer, wait_until};
 use redis::{Value, cmd};
 
 use crate::faults::redis::doctor::LONG_CONNECT;
@@ -74,7 +74,8 @@ async fn a_tenant_reaches_no_key_or_channel_of_another(prefixes: &'static str) {
         .await
         .unwrap();
     let deletions = keys.iter().map(|key| cmd("DEL").arg(key).take());
-    for command in deletions.chain(channels.iter().map(|channel| cmd("PUBLISH").arg(channel).arg(0).take())) {
+    let protected = channels.iter().filter(|_| RedisFeature::ChannelRules.exists());
+    for command in deletions.chain(protected.map(|channel| cmd("PUBLISH").arg(channel).arg(0).take())) {
         let reply = command.query_async::<Value>(&mut intruder).await;
         assert!(reply.is_err_and(|error| error.code() == Some("NOPERM")), "{command:?}");
     }

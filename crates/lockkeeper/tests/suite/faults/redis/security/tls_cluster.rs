@@ -1,10 +1,9 @@
 //! TLS on a real cluster. Every node is reached only over TLS, under the name that it announces.
 
-use lockkeeper_testkit::{Certificates, Need, RedisCluster, ServerBuilder, needs, wait_until};
+use lockkeeper_testkit::{Certificates, Need, RedisCluster, RedisFeature, ServerBuilder, needs, wait_until};
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Keeper, Lease, Unlocked};
-use redis::cmd;
 
 use super::are_encrypted;
 use crate::faults::redis::cluster::{exists, name_on};
@@ -62,7 +61,7 @@ async fn locks_of_every_shard_are_held_waited_for_and_renewed_over_tls() {
         });
         let channel = format!("redisson_lock__channel:{{{name}}}");
         wait_until("a subscription in the shard", LONG_TIMEOUT, async || {
-            let reported: Vec<String> = cluster.master(index).query(cmd("PUBSUB").arg("SHARDCHANNELS")).await;
+            let reported = cluster.channels_of(index).await;
             if reported.contains(&channel) {
                 Ok(())
             } else {
@@ -107,6 +106,7 @@ async fn slots_that_move_and_masters_that_change_are_followed_over_tls() {
 
 #[test(stores, multi_thread)]
 async fn nodes_are_verified_by_announced_or_configured_names() {
+    RedisFeature::ClusterHostNames.require();
     needs!(Need::Tls);
     let announced = |node: ServerBuilder| {
         node.config("cluster-announce-hostname", "localhost")

@@ -34,7 +34,7 @@ async fn the_master_is_found_and_followed_over_tls() {
             let mut clients = sentinel.client_list().await;
             clients.retain(|client| !client.command().starts_with("client"));
             let is_there = clients.iter().any(|client| client.field("sub") == "1");
-            let is_encrypted = clients.iter().all(|client| client.field("laddr").ends_with(&port));
+            let is_encrypted = clients.iter().all(|client| super::uses_port(client, &port));
             if is_there && is_encrypted { Ok(()) } else { Err(clients) }
         })
         .await;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Refusal};
-use lockkeeper_testkit::{Proxy, ReplicatedGroup, wait_until};
+use lockkeeper_testkit::{Proxy, RedisFeature, ReplicatedGroup, wait_until};
 use redis::cmd;
 
 use crate::fixture::ms;
@@ -260,6 +260,7 @@ async fn make_replica(group: &ReplicatedGroup, node: usize, of: SocketAddr) {
 /// A master that lost its replicas may have been replaced. These settings make it stop granting.
 #[test(long, multi_thread)]
 async fn a_master_without_its_replicas_stops_granting() {
+    RedisFeature::MinReplicasInScripts.require();
     let group = ReplicatedGroup::builder()
         .sentinels(0)
         .proxied_links()

@@ -1,16 +1,16 @@
 //! The permissions that a master and its sentinels need in addition to those of the objects.
 
 use lockkeeper::{Error, Keeper, Lease, Refusal};
-use lockkeeper_testkit::{RedisServer, ReplicatedGroup};
+use lockkeeper_testkit::{RedisFeature, RedisServer, ReplicatedGroup};
 use redis::cmd;
 
 use crate::fixture::ms;
 use crate::fixture::sentinel::{SOON, soon};
 
 /// What a mutex needs; see the guide's chapter on security.
-const MUTEX: &str = "~* &* +evalsha +script|load +time +ping +subscribe +unsubscribe +client|setname \
+const MUTEX: &str = "~* &* +hello +evalsha +script|load +time +ping +subscribe +unsubscribe +client|setname \
     +exists +getrange +hdel +hexists +hget +hkeys +hlen +hset +hstrlen +lrange +pexpire +pexpireat +pttl \
-    +publish +pubsub|numsub +set +type +unlink +zadd +zmscore +zrange +zrank +zrem +zremrangebyrank";
+    +publish +pubsub|numsub +set +type +unlink +zadd +zcount +zrange +zrank +zrem +zremrangebyrank +zscore";
 
 async fn set_user(server: &RedisServer, rules: &str) {
     let mut command = cmd("ACL");
@@ -35,6 +35,7 @@ async fn try_it(group: &ReplicatedGroup) -> Result<(), Error> {
 /// The listed permissions are sufficient, and each is necessary.
 #[test(long, multi_thread)]
 async fn each_permission_for_a_replicated_group_is_needed() {
+    RedisFeature::SentinelUsers.require();
     let group = ReplicatedGroup::builder().replicas(1).sentinels(1).start().await;
     let (master, sentinel) = (&group.nodes()[0], &group.sentinels()[0]);
     let of_master = ["+role", "+wait"];

@@ -150,7 +150,7 @@ async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout)
 #[test(multi_thread, wire = LAYOUTS)]
 async fn strange_names_work_or_are_rejected(layout: Layout) {
     let bed = Bed::new(layout);
-    let slots = RedisServer::builder().config("cluster-enabled", "yes").start();
+    let slots = RedisServer::builder().cluster_node().start();
     let (keeper, other) = (bed.cold().await, bed.cold().await);
     let long = "n".repeat(512);
     let wide = "é".repeat(256);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use lockkeeper::Layout::{Plain, Redisson};
 use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, Polling, Unlocked};
-use lockkeeper_testkit::{Matcher, Rule, wait_until};
+use lockkeeper_testkit::{Matcher, RedisFeature, Rule, wait_until};
 use redis::cmd;
 use tokio::time::sleep;
 
@@ -36,6 +36,7 @@ impl Fault {
                 bed.proxy().reset_all();
             }
             Self::Paused => {
+                RedisFeature::PausingWrites.require();
                 let () = bed.ask(cmd("CLIENT").arg("PAUSE").arg(20_000).arg("WRITE")).await;
             }
         }

@@ -6,7 +6,7 @@ use std::fs;
 use std::time::Duration;
 
 use lockkeeper::{Effect, Error, HoldState, Keeper, Layout, Lease, Refusal, Unlocked};
-use lockkeeper_testkit::{RedisServer, free_address, wait_until};
+use lockkeeper_testkit::{RedisFeature, RedisServer, free_address, wait_until};
 use redis::aio::MultiplexedConnection;
 use redis::cmd;
 
@@ -139,7 +139,10 @@ impl Condition {
                 })
                 .await;
             }
-            Self::TooFewReplicas => configure(bed, "min-replicas-to-write", "1").await,
+            Self::TooFewReplicas => {
+                RedisFeature::MinReplicasInScripts.require();
+                configure(bed, "min-replicas-to-write", "1").await;
+            }
             Self::CannotPersist => {
                 fs::create_dir(bed.server().folder().join("dump.rdb")).unwrap();
                 configure(bed, "save", "3600 1000000").await;

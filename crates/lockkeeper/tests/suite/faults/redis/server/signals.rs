@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use lockkeeper::{Error, Keeper, Layout, Lease};
-use lockkeeper_testkit::{Matcher, RedisServer, wait_until};
+use lockkeeper_testkit::{Matcher, RedisFeature, RedisServer, wait_until};
 use redis::cmd;
 
 use crate::fixture::bed::{locking, taking_a_turn};
@@ -37,6 +37,7 @@ async fn a_failed_subscription_does_not_poison_the_name() {
 /// A user without channel permissions waits by timer, and subscribes once it is allowed to.
 #[test(timed, multi_thread)]
 async fn a_refused_subscription_only_costs_speed() {
+    RedisFeature::ChannelRules.require();
     let server = RedisServer::builder()
         .user("deaf", "on nopass ~* resetchannels +@all")
         .start();
