@@ -1,6 +1,7 @@
 -- job/clear_mark: deletes the mark of a job, so that its next call runs it.
 --
--- KEYS[1]  mark  the scheduled time of the latest recorded run, in Unix milliseconds
+-- KEYS[1]  name  the job's name; it only routes the request
+-- KEYS[2]  mark  the scheduled time of the latest recorded run, in Unix milliseconds
 --
 -- Reply    {${DONE}, server time}              deleted
 --          {${NOT_THERE}, server time}         there was no mark

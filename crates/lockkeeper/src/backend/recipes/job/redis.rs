@@ -23,11 +23,11 @@ impl Calls for JobSteps {
     }
 
     fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
-        Ok(CLEAR_MARK.call(&[&target.mark_key()], &[]))
+        Ok(CLEAR_MARK.call(&[target.key(), &target.mark_key()], &[]))
     }
 
     fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
-        let keys = [&*step.target.mark_key()];
+        let keys = [step.target.key(), &step.target.mark_key()];
         Ok(match step.action {
             Action::ReadMark(_) => READ_MARK.call(&keys, &[]),
             Action::RaiseMark { start, ttl_ms } => RAISE_MARK.call(&keys, &[&window, &start, &ttl_ms]),

@@ -8,7 +8,7 @@
 -- Reply    1 if this server has the key, else 0
 --
 -- Cost     1 command, O(1).
-local _, key = KEYS.route, KEYS.probe
+local key = KEYS.probe
 if ARGV.action == 'write' then
   call('SET', key, '', 'PX', '5000')
   return 1

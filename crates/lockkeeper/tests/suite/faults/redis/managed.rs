@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, Refusal, RwLockWriteGuard};
+use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, ObjectKind, Refusal, RwLockWriteGuard};
 use lockkeeper_testkit::managed::{WITHHELD_COMMANDS, twemproxy};
 use lockkeeper_testkit::{ManagedRedis, Matcher, Proxy, RedisServer, Restriction, wait_until};
 use redis::cmd;
 
-use crate::fixture::HOUR;
 use crate::fixture::clock::SteeredClock;
+use crate::fixture::{HOUR, hourly, runs};
 
 const LONG_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -73,6 +73,19 @@ async fn holds_that_are_renewed_together_stay_held(restriction: Restriction) {
         .chain([many.state(), few.state()])
     {
         assert_eq!(state, HoldState::Held);
+    }
+}
+
+#[test(stores)]
+async fn helper_keys_are_found_behind_a_proxy_that_ignores_hash_tags() {
+    let redis = ManagedRedis::start(Restriction::IgnoresHashTags).await;
+    let keeper = Keeper::connect(redis.url()).await.unwrap();
+    for name in names() {
+        let semaphore = keeper.semaphore(format!("{name}/s")).permits(1);
+        let permit = semaphore.lease(Lease::fixed(HOUR)).acquire().await.unwrap();
+        permit.extend(HOUR * 2).await.unwrap();
+        assert!(runs(&hourly(&keeper, &name)).await.unwrap());
+        assert_eq!(keeper.inspect(&name).await.unwrap().kind, Some(ObjectKind::Job));
     }
 }
 
