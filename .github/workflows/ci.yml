@@ -58,7 +58,7 @@ jobs:
             target/servers
             ~/.m2
             ~/go/pkg/mod
-          key: servers-${{ hashFiles('.ci/stores', '.ci/servers', '.ci/zookeeper.xml', '**/pom.xml', '**/go.sum') }}
+          key: servers-${{ hashFiles('.ci/stores', '.ci/servers', '.ci/oldest-redis', '.ci/zookeeper.xml', '**/pom.xml', '**/go.sum') }}
       - run: .ci/run ${{ (github.event_name == 'schedule' || inputs.nightly) && '--nightly' || '' }}
 
   # The container of all-checks may neither mount /proc in an empty root nor build an image.
