@@ -48,8 +48,8 @@ fn report(diagnosis: &Diagnosis) -> DiagnosisReport {
         id: finding.id.to_owned(),
         severity: finding.severity.as_str().to_owned(),
         found: finding.found.clone(),
-        why: finding.why.to_owned(),
-        remedy: finding.remedy.to_owned(),
+        why: finding.why.clone(),
+        remedy: finding.remedy.clone(),
     });
     let trials = diagnosis.trials.iter().map(|trial| TrialReport {
         what: trial.what.to_owned(),

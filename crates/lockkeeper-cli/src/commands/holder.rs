@@ -8,7 +8,7 @@ use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldHandle, HoldState, LossReason, Unlocked};
+use lockkeeper::{Error, HoldState, HoldView, LossReason, Unlocked};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -32,9 +32,9 @@ pub(super) struct Held {
     pub(super) hold: SupervisedHold,
 }
 
-/// Adapts the library's handle of a hold to the supervisor's trait `Hold`.
+/// Adapts the library's view of a hold to the supervisor's trait `Hold`.
 #[derive(Debug)]
-pub(super) struct SupervisedHold(HoldHandle<()>);
+pub(super) struct SupervisedHold(HoldView<()>);
 
 impl SupervisedHold {
     /// Why the hold was lost.
@@ -218,18 +218,18 @@ async fn hold_until_finished(
     promise: Promise<Result<Held, AcquireError>>,
     mut finished: oneshot::Receiver<Finish>,
 ) -> (Result<Unlocked, Error>, Instant) {
-    let lease_of_several = (acquired.names.len() > 1).then(|| acquired.handle.remaining());
+    let lease_of_several = (acquired.names.len() > 1).then(|| acquired.view.remaining());
     let held = Held {
         environment: HoldEnvironment {
             names: acquired.names,
-            deadline: Moment::now().after(acquired.handle.remaining()),
+            deadline: Moment::now().after(acquired.view.remaining()),
         },
-        hold: SupervisedHold(acquired.handle.clone()),
+        hold: SupervisedHold(acquired.view.clone()),
     };
     // If the main thread has stopped waiting, the lock is still released below.
     drop(promise.fulfil(Ok(held)));
     let finish = tokio::select! {
-        _ = acquired.handle.lost() => {
+        _ = acquired.view.lost() => {
             waker.wake();
             finished.await
         }
@@ -241,10 +241,10 @@ async fn hold_until_finished(
     }
     // An expired lock needs no release, so do not wait much longer than the remaining lease.
     // If one of several locks is lost, the others may still have a whole lease.
-    let left = lease_of_several.unwrap_or_else(|| acquired.handle.remaining());
+    let left = lease_of_several.unwrap_or_else(|| acquired.view.remaining());
     let until = Instant::now() + left.clamp(CLEANUP_TIMEOUT, RELEASE_TIMEOUT);
-    // Resigning waits until all handles of the term are dropped, so drop this one first.
-    drop(acquired.handle);
+    // Resigning waits until all views of the term are dropped, so drop this one first.
+    drop(acquired.view);
     let released = tokio::time::timeout_at(until, (acquired.release)(false)).await;
     let released = released.unwrap_or_else(|_| Err(Error::outcome_unknown("timed out waiting for the reply")));
     (released, until)

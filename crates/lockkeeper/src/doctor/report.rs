@@ -160,9 +160,9 @@ pub struct Finding {
     /// What was observed.
     pub found: String,
     /// The consequence for locks.
-    pub why: &'static str,
+    pub why: String,
     /// What to do about it.
-    pub remedy: &'static str,
+    pub remedy: String,
 }
 
 /// Findings, most severe first. Those of equal severity stay in the order in which they were added.
@@ -177,8 +177,8 @@ impl Findings {
             id,
             severity,
             found: found.to_owned(),
-            why: "",
-            remedy: "",
+            why: String::new(),
+            remedy: String::new(),
         };
         self.0.insert(index, finding);
         FindingDraft(&mut self.0[index])
@@ -190,13 +190,13 @@ impl Findings {
 pub(crate) struct FindingDraft<'a>(&'a mut Finding);
 
 impl FindingDraft<'_> {
-    pub(crate) fn why(self, why: &'static str) -> Self {
-        self.0.why = why;
+    pub(crate) fn why(self, why: impl Into<String>) -> Self {
+        self.0.why = why.into();
         self
     }
 
-    pub(crate) fn remedy(self, remedy: &'static str) {
-        self.0.remedy = remedy;
+    pub(crate) fn remedy(self, remedy: impl Into<String>) {
+        self.0.remedy = remedy.into();
     }
 }
 

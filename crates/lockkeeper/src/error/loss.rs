@@ -28,7 +28,7 @@ pub enum LossReason {
     /// cancelled.
     #[error("its holder has resigned")]
     Resigned,
-    /// The guard was unlocked or dropped. Only a [view](crate::HoldHandle) that outlives its guard reports this.
+    /// The guard was unlocked or dropped. Only a [view](crate::HoldView) that outlives its guard reports this.
     #[error("it was released")]
     Released,
 }

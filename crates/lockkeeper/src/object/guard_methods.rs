@@ -1,6 +1,6 @@
 //! A macro that gives each guard type the same public methods, with the same documentation.
 //!
-//! The methods only forward to `guard.rs`, `hold_handle.rs` and `work.rs`. They are not in a trait, so users need no
+//! The methods only forward to `guard.rs`, `hold_view.rs` and `work.rs`. They are not in a trait, so users need no
 //! import to call them.
 
 /// Implements `Debug` and the common methods for a guard that wraps its [`Holds`](super::guard::Holds).
@@ -78,13 +78,13 @@ macro_rules! hold_methods {
             /// The future is cancel safe. It does not borrow the guard, so it can move to another task.
             #[inline]
             pub fn lost(&self) -> impl Future<Output = $crate::LossReason> + Send + use<> {
-                self.handle().lost()
+                self.view().lost()
             }
 
             /// Returns a read-only view of the hold that does not keep it alive.
             #[must_use]
-            pub fn handle(&self) -> $crate::HoldHandle<$token> {
-                $crate::HoldHandle::new($crate::object::guard::Holds::parts(&self.0), $token_of(self))
+            pub fn view(&self) -> $crate::HoldView<$token> {
+                $crate::HoldView::new($crate::object::guard::Holds::parts(&self.0), $token_of(self))
             }
 
             /// Extends the lease to at least `duration` from now.
@@ -137,13 +137,13 @@ macro_rules! hold_methods {
             ///
             /// # Cancelling
             /// The work is dropped, and then the hold is released in the background.
-            pub async fn run<T, E, F>(self, work: impl FnOnce($crate::HoldHandle<$token>) -> F) -> Result<T, E>
+            pub async fn run<T, E, F>(self, work: impl FnOnce($crate::HoldView<$token>) -> F) -> Result<T, E>
             where
                 F: Future<Output = Result<T, E>>,
                 E: From<Error>,
             {
-                let handle = self.handle();
-                $crate::object::work::run_under(self.0, || work(handle)).await
+                let view = self.view();
+                $crate::object::work::run_under(self.0, || work(view)).await
             }
 
             /// Like [`run`](Self::run), but in a task of its own, which goes on if the caller is cancelled. See
@@ -158,20 +158,20 @@ macro_rules! hold_methods {
             ///
             /// # Cancelling
             /// Once the future has been polled, the work runs to its end under the hold. Its result is dropped.
-            pub async fn carry<T, E, F>(self, work: impl FnOnce($crate::HoldHandle<$token>) -> F) -> Result<T, E>
+            pub async fn carry<T, E, F>(self, work: impl FnOnce($crate::HoldView<$token>) -> F) -> Result<T, E>
             where
                 F: Future<Output = Result<T, E>> + Send + 'static,
                 T: Send + 'static,
                 E: From<Error> + Send + 'static,
             {
-                let handle = self.handle();
-                $crate::object::work::carry_under(self.0, || work(handle)).await
+                let view = self.view();
+                $crate::object::work::carry_under(self.0, || work(view)).await
             }
         }
 
         impl std::fmt::Debug for $guard {
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                self.handle().debug(stringify!($guard), f)
+                self.view().debug(stringify!($guard), f)
             }
         }
     };

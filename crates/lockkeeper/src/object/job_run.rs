@@ -2,13 +2,13 @@
 
 use std::time::SystemTime;
 
-use super::hold_handle::HoldHandle;
+use super::hold_view::HoldView;
 
 /// One run of a job, which a [`Job`](crate::Job) passes to its work.
 #[derive(Clone, Debug)]
 pub struct JobRun {
     pub(super) due: SystemTime,
-    pub(super) hold: HoldHandle,
+    pub(super) hold: HoldView,
 }
 
 impl JobRun {
@@ -20,7 +20,7 @@ impl JobRun {
 
     /// The view of the job's lock, with its fencing token.
     #[must_use]
-    pub const fn hold(&self) -> &HoldHandle {
+    pub const fn hold(&self) -> &HoldView {
         &self.hold
     }
 }

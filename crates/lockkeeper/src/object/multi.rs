@@ -289,7 +289,7 @@ impl MultiLockGuard {
     /// name on several stores, use [`tokens`](Self::tokens).
     #[must_use]
     pub fn token_of(&self, name: impl AsRef<str>) -> Option<Token> {
-        self.handle().token_of(name)
+        self.view().token_of(name)
     }
 
     /// Every name with its fencing token, in the order of [`names`](Self::names). Read locks and permits have none.

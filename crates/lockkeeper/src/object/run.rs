@@ -5,7 +5,7 @@
 
 use super::any::AnyMutex;
 use super::election::Election;
-use super::hold_handle::HoldHandle;
+use super::hold_view::HoldView;
 use super::multi::MultiLock;
 use super::mutex::Mutex;
 use super::rwlock::RwLock;
@@ -16,7 +16,7 @@ use crate::error::Error;
 /// documentation.
 ///
 /// `after` names the handle's method that acquires. `with` is the type of the read-only view of the hold that the work
-/// receives. It is `HoldHandle<()>` if the hold has no single fencing token.
+/// receives. It is `HoldView<()>` if the hold has no single fencing token.
 macro_rules! run_and_carry {
     ($(
         impl $handle:ident, after $acquire:ident, with $view:ty {
@@ -71,10 +71,10 @@ macro_rules! run_and_carry {
 }
 
 run_and_carry! {
-    impl Mutex, after lock, with HoldHandle {
+    impl Mutex, after lock, with HoldView {
         /// Runs `work` under the lock, and cancels it if the lock is lost.
         ///
-        /// The work receives a [`HoldHandle`] with the token and the remaining time. It returns a `Result` whose error
+        /// The work receives a [`HoldView`] with the token and the remaining time. It returns a `Result` whose error
         /// type can also hold Lockkeeper's [`Error`], such as `anyhow::Error`. `Ok` means that the work succeeded and
         /// that no loss of the lock was detected. In an HTTP handler, use [`carry`](Self::carry) instead.
         ///
@@ -82,7 +82,7 @@ run_and_carry! {
         /// within the response timeout, the call still returns the work's result, and the release is retried in the
         /// background. Should that late release find the lock gone, the caller does not learn of the loss.
         ///
-        /// Work that blocks its thread cannot be cancelled, and must check [`HoldHandle::state`] itself.
+        /// Work that blocks its thread cannot be cancelled, and must check [`HoldView::state`] itself.
         ///
         /// ```
         /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -120,38 +120,38 @@ run_and_carry! {
         /// ```
         fn carry;
     }
-    impl MultiLock, after lock, with HoldHandle<()> {
-        /// Like [`Mutex::run`], under all locks of the set. [`HoldHandle::token_of`] returns the token of each.
+    impl MultiLock, after lock, with HoldView<()> {
+        /// Like [`Mutex::run`], under all locks of the set. [`HoldView::token_of`] returns the token of each.
         fn run;
         /// Like [`Mutex::carry`], under all locks of the set.
         fn carry;
     }
-    impl AnyMutex, after lock, with HoldHandle {
-        /// Like [`Mutex::run`], under one of the names. [`HoldHandle::name`] says which.
+    impl AnyMutex, after lock, with HoldView {
+        /// Like [`Mutex::run`], under one of the names. [`HoldView::name`] says which.
         fn run;
         /// Like [`Mutex::carry`], under one of the names.
         fn carry;
     }
-    impl RwLock, after read, with HoldHandle<()> {
+    impl RwLock, after read, with HoldView<()> {
         /// Like [`Mutex::run`], under a read lock.
         fn run_read;
         /// Like [`Mutex::carry`], under a read lock.
         fn carry_read;
     }
-    impl RwLock, after write, with HoldHandle {
+    impl RwLock, after write, with HoldView {
         /// Like [`Mutex::run`], under the write lock.
         fn run_write;
         /// Like [`Mutex::carry`], under the write lock.
         fn carry_write;
     }
-    impl Semaphore, after acquire, with HoldHandle<()> {
+    impl Semaphore, after acquire, with HoldView<()> {
         /// Like [`Mutex::run`], with one permit. For several, use
         /// [`SemaphorePermit::run`](crate::SemaphorePermit::run).
         fn run;
         /// Like [`Mutex::carry`], with one permit.
         fn carry;
     }
-    impl Election, after campaign, with HoldHandle {
+    impl Election, after campaign, with HoldView {
         /// Like [`Mutex::run`], as the leader. It campaigns once, and resigns when the work ends.
         fn run;
         /// Like [`Mutex::carry`], as the leader. For an endless loop, use [`lead`](Self::lead).

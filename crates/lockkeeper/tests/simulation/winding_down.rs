@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldHandle, HoldState, Keeper, Layout, Lease, LossReason, Unlocked};
+use lockkeeper::{Error, HoldState, HoldView, Keeper, Layout, Lease, LossReason, Unlocked};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
@@ -12,7 +12,7 @@ use crate::fixture::{Bed, WallClock, acquires, locking, ms, secs, spawn, timed};
 const MARGIN: Duration = secs(2);
 
 /// Starts work in a task of its own, which needs `time_to_stop` once its hold is lost.
-pub(crate) fn stop_slowly(hold: impl Into<HoldHandle<()>>, time_to_stop: Duration) {
+pub(crate) fn stop_slowly(hold: impl Into<HoldView<()>>, time_to_stop: Duration) {
     let hold = hold.into();
     spawn(async move {
         hold.lost().await;
@@ -71,7 +71,7 @@ async fn closing_waits_for_a_guard_with_a_long_margin(store: Store) {
     let keeper = fleet.process(Keeper::builder()).1;
     let mutex = keeper.mutex("a").lease(Lease::renewed(secs(40))).margin(secs(12));
     let guard = mutex.lock().await.unwrap();
-    let margin = guard.handle().margin();
+    let margin = guard.view().margin();
     let (report, took) = timed(keeper.close()).await;
     assert_eq!((report.freed.len(), report.timed_out), (1, false));
     assert_just_after(took, margin);
@@ -96,7 +96,7 @@ async fn a_downgrade_does_not_cut_the_wait_short(store: Store) {
     let fleet = Fleet::on(store, 1);
     let [keeper, standby] = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
     let guard = keeper.rwlock("a").write().await.unwrap();
-    stop_slowly(guard.handle(), ms(500));
+    stop_slowly(guard.view(), ms(500));
     keeper.close_within(Duration::ZERO).await;
     assert_lost!(guard.downgrade().await, LossReason::KeeperClosed);
     assert_just_after(timed(standby.rwlock("a").write()).await.1, ms(500));
@@ -109,7 +109,7 @@ async fn the_view_of_a_released_guard_says_so(store: Store) {
     let (mut views, mut ends) = (Vec::new(), Vec::new());
     for caller in [(); 3].map(|()| locking(&keeper.mutex("a"))) {
         let guard = caller.await.unwrap().unwrap().0;
-        views.push(guard.handle());
+        views.push(guard.view());
         if views.len() < 3 {
             ends.push(guard.unlock().await.unwrap());
         } else {
@@ -119,7 +119,7 @@ async fn the_view_of_a_released_guard_says_so(store: Store) {
     assert_eq!(ends, [Unlocked::Freed, Unlocked::HandedOff]);
     let reasons = [LossReason::Released, LossReason::Released, LossReason::KeeperClosed];
     assert_eq!(
-        Vec::from_iter(views.iter().map(HoldHandle::state)),
+        Vec::from_iter(views.iter().map(HoldView::state)),
         reasons.map(HoldState::Lost)
     );
 }
@@ -141,7 +141,7 @@ async fn a_job_whose_loop_is_dropped_gets_time_to_stop(store: Store) {
 async fn the_view_of_a_set_reports_a_loss_after_its_other_locks_are_released() {
     let keeper = Keeper::embedded();
     let guard = keeper.multi_lock(["a", "b"]).lock().await.unwrap();
-    let view = guard.handle();
+    let view = guard.view();
     keeper.force_unlock("b").await.unwrap();
     guard.lost().await;
     drop(guard);

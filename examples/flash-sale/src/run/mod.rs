@@ -14,7 +14,7 @@ use crate::load::{Load, Tally};
 use crate::problem::{Kind, Problem};
 use crate::sale::{SaleError, Shop, Strategy, TICKET};
 use crate::stock::Dialect;
-use lockkeeper::HoldHandle;
+use lockkeeper::HoldView;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -185,12 +185,7 @@ impl Inner {
         });
     }
 
-    async fn conduct(
-        &self,
-        order: &RunOrder,
-        stop: CancellationToken,
-        _hold: HoldHandle,
-    ) -> Result<RunState, SaleError> {
+    async fn conduct(&self, order: &RunOrder, stop: CancellationToken, _hold: HoldView) -> Result<RunState, SaleError> {
         for (number, strategy) in order.strategies.iter().enumerate() {
             if stop.is_cancelled() {
                 break;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use lockkeeper::{HoldHandle, Job, JobRun, Keeper};
+use lockkeeper::{HoldView, Job, JobRun, Keeper};
 use lockkeeper_testkit::block_until;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
@@ -51,12 +51,12 @@ fn wait_for_gate() {
     block_until("the gate", Duration::from_secs(60), || Path::new(&gate).exists());
 }
 
-async fn failing(_hold: HoldHandle) -> Result<()> {
+async fn failing(_hold: HoldView) -> Result<()> {
     report("start");
     bail!("the query has failed")
 }
 
-async fn returning(_hold: HoldHandle) -> Result<()> {
+async fn returning(_hold: HoldView) -> Result<()> {
     report("start");
     Ok(())
 }

@@ -131,7 +131,7 @@ impl LeaseClient {
             holders: vec![holder],
             candidate: lease.candidate().map(str::to_owned),
             token: lease.term(),
-            ..ObjectKind::Election.into()
+            ..Inspection::of_kind(ObjectKind::Election)
         })
     }
 

@@ -134,7 +134,7 @@ fn lock(layout: Layout, holders: Vec<Holder>, stored: StoredKeys) -> Inspection 
         layout: Some(layout),
         holders,
         waiting,
-        ..kind.into()
+        ..Inspection::of_kind(kind)
     }
 }
 
@@ -159,7 +159,7 @@ fn number(text: &str, stored: &StoredKeys) -> Option<Inspection> {
     };
     let none = LeasedPermits::default();
     let permits = stored.permits.as_ref().unwrap_or(&none);
-    let mut found = Inspection::from(kind);
+    let mut found = Inspection::of_kind(kind);
     found.holders.clone_from(&permits.holders);
     let number = parse_counter(text);
     match kind {

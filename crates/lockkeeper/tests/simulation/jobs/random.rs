@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use lockkeeper::{HoldHandle, HoldState, JobRun, Lease, Token};
+use lockkeeper::{HoldState, HoldView, JobRun, Lease, Token};
 use lockkeeper_testkit::{first_seed, setting};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -23,7 +23,7 @@ const FAULTY_PERIODS: u32 = 6;
 struct History {
     is_at_most_once: bool,
     /// The work that is running.
-    holders: Vec<HoldHandle>,
+    holders: Vec<HoldView>,
     last_token: Option<Token>,
     started: BTreeSet<u32>,
     /// The periods whose work has returned `Ok` under the lock.
@@ -38,7 +38,7 @@ struct History {
 }
 
 impl History {
-    fn start(&mut self, period: u32, hold: &HoldHandle) {
+    fn start(&mut self, period: u32, hold: &HoldView) {
         self.holders
             .retain(|other| !matches!(other.state(), HoldState::Lost(_)));
         assert!(self.holders.is_empty(), "two runs at once in period {period}");

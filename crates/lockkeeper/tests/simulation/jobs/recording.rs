@@ -45,7 +45,7 @@ async fn a_cancelled_close_still_releases_the_other_locks(store: Store) {
     tokio::time::timeout(ms(10), running.keeper.close_within(secs(2)))
         .await
         .unwrap_err();
-    sleep(guard.handle().margin()).await;
+    sleep(guard.view().margin()).await;
     drop(other.keeper.mutex("other").max_wait(secs(1)).lock().await.unwrap());
 }
 

@@ -87,6 +87,6 @@ async fn the_margin_is_the_shorter_of_those_of_the_lease_and_the_session(flavour
     let holder = site.process_for(secs(6)).await;
     for (lease, margin) in [(secs(2), ms(200)), (secs(9), ms(600))] {
         let guard = holder.mutex("a").lease(Lease::fixed(lease)).lock().await.unwrap();
-        assert_eq!(guard.handle().margin(), margin);
+        assert_eq!(guard.view().margin(), margin);
     }
 }

@@ -27,11 +27,11 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(flavour: Flavour) 
     // Each hold has its watch then.
     sleep(secs(2)).await;
     for (name, hold) in [
-        ("renewed", renewed.handle().into()),
-        ("fixed", fixed.handle().into()),
-        ("m2", multi.handle()),
-        ("read", reader.handle()),
-        ("permit", permit.handle()),
+        ("renewed", renewed.view().into()),
+        ("fixed", fixed.view().into()),
+        ("m2", multi.view()),
+        ("read", reader.view()),
+        ("permit", permit.view()),
     ] {
         assert_eq!(operator.force_unlock(name).await, Ok(true), "{name}");
         // The event arrives with the operator's reply. One that names no removal takes a read, and a durable one.

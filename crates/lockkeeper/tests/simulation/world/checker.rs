@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use lockkeeper::simulation::Link;
-use lockkeeper::{HoldHandle, HoldState};
+use lockkeeper::{HoldState, HoldView};
 
 use super::scenario::{LEASE, PERMITS};
 
@@ -55,8 +55,8 @@ pub(crate) struct HeldName {
 struct Holding {
     link: Link,
     names: Vec<HeldName>,
-    /// The permits of a counting semaphore have no handle, and are never lost.
-    handle: Option<HoldHandle<()>>,
+    /// The permits of a counting semaphore have no view, and are never lost.
+    view: Option<HoldView<()>>,
     /// Whether a fault has made the promise of exclusion no longer apply.
     is_excused: bool,
     /// Whether the deadline has passed during a suspend.
@@ -65,8 +65,8 @@ struct Holding {
 
 impl Holding {
     fn is_valid(&self) -> bool {
-        let is_lost = |handle: &HoldHandle<()>| matches!(handle.state(), HoldState::Lost(_));
-        !self.link.is_crashed() && !self.handle.as_ref().is_some_and(is_lost)
+        let is_lost = |view: &HoldView<()>| matches!(view.state(), HoldState::Lost(_));
+        !self.link.is_crashed() && !self.view.as_ref().is_some_and(is_lost)
     }
 }
 
@@ -109,15 +109,15 @@ impl Checker {
         &self,
         link: &Link,
         names: Vec<HeldName>,
-        handle: Option<HoldHandle<()>>,
+        view: Option<HoldView<()>>,
     ) -> Result<Reliance<'_>, Finding> {
         let mut state = self.0.borrow_mut();
         let holding = Holding {
-            is_excused: handle.is_some() && state.excuses_now(link),
+            is_excused: view.is_some() && state.excuses_now(link),
             has_expired: false,
             link: link.clone(),
             names,
-            handle,
+            view,
         };
         if holding.is_valid() {
             for held in &holding.names {
@@ -137,10 +137,10 @@ impl Checker {
     /// Notes which holds a suspend will outlast. Asking them afterwards would itself mark them as lost.
     pub(crate) fn before_suspend(&self, link: &Link, length: Duration) {
         for holding in self.0.borrow_mut().holdings.values_mut() {
-            if let Some(handle) = &holding.handle
+            if let Some(view) = &holding.view
                 && holding.link.number() == link.number()
             {
-                holding.has_expired |= handle.remaining() <= length;
+                holding.has_expired |= view.remaining() <= length;
             }
         }
     }
@@ -161,7 +161,7 @@ impl Checker {
         let mut state = self.0.borrow_mut();
         state.excuses.insert(client, now + LEASE);
         for holding in state.holdings.values_mut() {
-            holding.is_excused |= holding.handle.is_some() && client.is_none_or(|link| link == holding.link.number());
+            holding.is_excused |= holding.view.is_some() && client.is_none_or(|link| link == holding.link.number());
         }
     }
 }

@@ -1,7 +1,7 @@
 //! One interface that acquires and releases every kind of object that can be held.
 
 use lockkeeper::{
-    CountingSemaphore, Error, HoldHandle, Keeper, Layout, MultiLock, MultiLockGuard, MutexGuard, Polling,
+    CountingSemaphore, Error, HoldView, Keeper, Layout, MultiLock, MultiLockGuard, MutexGuard, Polling,
     RwLockReadGuard, RwLockWriteGuard, SemaphorePermit,
 };
 
@@ -136,8 +136,8 @@ impl Guard {
     }
 
     #[expect(clippy::useless_conversion, reason = "only some of the views have a token")]
-    pub(crate) fn handle(&self) -> Option<HoldHandle<()>> {
-        with_each!(self, guard => Some(guard.handle().into()), Self::Counted(..) => None)
+    pub(crate) fn view(&self) -> Option<HoldView<()>> {
+        with_each!(self, guard => Some(guard.view().into()), Self::Counted(..) => None)
     }
 
     pub(crate) fn names(&self) -> Vec<HeldName> {

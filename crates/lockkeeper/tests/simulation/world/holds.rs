@@ -103,7 +103,7 @@ async fn take_turn(world: &World, client: &Client, turn: &Turn) -> Result<bool, 
                     Err(error) => return judge(Err(error)),
                 };
                 let is_valid = guard
-                    .handle()
+                    .view()
                     .is_some_and(|hold| !matches!(hold.state(), HoldState::Lost(_)));
                 if is_valid && !world.checker.has_excuses() && world.checker.last_token(NAMES[0]) != token {
                     return Err((Violation::WriterBesideReader, format!("{guard:?} after token {token}")));
@@ -143,9 +143,9 @@ async fn work(
     turn: &Turn,
     judge: impl Fn(Result<(), Error>) -> Result<(), Finding>,
 ) -> Result<(), Finding> {
-    let (names, handle) = (guard.names(), guard.handle());
+    let (names, view) = (guard.names(), guard.view());
     world.note(client, format_args!("holds {names:?}"));
-    let reliance = world.checker.granted(&client.link, names, handle.clone())?;
+    let reliance = world.checker.granted(&client.link, names, view.clone())?;
     if turn.work >= LEASE / 3 {
         world.delays_others(turn.work);
     }
@@ -156,7 +156,7 @@ async fn work(
         sleep(turn.work).await;
     }
     reliance.check_loss()?;
-    let state = handle.map(|hold| hold.state());
+    let state = view.map(|hold| hold.state());
     world.note(client, format_args!("ends its work, {state:?}"));
     if let Some(HoldState::Lost(reason)) = state {
         judge(Err(lockkeeper::simulation::lost_error(reason)))?;

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use lockkeeper::{Error, HoldHandle, HoldState, Keeper};
+use lockkeeper::{Error, HoldState, HoldView, Keeper};
 use lockkeeper_testkit::boot_time_ns;
 use lockkeeper_testkit::history::{RecordedHold, Recorder};
 use lockkeeper_testkit::register::RegisterClient;
@@ -142,7 +142,7 @@ impl Caller {
             return Ok(());
         };
 
-        let (hold, mut records) = (&held.handle, Vec::new());
+        let (hold, mut records) = (&held.view, Vec::new());
         for (name, attempt) in names.iter().zip(attempts) {
             let token = hold.token_of(name).map(lockkeeper::Token::get);
             records.push(attempt.granted(format!("{work:?}"), token, Some(deadline(hold))));
@@ -162,7 +162,7 @@ impl Caller {
     }
 
     /// Keeps a hold for a while and records its deadlines. Returns `false` if it is lost.
-    async fn rely_on(&mut self, job: &Job, hold: &HoldHandle<()>, records: &[RecordedHold]) -> bool {
+    async fn rely_on(&mut self, job: &Job, hold: &HoldView<()>, records: &[RecordedHold]) -> bool {
         let length = match job.long_hold {
             Some((one_in, length)) if self.random.u32(0..one_in) == 0 => length,
             _ => job.hold.mul_f64(self.random.f64()),
@@ -196,7 +196,7 @@ impl Caller {
     }
 
     /// Ends a read-modify-write on both registers, and records what went wrong.
-    fn write(&mut self, hold: &HoldHandle<()>, value: i64) {
+    fn write(&mut self, hold: &HoldView<()>, value: i64) {
         let [fenced, blind] = self.registers();
         let is_harmed = !blind.write(value).unwrap();
         let is_refused = fenced
@@ -213,11 +213,11 @@ impl Caller {
     }
 }
 
-fn is_lost(hold: &HoldHandle<()>) -> bool {
+fn is_lost(hold: &HoldView<()>) -> bool {
     matches!(hold.state(), HoldState::Lost(_))
 }
 
 /// Reads the clock first, so that the result is never too late.
-fn deadline(hold: &HoldHandle<()>) -> u64 {
+fn deadline(hold: &HoldView<()>) -> u64 {
     boot_time_ns() + u64::try_from(hold.remaining().as_nanos()).unwrap()
 }

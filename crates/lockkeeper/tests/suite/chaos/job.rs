@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use lockkeeper::{Error, HoldHandle, Keeper, Layout, Lease, Mutex, Polling};
+use lockkeeper::{Error, HoldView, Keeper, Layout, Lease, Mutex, Polling};
 use lockkeeper_testkit::history::Sharing;
 
 use crate::fixture::ms;
@@ -64,7 +64,7 @@ pub(super) struct Job {
 
 /// A guard of any object.
 pub(super) struct Held {
-    pub(super) handle: HoldHandle<()>,
+    pub(super) view: HoldView<()>,
     /// Owns the guard, which is dropped with it unless it is awaited.
     pub(super) unlock: BoxFuture<'static, ()>,
 }
@@ -116,7 +116,7 @@ impl Job {
             ($guard:expr) => {{
                 let guard = $guard;
                 Held {
-                    handle: guard.handle().into(),
+                    view: guard.view().into(),
                     // A lost hold or an unreachable server is expected here, and shows in the history.
                     unlock: async move { drop(guard.unlock().await) }.boxed(),
                 }

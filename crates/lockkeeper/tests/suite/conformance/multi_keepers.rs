@@ -138,7 +138,7 @@ async fn the_earliest_deadline_counts_and_all_are_extended(stage: Stage) {
         .mutex(first.mutex("a").lease(fixed(12)))
         .mutex(second.mutex("b").lease(fixed(8)));
     let guard = both.lock().await.unwrap();
-    assert!(guard.remaining().max(guard.handle().remaining()) < Duration::from_secs(8));
+    assert!(guard.remaining().max(guard.view().remaining()) < Duration::from_secs(8));
     guard.extend(Duration::from_secs(60)).await.unwrap();
     assert!(guard.remaining() > Duration::from_secs(12));
     guard.unlock().await.unwrap();

@@ -185,7 +185,7 @@ async fn tokens_rise_from_writer_to_writer(stage: Stage) {
         assert!(last < Some(writer.token()), "token {last:?} then {:?}", writer.token());
         last = Some(writer.token());
         let reader = writer.downgrade().await.unwrap();
-        assert!(reader.handle().tokens().eq([(reader.name(), None)]));
+        assert!(reader.view().tokens().eq([(reader.name(), None)]));
         reader.unlock().await.unwrap();
     }
     // Nothing is stored for a free name.

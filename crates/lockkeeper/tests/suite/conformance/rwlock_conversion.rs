@@ -61,7 +61,7 @@ async fn the_only_reader_becomes_the_writer(stage: Stage) {
     let (first, second) = two(&stage, "up").await;
     let lease = ms(400);
     let reader = first.lease(Lease::renewed(lease)).read().await.unwrap();
-    let view = reader.handle();
+    let view = reader.view();
     let writer = reader.try_upgrade().await.unwrap();
     assert!(writer.token().get() > 0);
     assert!(matches!(view.state(), HoldState::Lost(_)), "the read hold is given up");

@@ -48,7 +48,7 @@ async fn closing_keeps_its_timeout_on_the_embedded_engine() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
     let (guards, began) = (hold(&keeper, 10_000).await, tokio::time::Instant::now());
-    let margin = guards[0].handle().margin();
+    let margin = guards[0].view().margin();
     let report = keeper.close_within(margin + Duration::from_secs(1)).await;
     assert_eq!((report.freed.len(), report.unconfirmed.len()), (10_000, 0));
     // The margins run side by side, and `close` checks every 5 ms whether it is done.

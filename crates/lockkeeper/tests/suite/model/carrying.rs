@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use lockkeeper::{Error, HoldHandle, HoldState, Keeper, Lease, LossReason};
+use lockkeeper::{Error, HoldState, HoldView, Keeper, Lease, LossReason};
 use tokio::time::{sleep, timeout};
 
 use crate::fixture::{hourly, spawn};
@@ -102,7 +102,7 @@ async fn a_panic_releases_the_lock_and_reaches_the_caller() {
 
 #[test]
 fn a_runtime_that_ends_drops_the_work_before_the_guard() {
-    struct Witness(HoldHandle, std::sync::mpsc::Sender<HoldState>);
+    struct Witness(HoldView, std::sync::mpsc::Sender<HoldState>);
     impl Drop for Witness {
         fn drop(&mut self) {
             self.1.send(self.0.state()).unwrap();

@@ -41,7 +41,7 @@ async fn a_view_of_a_handed_off_guard_is_not_held() {
     tokio::time::sleep(Duration::from_millis(1)).await;
     blocker.unlock().await.unwrap();
     let first = first.await.unwrap().unwrap();
-    let view = first.handle();
+    let view = first.view();
     assert_eq!(view.state(), HoldState::Held);
     assert_eq!(first.unlock().await.unwrap(), Unlocked::HandedOff);
     let second = second.await.unwrap().unwrap();

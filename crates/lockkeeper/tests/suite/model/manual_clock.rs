@@ -96,7 +96,7 @@ async fn a_long_advance_reports_each_loss_at_its_time() {
     assert_eq!(forced.await.unwrap(), (LossReason::GoneOnServer, MINUTE / 6));
     assert_eq!(hung.await.unwrap(), (LossReason::MaxHoldReached, MINUTE));
     assert_eq!(kept.state(), HoldState::Held);
-    let (report, ()) = tokio::join!(keeper.close(), clock.advance(kept.handle().margin()));
+    let (report, ()) = tokio::join!(keeper.close(), clock.advance(kept.view().margin()));
     assert!(!report.timed_out);
 }
 

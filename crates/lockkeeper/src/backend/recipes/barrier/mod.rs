@@ -54,7 +54,7 @@ pub(super) fn inspect(fields: &BTreeMap<String, String>, stored: &StoredKeys) ->
         .any(|participant| participant.time_left.unwrap_or_default().is_zero());
     let broken = has_expired_lease || fields.contains_key("broken");
     let waiting = if broken { Vec::new() } else { stored.parties.clone() };
-    let mut found = Inspection::from(ObjectKind::Barrier);
+    let mut found = Inspection::of_kind(ObjectKind::Barrier);
     found.waiting = waiting;
     found.counts.parties = Some(parties);
     found.counts.is_broken = broken;

@@ -38,6 +38,6 @@ pub(super) fn inspect(
         token: Some(Token::new(grant?.first)),
         holders: vec![Holder::new(owner.clone(), stored.time_left)],
         candidate: Some(candidate.clone()),
-        ..ObjectKind::Election.into()
+        ..Inspection::of_kind(ObjectKind::Election)
     })
 }

@@ -64,6 +64,6 @@ pub(super) fn inspect(fields: &BTreeMap<String, String>, stored: &StoredKeys) ->
         layout: Some(Layout::Redisson),
         holders: holders.map(holder).collect::<Option<_>>()?,
         waiting: stored.writers.clone(),
-        ..ObjectKind::RwLock.into()
+        ..Inspection::of_kind(ObjectKind::RwLock)
     })
 }

@@ -119,7 +119,7 @@ async fn a_renewal_on_its_way_does_not_spoil_an_upgrade() {
     let bed = bed();
     let lock = bed.client().rwlock("a").lease(Lease::renewed(secs(3)));
     let reader = lock.read().await.unwrap();
-    let stale = reader.handle();
+    let stale = reader.view();
     let crossing = bed.network.on(renewals("a")).nth(1).hold_requests();
     crossing.fired().await;
     let answers = bed.network.on(Upgrade.requests()).hold_replies();

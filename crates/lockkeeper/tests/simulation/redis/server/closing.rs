@@ -74,7 +74,7 @@ async fn a_release_that_the_server_refused_is_not_reported_as_freed() {
     let (report, took) = timed(client.close()).await;
     assert!(bed.server().exists("seat"));
     assert_eq!((report.freed, report.unconfirmed), (vec![], vec!["seat".to_owned()]));
-    assert_eq!(took, guard.handle().margin() + CLOSE_POLL);
+    assert_eq!(took, guard.view().margin() + CLOSE_POLL);
 }
 
 /// An unsent request needs no clean-up, so a program's exit does not wait for a dead server.

@@ -27,11 +27,11 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStor
     let permit = keeper.semaphore("permit").permits(2).lease(lease);
     let permit = permit.acquire_many(2).await.unwrap();
     let holds = [
-        ("watched", watched.handle().into()),
-        ("fixed", fixed.handle().into()),
-        ("m2", multi.handle()),
-        ("read", reader.handle()),
-        ("permit", permit.handle()),
+        ("watched", watched.view().into()),
+        ("fixed", fixed.view().into()),
+        ("m2", multi.view()),
+        ("read", reader.view()),
+        ("permit", permit.view()),
     ];
     for (name, _) in &holds {
         assert_eq!(operator.force_unlock(name).await, Ok(true), "{name}");

@@ -109,7 +109,7 @@ async fn the_end_of_a_thread_waits_for_the_release_of_a_lost_hold() {
     );
     let keeper = builder.connect(&bed.server().url()).await.unwrap();
     let guard = keeper.mutex("a").max_hold(ms(500)).lock().await.unwrap();
-    let _view_of_running_work = guard.handle();
+    let _view_of_running_work = guard.view();
     guard.lost().await;
     time_to_end(guard);
     assert!(!bed.is_locked("a").await);

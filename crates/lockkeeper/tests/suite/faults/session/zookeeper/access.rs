@@ -64,8 +64,12 @@ async fn new_nodes_get_the_acl_of_the_root() {
     let reader = Keeper::connect(&site.url()).await.unwrap();
     assert!(reader.inspect("a").await.unwrap().mark.is_some());
     assert_eq!(reader.scan("a").unwrap().next().await.unwrap().unwrap().name, "a");
-    assert_forbidden(&reader.force_unlock("a").await.unwrap_err());
+    assert_forbidden(&reader.clear_mark("a").await.unwrap_err());
     assert_forbidden(&reader.mutex("b").try_lock().await.unwrap_err());
+    assert!(office.clear_mark("a").await.unwrap());
+
+    let _guard = shop.mutex("a").lock().await.unwrap();
+    assert_forbidden(&reader.force_unlock("a").await.unwrap_err());
     assert!(office.force_unlock("a").await.unwrap());
 }
 
@@ -94,8 +98,10 @@ async fn an_operator_inspects_and_unlocks_beyond_the_quota() {
     assert!(error.to_string().contains("quota"), "{error}");
     for name in ["a", "b"] {
         let found = operator.scan(name).unwrap().next().await.unwrap().unwrap();
-        assert_eq!(operator.force_unlock(&found.name).await, Ok(true), "{name}");
+        assert_eq!(found.name, name);
     }
+    assert!(operator.force_unlock("a").await.unwrap());
+    assert!(operator.clear_mark("b").await.unwrap());
 }
 
 #[test(stores)]

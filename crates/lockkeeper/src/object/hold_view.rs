@@ -1,6 +1,6 @@
 //! A read-only view of a hold, which can report the loss of the hold but cannot release it.
 //!
-//! The methods `run` and `carry` keep the guard themselves, and give the work a [`HoldHandle`]. A candidacy does the
+//! The methods `run` and `carry` keep the guard themselves, and give the work a [`HoldView`]. A candidacy does the
 //! same with the guard of each term that it wins. The guards also use this type for their own `lost` method and `Debug`
 //! output.
 
@@ -39,7 +39,7 @@ use crate::service::wait_queue::GuardInner;
 /// # Holds without a token
 /// Read locks and permits are not exclusive, so they have no fencing token. A multi lock, which holds several locks
 /// together, has a token for each exclusive one, which [`token_of`](Self::token_of) returns. The view of all three is a
-/// `HoldHandle<()>`, which lacks the method [`token`](Self::token). Any view converts [into](From) that type.
+/// `HoldView<()>`, which lacks the method [`token`](Self::token). Any view converts [into](From) that type.
 ///
 /// ```compile_fail,E0599
 /// # async fn example(keeper: lockkeeper::Keeper) -> Result<lockkeeper::Token, lockkeeper::Error> {
@@ -47,14 +47,14 @@ use crate::service::wait_queue::GuardInner;
 /// # }
 /// ```
 #[derive(Clone)]
-pub struct HoldHandle<T = Token> {
+pub struct HoldView<T = Token> {
     /// One view for each hold. Only a multi lock has more than one.
-    holds: Arc<[HoldView]>,
+    holds: Arc<[SingleView]>,
     /// The fencing token of an exclusive guard, or `()` if there is no single token.
     only_token: T,
 }
 
-impl HoldHandle {
+impl HoldView {
     pub(super) fn of(guard: &Arc<GuardInner>) -> Self {
         Self::new(std::slice::from_ref(guard), guard.token)
     }
@@ -75,18 +75,18 @@ impl HoldHandle {
     }
 }
 
-impl From<HoldHandle> for HoldHandle<()> {
-    fn from(handle: HoldHandle) -> Self {
+impl From<HoldView> for HoldView<()> {
+    fn from(view: HoldView) -> Self {
         Self {
-            holds: handle.holds,
+            holds: view.holds,
             only_token: (),
         }
     }
 }
 
-impl<T> HoldHandle<T> {
+impl<T> HoldView<T> {
     pub(super) fn new(guards: &[Arc<GuardInner>], only_token: T) -> Self {
-        let holds = guards.iter().map(HoldView::of).collect();
+        let holds = guards.iter().map(SingleView::of).collect();
         Self { holds, only_token }
     }
 
@@ -114,13 +114,13 @@ impl<T> HoldHandle<T> {
     /// The time until the deadline, or zero if the hold is lost or released.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        self.holds.iter().map(HoldView::remaining).min().unwrap_or_default()
+        self.holds.iter().map(SingleView::remaining).min().unwrap_or_default()
     }
 
     /// The state of the hold by the local clock. A released hold is reported as lost, with [`LossReason::Released`].
     #[must_use]
     pub fn state(&self) -> HoldState {
-        worst(self.holds.iter().map(HoldView::state))
+        worst(self.holds.iter().map(SingleView::state))
     }
 
     /// The minimum time for which the lock stays on the server after the deadline.
@@ -128,7 +128,7 @@ impl<T> HoldHandle<T> {
     /// Cancelled work must stop within this time. It is zero if the server reported the hold as gone.
     #[must_use]
     pub fn margin(&self) -> Duration {
-        self.holds.iter().map(HoldView::margin).min().unwrap_or_default()
+        self.holds.iter().map(SingleView::margin).min().unwrap_or_default()
     }
 
     /// Completes when the hold is lost, at the deadline at the latest.
@@ -138,8 +138,8 @@ impl<T> HoldHandle<T> {
     pub fn lost(&self) -> impl Future<Output = LossReason> + Send + use<T> {
         let holds = Arc::clone(&self.holds);
         async move {
-            select_all(Vec::from_iter(holds.iter().map(HoldView::ended).map(Box::pin))).await;
-            if let HoldState::Lost(reason) = worst(holds.iter().map(HoldView::state))
+            select_all(Vec::from_iter(holds.iter().map(SingleView::ended).map(Box::pin))).await;
+            if let HoldState::Lost(reason) = worst(holds.iter().map(SingleView::state))
                 && reason != LossReason::Released
             {
                 return reason;
@@ -164,26 +164,26 @@ impl<T> HoldHandle<T> {
     }
 }
 
-impl<T> fmt::Debug for HoldHandle<T> {
+impl<T> fmt::Debug for HoldView<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.debug("HoldHandle", f)
+        self.debug("HoldView", f)
     }
 }
 
 /// The view of a single hold.
-struct HoldView {
+struct SingleView {
     hold: Arc<Hold>,
     core: Arc<Core>,
     token: Token,
 }
 
-impl Drop for HoldView {
+impl Drop for SingleView {
     fn drop(&mut self) {
         self.hold.users.remove();
     }
 }
 
-impl HoldView {
+impl SingleView {
     fn of(guard: &Arc<GuardInner>) -> Self {
         guard.hold.users.add_view();
         Self {
