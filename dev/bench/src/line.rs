@@ -71,6 +71,14 @@ pub(crate) const LINES: &[Line] = &[
         ..EIGHT_PROCESSES
     },
     Line {
+        name: "far-work",
+        title: "0.5 ms away: 8 processes on one name, 5 ms of work, no pauses",
+        deployments: &[Redis],
+        load: Load::new(1, Names::One, Section::Work),
+        delay: ROUND_TRIP,
+        ..EIGHT_PROCESSES
+    },
+    Line {
         name: "no-work",
         title: "8 processes on one name, no work, no pauses",
         deployments: &[Redis],

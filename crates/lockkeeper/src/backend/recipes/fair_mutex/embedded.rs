@@ -8,6 +8,7 @@ use crate::backend::recipes::message::{Message, RELEASED};
 use crate::backend::recipes::mutex::{self, MutexSteps};
 use crate::backend::recipes::steps::{HeldBy, Steps, held_by};
 use crate::backend::recipes::store::{Store, token};
+use crate::backend::recipes::turns::yielding;
 use crate::base::owner::Owner;
 use crate::engine::{Acquire, Acquired, Busy, Release, Released, StepError, Target};
 
@@ -45,6 +46,8 @@ impl Steps for FairMutexSteps {
         let left = busy.time_left.map_or(0, span);
         if let Some(grace) = grace {
             queue.enqueue(owner, grace, left);
+        } else if holder == HeldBy::Other {
+            yielding::note_outside_waiter(queue.store, target);
         }
         if grace.is_some() || queue.has_new_head {
             queue.extend_front();

@@ -23,9 +23,14 @@ impl Calls for FairMutexSteps {
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let target = &*step.target;
         let (queue, timeouts) = (target.fair_queue_key(), target.timeout_key());
-        // `queue_key` is the queue of an ordinary mutex of this name, and here only the prefix of the wake-up records,
-        // which say which processes were woken.
-        let keys = [queue, &timeouts, target.channel(), target.queue_key()];
+        // The last two belong to an ordinary mutex of this name, whose hand-offs would starve a caller that only tries.
+        let keys = [
+            queue,
+            &timeouts,
+            target.channel(),
+            target.queue_key(),
+            target.yield_key(),
+        ];
         let grace = step.if_busy.entry.map_or(DOES_NOT_WAIT, |waiting| waiting.grace.max(1));
         Ok(grant_call(&ACQUIRE, step, window, &keys, &grace))
     }

@@ -30,6 +30,12 @@ local function serve(entry, ttl, size, owner, key_process)
   return true
 end
 
+-- Whether a client outside the queue waits for a signal. The holder's process and each entry explain one subscriber.
+local function has_outside_listener()
+  local subscribers = pcall('PUBSUB', 'NUMSUB', KEYS.channel)[2] or 0
+  return subscribers > call('ZCARD', KEYS.queue) + 1 or pcall('EXISTS', KEYS.fair_queue) == 1
+end
+
 -- Hands the released lock off to the queue. Returns nothing if that succeeded. Otherwise the lock stays free, and the
 -- result is the message to publish on its channel.
 local function hand_off()
@@ -52,7 +58,7 @@ local function hand_off()
       break
     end
     if subscribers and subscribers[2] > 0 then
-      local length = start_yield(KEYS.yield_record, tonumber(since))
+      local length = start_yield(KEYS.yield_record, tonumber(since), has_outside_listener)
       if not length then
         return not serve(entry, ttl, size, owner, key_process) and '${RELEASED}'
       end

@@ -2,16 +2,21 @@
 //!
 //! Among Lockkeeper's waiters, a contended mutex is handed off or acquired again at once, so it is hardly ever free.
 //! But some clients can acquire only a free lock: Redisson, spin locks, and loops of `SET NX` or `try_lock`. These
-//! *outside waiters* would starve. Most of them leave no trace on the server, so the scripts cannot look for them.
+//! *outside waiters* would starve.
 //!
-//! So the scripts assume that outside waiters may exist whenever any client is known to wait. That is so in two cases:
+//! So while the mutex has a queue or a client polls for it, a release occasionally *yields*: it leaves the lock free
+//! for a share of the time since the last yield. During the yield, Lockkeeper's own waiters get a busy reply. Those that
+//! poll are normally exempt, because they too depend on finding the lock free.
 //!
-//! - A client has an entry in the mutex's queue.
+//! The share is an eighth while an outside waiter is *seen*, by one of these signs:
+//!
 //! - A recent acquire said that its caller *polls*, that is, retries on a timer because it cannot rely on signals.
+//! - Beside the queue, a try or the acquire of a fenced mutex has recently found the lock held. Or a queued waiter has
+//!   found it held by another library. Both are recorded like a poll.
+//! - The lock's channel has more subscribers than the holder and the queue explain, or a fair mutex has waiters.
 //!
-//! A release then occasionally *yields*: it leaves the lock free for an eighth of the time since the last yield. During
-//! the yield, Lockkeeper's own waiters get a busy reply. Those that poll are normally exempt, because they too depend
-//! on finding the lock free.
+//! Otherwise the share is a 64th. It cannot be zero, because another library's spin lock leaves no trace on the server
+//! until it has won once.
 //!
 //! If there is a queue, the next yield comes only after all entries that were made before the end of the last one have
 //! been served. So a queued waiter is delayed by at most one yield.
@@ -19,20 +24,37 @@
 use super::record::{MAX_POLLS_FOR, YieldRecord};
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::store::Store;
-use crate::engine::{Acquire, MAX_YIELD_US, Target};
+use crate::engine::{Acquire, Layout, MAX_YIELD_US, Target};
 
 /// The shortest yield. A client on the same network can react to a message within this time.
 const MIN_YIELD_US: u64 = 5_000;
 
-/// A yield lasts for the time since the previous yield, divided by this number.
-const YIELD_RATIO: u64 = 8;
+/// While an outside waiter is seen, a yield lasts for the time since the previous yield, divided by this number.
+const SEEN_YIELD_RATIO: u64 = 8;
+
+/// The same while none is seen.
+const UNSEEN_YIELD_RATIO: u64 = 64;
+
+/// For how many milliseconds an outside waiter counts as polling if it has not said when it will be back.
+const SEEN_FOR: u64 = 5_000;
+
+/// That time starts again only when less than this is left, so that a flood of tries writes once a second.
+const SEEN_RENEWED_BELOW: u64 = SEEN_FOR - 1_000;
 
 /// TTL of the mutex's queue and of its yield record, in milliseconds.
 ///
 /// It is longer than the time between two requests of a queued waiter, so neither key expires while that waiter waits.
 pub(crate) const QUEUE_TTL: u64 = 10 * 60 * 1000;
 
-pub(crate) const YIELD_LUA: LuaLibrary = library!("yielding.lua", MIN_YIELD_US, YIELD_RATIO, QUEUE_TTL);
+pub(crate) const YIELD_LUA: LuaLibrary = library!(
+    "yielding.lua",
+    MIN_YIELD_US,
+    SEEN_YIELD_RATIO,
+    UNSEEN_YIELD_RATIO,
+    SEEN_FOR,
+    SEEN_RENEWED_BELOW,
+    QUEUE_TTL
+);
 
 /// How an acquire takes part in yields.
 pub(crate) struct YieldTerms {
@@ -83,14 +105,36 @@ pub(crate) fn blocks_for(store: &mut Store<'_>, step: &Acquire) -> Option<u64> {
     time_left(store, &step.target).filter(|_| yield_terms(step).yields)
 }
 
-/// Stores in the yield record that a caller polls for the lock, which it has found held. Does nothing if the caller
-/// does not poll.
-pub(crate) fn store_poll(store: &mut Store<'_>, step: &Acquire) {
-    if let ttl @ 1.. = yield_terms(step).polls_for {
-        let mut yield_record = YieldRecord::read(store, &step.target);
-        yield_record.polled = yield_record.polled.max(store.now.server_time + ttl * 1_000);
-        yield_record.extend(store, &step.target, ttl);
+/// Records a caller that has found the lock held, if it depends on yields.
+pub(crate) fn found_held(store: &mut Store<'_>, step: &Acquire) {
+    let terms = yield_terms(step);
+    if !terms.yields && step.target.spec.layout == Layout::Redisson {
+        note_outside_waiter(store, &step.target);
     }
+    if terms.polls_for > 0 {
+        store_poll(store, &step.target, terms.polls_for);
+    }
+}
+
+/// Records an outside waiter as polling, if hand-offs to a queue may keep the lock from it.
+pub(crate) fn note_outside_waiter(store: &mut Store<'_>, target: &Target) {
+    let renewed_below = store.now.server_time + SEEN_RENEWED_BELOW * 1_000;
+    if store.get(target.queue_key()).is_some() && YieldRecord::read(store, target).polled < renewed_below {
+        store_poll(store, target, SEEN_FOR);
+    }
+}
+
+/// Records that a client polls for the next `ttl` milliseconds.
+fn store_poll(store: &mut Store<'_>, target: &Target, ttl: u64) {
+    let mut yield_record = YieldRecord::read(store, target);
+    yield_record.polled = yield_record.polled.max(store.now.server_time + ttl * 1_000);
+    yield_record.extend(store, target, ttl);
+}
+
+/// Whether a client outside the queue waits for a signal. The holder's process and each entry explain one subscriber.
+fn has_outside_listener(store: &mut Store<'_>, target: &Target) -> bool {
+    let entries = store.scores(target.queue_key()).map_or(0, |entries| entries.len());
+    store.subscribers(target.channel()) > entries as u64 + 1 || store.get(target.fair_queue_key()).is_some()
 }
 
 /// Starts a yield if one is due, and returns its length in milliseconds. A release calls this.
@@ -114,7 +158,9 @@ pub(crate) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u
     // only stores the current time as `ends`.
     let mut length = 0;
     if let Some(ends) = ends {
-        length = (now.saturating_sub(ends) / YIELD_RATIO).min(MAX_YIELD_US);
+        let is_seen = polled > now || has_outside_listener(store, target);
+        let ratio = if is_seen { SEEN_YIELD_RATIO } else { UNSEEN_YIELD_RATIO };
+        length = (now.saturating_sub(ends) / ratio).min(MAX_YIELD_US);
         // There is no yield in these cases:
         // - It would be too short to be of use.
         // - The first entry of the queue has already waited during the last yield.
