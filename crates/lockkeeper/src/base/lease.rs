@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use crate::error::{Error, InvalidInput};
+use crate::error::{InputError, InvalidInput};
 
 /// The lower bound for every lease. A lease must also be more than twice the sum of its drift allowance and its margin.
 const MIN_LEASE: Duration = Duration::from_millis(10);
@@ -85,10 +85,10 @@ impl Lease {
     }
 
     /// Validates the lease, and computes how much of it is reserved. `margin` is the user's margin, if one was set.
-    pub(crate) fn terms(self, margin: Option<Duration>) -> Result<Terms, Error> {
+    pub(crate) fn terms(self, margin: Option<Duration>) -> Result<Terms, InputError> {
         if self.duration > MAX_LEASE {
             let detail = format!("{:?} is too long, the maximum is {MAX_LEASE:?}", self.duration);
-            return Err(Error::invalid(InvalidInput::Lease, detail));
+            return Err(InputError(InvalidInput::Lease, detail));
         }
         let reserved = drift(self.duration).saturating_add(margin.unwrap_or_else(|| default_margin(self.duration)));
         if self.duration < MIN_LEASE || self.duration <= reserved.saturating_mul(2) {
@@ -98,7 +98,7 @@ impl Lease {
                 None => format!("; use at least {shortest:?}"),
             };
             let detail = format!("{:?} is too short{advice}", self.duration);
-            return Err(Error::invalid(InvalidInput::Lease, detail));
+            return Err(InputError(InvalidInput::Lease, detail));
         }
         Ok(Terms {
             lease: self,

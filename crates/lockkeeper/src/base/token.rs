@@ -119,7 +119,10 @@ mod tests {
     fn a_token_is_rebuilt_only_from_a_number_in_its_range() {
         for value in [1, Token::LIMIT - 1] {
             let token = Token::try_from(value).unwrap();
-            assert_eq!((token.get(), Token::try_from(i64::from(token))), (value, Ok(token)));
+            assert_eq!(
+                (token.get(), Token::try_from(i64::from(token)).unwrap()),
+                (value, token)
+            );
         }
         for value in [-1_i64, 0, 1 << 53] {
             assert_invalid(Token::try_from(value), &format!("but is {value}"));

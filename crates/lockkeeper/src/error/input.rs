@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-/// What an [`Error::Invalid`](super::Error::Invalid) is about.
+use super::Error;
+
+/// What an [`Error::Invalid`] is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum InvalidInput {
@@ -46,5 +48,21 @@ impl fmt::Display for InvalidInput {
             Self::Configuration => "configuration",
             Self::Call => "call",
         })
+    }
+}
+
+/// An [`Error::Invalid`] in a form that the error of a step can contain, because it is comparable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct InputError(pub(crate) InvalidInput, pub(crate) String);
+
+impl From<InputError> for Error {
+    fn from(InputError(what, detail): InputError) -> Self {
+        Self::Invalid { what, detail }
+    }
+}
+
+impl fmt::Display for InputError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        Error::from(self.clone()).fmt(f)
     }
 }

@@ -1,9 +1,13 @@
 //! The reasons why a hold can be lost, and their labels in metrics and logs.
 
+use std::mem::discriminant;
+
 use super::Error;
 
 /// Why a hold has ended.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+///
+/// Reasons are equal if their variants are. So `==` ignores the error inside [`RenewalFailed`](Self::RenewalFailed).
+#[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LossReason {
     /// The deadline passed: a lease without renewal expired, or this process was paused and sent no renewal in time.
@@ -33,6 +37,14 @@ pub enum LossReason {
     Released,
 }
 
+impl PartialEq for LossReason {
+    fn eq(&self, other: &Self) -> bool {
+        discriminant(self) == discriminant(other)
+    }
+}
+
+impl Eq for LossReason {}
+
 /// Defines each reason's label and the list of all labels from one table, so that the two cannot disagree.
 macro_rules! labels {
     ($($reason:ident => $label:literal,)*) => {
@@ -60,4 +72,16 @@ labels! {
     KeeperClosed => "closed",
     Resigned => "resigned",
     Released => "released",
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equality_ignores_the_error_of_a_renewal() {
+        let failed = |error| LossReason::RenewalFailed(Box::new(error));
+        assert_eq!(failed(Error::Closed), failed(Error::outcome_unknown("no reply")));
+        assert_ne!(failed(Error::Closed), LossReason::DeadlinePassed);
+    }
 }

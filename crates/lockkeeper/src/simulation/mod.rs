@@ -29,11 +29,6 @@ pub use self::redis::{ModelOptions, ModelServer, RedisDefect, RedisModel};
 pub use self::session::{Flavour, SessionBackup, SessionDefect, SessionModel, SessionOptions};
 pub use crate::base::random::seeded::{Seeded, seed};
 
-/// Creates an [`Error::Busy`](crate::Error::Busy) for tests outside the library, which cannot construct one.
-pub fn busy(name: &str, time_left: Option<std::time::Duration>) -> crate::Error {
-    crate::Error::busy(&name, time_left)
-}
-
 /// Creates the error for a lost hold. A test outside this crate cannot do that, because the variant is not exhaustive.
 #[must_use]
 pub fn lost_error(reason: crate::LossReason) -> crate::Error {

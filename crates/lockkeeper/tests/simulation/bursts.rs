@@ -96,7 +96,7 @@ async fn fair_waiters_queue_and_an_unrelated_hold_stays_held((family, count): (F
     for ended in timed(join_all(waiters)).await.0 {
         ended.unwrap().unwrap();
     }
-    assert_eq!(unrelated.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(unrelated.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(paused, model = bursts_of(BURST), long = bursts_of(LARGE_BURST))]
@@ -111,7 +111,7 @@ async fn every_try_on_a_free_name_succeeds_and_delays_no_release((family, count)
     let guards = Vec::from_iter(tries.into_iter().filter_map(|tried| tried.unwrap().0.ok()));
     assert_eq!(guards.len(), count);
     assert!(
-        unlocked == Ok(Unlocked::Freed) && took < SHORT_QUEUE,
+        matches!(unlocked, Ok(Unlocked::Freed)) && took < SHORT_QUEUE,
         "{unlocked:?}, {took:?}"
     );
     // The clean-up is a burst too.
@@ -128,7 +128,7 @@ async fn a_burst_of_unlocks_delays_no_renewal((family, count): (Family, usize)) 
     let unlocks = Vec::from_iter(tries.into_iter().map(|tried| spawn(tried.unwrap().0.unwrap().unlock())));
     stays_held(&unrelated, time_for(count)).await;
     for unlocked in join_all(unlocks).await {
-        assert_eq!(unlocked.unwrap(), Ok(Unlocked::Freed));
+        assert_eq!(unlocked.unwrap().unwrap(), Unlocked::Freed);
     }
 }
 
@@ -277,12 +277,12 @@ async fn a_job_that_queues_beyond_its_period_does_not_run_again(family: Family) 
     let (_seeded, network) = (seed(1), Network::new());
     let [keeper, other] = keepers(&network, family).await;
     let [late, early] = [&keeper, &other].map(|keeper| keeper.job("job").once_per(secs(1)).due(hour(0)));
-    assert_eq!(runs(&early).await, Ok(true));
+    assert!(runs(&early).await.unwrap());
     // This opens the session of the tries.
     let _first = join_all(tries(&keeper, "first", 1)).await;
     let _tries = tries(&keeper, "row", BURST);
     sleep(ms(1)).await;
-    assert_eq!(runs(&late).await, Ok(false));
+    assert!(!runs(&late).await.unwrap());
 }
 
 #[test(paused)]

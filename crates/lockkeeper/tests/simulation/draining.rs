@@ -104,7 +104,7 @@ async fn assert_drains(store: Store, fault: Option<(u64, Fault)>) -> u64 {
     assert!(report.unconfirmed.is_empty(), "{fault:?}: {report:?}");
     pair.link.crash();
     for task in loops {
-        assert_eq!(soon("the end of a loop", task).await.unwrap(), Ok(()));
+        soon("the end of a loop", task).await.unwrap().unwrap();
     }
     sleep(secs(1)).await;
     assert_eq!(
@@ -144,11 +144,11 @@ async fn terms_end_at_once_and_no_work_starts_but_other_calls_are_served(store: 
     for name in ["leader", "standing"] {
         assert_just_after(timed(pair.other.election(name).campaign()).await.1, Duration::ZERO);
     }
-    assert_eq!(candidacy.next_error().await, Error::Closed);
-    assert_eq!(keeper.election("new").stand().map(drop), Err(Error::Closed));
-    assert_eq!(keeper.election("new").campaign().await.map(drop), Err(Error::Closed));
-    assert_eq!(carry_nothing(keeper).await, Err(Error::Closed));
-    assert_eq!(runs(&job(keeper).at_most_once()).await, Err(Error::Closed));
+    assert!(matches!(candidacy.next_error().await, Error::Closed));
+    assert!(matches!(keeper.election("new").stand(), Err(Error::Closed)));
+    assert!(matches!(keeper.election("new").campaign().await, Err(Error::Closed)));
+    assert!(matches!(carry_nothing(keeper).await, Err(Error::Closed)));
+    assert!(matches!(runs(&job(keeper).at_most_once()).await, Err(Error::Closed)));
 
     let (endless, took) = timed(keeper.mutex("row").run(|_| pending::<Result<(), Error>>())).await;
     assert_lost!(endless, LossReason::KeeperClosed);
@@ -180,7 +180,7 @@ async fn the_loops_return_when_a_dropped_close_has_finished(store: Store) {
     }
     let (first_to_end, ..) = timed(futures_util::future::select_all(loops)).await.0;
     pair.link.crash();
-    assert_eq!(first_to_end.unwrap(), Ok(()));
+    first_to_end.unwrap().unwrap();
     assert_eq!(pair.events(), "job starts, payment starts, job ends, payment ends");
     drop(pair.other.mutex("row").try_lock().await.unwrap());
     assert_eq!(log.count_info("waiting for running"), 1);
@@ -204,7 +204,8 @@ async fn draining_work_may_close_its_keeper_and_start_more_work(store: Store) {
             "run" => timed(job.run(closing)).await.0.map(drop),
             _ => timed(job.carry(closing)).await.0.map(drop),
         };
-        assert_eq!((result, soon("the close", leading).await.unwrap()), (Ok(()), Ok(())));
+        result.unwrap();
+        soon("the close", leading).await.unwrap().unwrap();
         assert_eq!(pair.events(), "payment starts, payment ends", "{caller}");
         assert!(pair.is_marked().await, "{caller}");
     }
@@ -216,7 +217,7 @@ async fn a_leader_may_close_its_keeper(store: Store) {
     pair.abandon_payment().await;
     let election = pair.closing.election("leader");
     let leading = election.lead(|_| succeeding(pair.closing.close().map(drop)));
-    assert_eq!(timed(leading).await.0, Ok(()));
+    timed(leading).await.0.unwrap();
     assert_eq!(pair.events(), "payment starts, payment ends");
 }
 
@@ -275,7 +276,7 @@ async fn an_outage_ends_the_drain_with_the_lease(store: Store) {
     pair.link.partition();
     let took = timed(pair.closing.close()).await.1;
     assert!(took < secs(40), "{took:?}");
-    assert_eq!(soon("the end of the loop", repeating).await.unwrap(), Ok(()));
+    soon("the end of the loop", repeating).await.unwrap().unwrap();
     assert_eq!(pair.events(), "job starts");
 }
 
@@ -286,13 +287,13 @@ async fn only_a_loop_that_is_called_after_close_fails_and_not_at_once() {
     let not_yet_polled = loops();
     pair.closing.close().await;
     for task in not_yet_polled {
-        assert_eq!(task.await.unwrap(), Ok(()));
+        task.await.unwrap().unwrap();
     }
     let late = loops();
     sleep(ms(999)).await;
     assert!(!late.iter().any(Task::is_finished));
     for task in late {
-        assert_eq!(soon("the error", task).await.unwrap(), Err(Error::Closed));
+        assert!(matches!(soon("the error", task).await.unwrap(), Err(Error::Closed)));
     }
     assert_eq!(log.count_info("closing"), 0);
 }

@@ -60,7 +60,7 @@ async fn leaders_outlast_outages_and_log_each_once(store: Store) {
         }
         for (keeper, candidate) in keepers.iter().zip(candidates) {
             keeper.close().await;
-            assert_eq!(soon("the end", candidate).await.unwrap(), Ok(()));
+            soon("the end", candidate).await.unwrap().unwrap();
         }
         assert!(!desk.is_taken_after(1).await);
     }
@@ -173,7 +173,7 @@ async fn a_panic_while_the_work_is_cancelled_ends_no_loop() {
     sleep(secs(12)).await;
     assert_eq!(warnings.count("not committed"), 2);
     keeper.close().await;
-    assert_eq!(leading.await.unwrap(), Ok(()));
+    leading.await.unwrap().unwrap();
 }
 
 /// On another thread, a call inside the work can fail with `Closed` before the work is cancelled.
@@ -186,6 +186,7 @@ async fn work_that_fails_because_the_keeper_is_closing_ends_the_loop_cleanly() {
         seen.set(Some((report, locked.clone())));
         locked
     });
-    assert_eq!(soon("the end", leading).await, Ok(()));
-    assert_eq!((seen.take(), warnings.count("")), (Some((None, Err(Error::Closed))), 0));
+    soon("the end", leading).await.unwrap();
+    assert!(matches!(seen.take(), Some((None, Err(Error::Closed)))));
+    assert_eq!(warnings.count(""), 0);
 }

@@ -50,7 +50,7 @@ async fn a_rule_fires_at_its_match_and_holds_until_it_is_released() {
     let held = client.link.on(acquires("a")).nth(2).hold_requests();
     for mutex in [other.mutex("a"), client.mutex("b"), client.mutex("a")] {
         let (unlocked, took) = timed(async { mutex.lock().await?.unlock().await }).await;
-        assert_eq!((unlocked, took), (Ok(Unlocked::Freed), ROUND_TRIP * 2));
+        assert_eq!((unlocked.unwrap(), took), (Unlocked::Freed, ROUND_TRIP * 2));
     }
     let locked = locking(&client.mutex("a"));
     held.fired().await;

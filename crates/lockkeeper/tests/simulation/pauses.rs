@@ -25,7 +25,7 @@ async fn a_paused_caller_does_not_retry_a_change_that_the_server_has_forgotten()
     timeout(ms(2_001), &mut counting).await.unwrap_err();
     sleep(PAUSE).await;
     let result = counting.await;
-    assert_eq!(latch.count().await, Ok(4));
+    assert_eq!(latch.count().await.unwrap(), 4);
     assert_eq!(result.unwrap_err().effect(), Effect::Possible);
 }
 
@@ -57,7 +57,7 @@ async fn a_request_that_a_pause_has_made_late_is_no_outage() {
 
 async fn counter(client: &Client, permits: u32) -> CountingSemaphore {
     let semaphore = client.counting_semaphore("a");
-    assert_eq!(semaphore.try_set_permits(permits).await, Ok(true));
+    assert!(semaphore.try_set_permits(permits).await.unwrap());
     semaphore
 }
 
@@ -71,7 +71,7 @@ async fn permits_without_a_lease_are_still_good_after_a_pause(permits: u32) {
     timeout(ms(50), &mut acquiring).await.unwrap_err();
     sleep(PAUSE).await;
     soon("the permit", acquiring).await.unwrap();
-    assert_eq!(semaphore.available_permits().await, Ok(i64::from(permits) - 1));
+    assert_eq!(semaphore.available_permits().await.unwrap(), i64::from(permits) - 1);
 }
 
 #[test(paused, model = [secs(20), PAUSE])]
@@ -84,9 +84,12 @@ async fn permits_are_taken_back_from_a_waiter_only_while_the_server_can_undo_the
     sleep(ms(10)).await;
     advance(pause).await;
     sleep(secs(1)).await;
-    assert_eq!(semaphore.available_permits().await, Ok(2 + i64::from(pause < PAUSE)));
+    assert_eq!(
+        semaphore.available_permits().await.unwrap(),
+        2 + i64::from(pause < PAUSE)
+    );
     soon("the permit", acquiring).await.unwrap();
-    assert_eq!(semaphore.available_permits().await, Ok(2));
+    assert_eq!(semaphore.available_permits().await.unwrap(), 2);
 }
 
 #[test(paused, model = [true, false])]
@@ -105,7 +108,7 @@ async fn an_unanswered_request_for_permits_is_undone_or_reported(is_outage: bool
         }
         let result = acquiring.await.map_err(|error| error.effect());
         sleep(PAUSE).await;
-        assert_eq!(semaphore.available_permits().await, Ok(2), "{length:?}");
+        assert_eq!(semaphore.available_permits().await.unwrap(), 2, "{length:?}");
         assert_eq!(result.err(), (length == PAUSE).then_some(Effect::Possible));
     }
 }
@@ -124,7 +127,7 @@ async fn a_pause_between_two_attempts_does_not_take_permits_twice() {
     bed.network.clear();
     advance(PAUSE).await;
     assert_eq!(acquiring.await.unwrap_err().effect(), Effect::Possible);
-    assert_eq!(semaphore.available_permits().await, Ok(2));
+    assert_eq!(semaphore.available_permits().await.unwrap(), 2);
 }
 
 #[test(paused)]

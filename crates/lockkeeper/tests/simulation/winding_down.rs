@@ -165,7 +165,7 @@ async fn closing_is_quick_whichever_request_is_in_flight(store: Store) {
         );
         sleep(delay).await;
         let ((_, result), took) = timed(async { tokio::join!(standby.close(), repeating) }).await;
-        assert_eq!(result.unwrap(), Ok(()));
+        result.unwrap().unwrap();
         assert!(took < ms(300), "{took:?} after {delay:?}");
     }
 }

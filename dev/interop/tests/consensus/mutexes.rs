@@ -57,7 +57,7 @@ pub(crate) async fn a_waiting_peer_follows_the_current_run_of_local_handoffs(sta
         let guard = mutex.lock().await.unwrap();
         let (waiter, served) = (stage.enqueue(Theirs, 1).await, tokens.borrow().len());
         keep_waiting([&waiter]).await;
-        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
         let held = waiter.granted().await;
         assert_eq!(tokens.borrow().len(), served);
         held.release().await;

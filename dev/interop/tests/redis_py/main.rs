@@ -139,7 +139,7 @@ async fn neither_frees_the_others() {
         assert!(failed.contains("lock"), "{failed}");
     }
     assert!(guard.remaining() > Duration::from_secs(20));
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 
     // And the other way round.
     let short = mutex.clone().lease(Lease::fixed(Duration::from_millis(500)));

@@ -81,7 +81,7 @@ async fn two_of_each() {
                     .await
             }
         };
-        assert_eq!(set, Ok(true));
+        assert!(set.unwrap());
     }
     // A third of the longest wait, like the Rust leases.
     let times = Times {
@@ -141,7 +141,7 @@ async fn two_of_each() {
             Kind::Permit => keeper.semaphore(&contended.name).available_permits().await,
             _ => keeper.counting_semaphore(&contended.name).available_permits().await,
         };
-        assert_eq!(available, Ok(i64::from(permits)), "{contended:?}");
+        assert_eq!(available.unwrap(), i64::from(permits), "{contended:?}");
     }
     drop(keeper);
     nothing_is_held(&server).await;

@@ -38,7 +38,7 @@ async fn one_name_that_java_holds_keeps_us_out_of_all() {
         stage().listening(&key("redisson_lock__channel", name), 1).await;
         java.tell(format!("mutex unlock {name}")).await;
         let guard = soon("a grant by Java's unlock", waiting).await.unwrap().unwrap();
-        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     }
 }
 
@@ -68,7 +68,7 @@ async fn javas_multi_lock_is_a_lock_of_each_name() {
     let guard = soon("a grant by Java's unlock", waiting).await.unwrap().unwrap();
     let tokens: Vec<_> = guard.tokens().map(|(_, token)| token.unwrap().get()).collect();
     assert!(tokens.iter().all(|token| *token > 0), "{tokens:?}");
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[tokio::test]
@@ -91,7 +91,7 @@ async fn what_we_hold_keeps_javas_locks_and_multi_locks_out() {
     let waiting = java.start(format!("multi lock {one} 60000"));
     stage().listening(&key("redisson_lock__channel", names[0]), 1).await;
     assert!(waiting.is_under_way());
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     soon("a grant by our unlock", waiting.value::<String>()).await;
     assert!(java.ask::<bool>(format!("multi isHeldByCurrentThread {one}")).await);
     java.tell(format!("multi unlock {one}")).await;
@@ -202,7 +202,7 @@ async fn we_resolve_a_deadlock_with_java_on_two_servers() {
     let guard = soon("both", waiting).await.unwrap().unwrap();
     assert!(guard.token_of("multi-6-a") > Some(token));
     assert!(!java.ask::<bool>(format!("multi tryLock {theirs}")).await);
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert!(java.ask::<bool>(format!("multi tryLock {theirs}")).await);
     java.tell(format!("multi unlock {theirs}")).await;
 }

@@ -80,9 +80,9 @@ async fn re_entry_counts_agree() {
         .query(cmd("HGET").arg("mutex-5").arg(guard.owner()))
         .await;
     assert_eq!(holds, 1);
-    assert_eq!(guard.unlock().await, Ok(Unlocked::StillHeld));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::StillHeld);
     assert!(!other.ask::<bool>("mutex tryLock mutex-5").await);
-    assert_eq!(again.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(again.unlock().await.unwrap(), Unlocked::Freed);
     assert!(other.ask::<bool>("mutex tryLock mutex-5").await);
     other.tell("mutex unlock mutex-5").await;
 }

@@ -93,7 +93,7 @@ async fn each_holds_and_the_other_finds_it_busy() {
     assert!(!acquires(&peer, "a", 300).await);
     assert_eq!(guard.state(), HoldState::Held);
     stage.records("a", 3).await;
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert!(acquires(&peer, "a", 0).await);
     peer.tell("lock release a").await;
 }
@@ -151,7 +151,7 @@ async fn a_killed_peer_is_survived_and_a_lost_hold_is_noticed() {
         matches!(lost, LossReason::GoneOnServer | LossReason::DeadlinePassed),
         "{lost:?}"
     );
-    assert_ne!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert!(!matches!(guard.unlock().await, Ok(Unlocked::Freed)));
     // The peer's keys are left unchanged.
     let value: String = two.ask("lock value a").await;
     let mut theirs = 0;

@@ -18,7 +18,7 @@ use crate::base::owner::{Owner, is_own_id};
 use crate::base::process::Process;
 use crate::base::token::Token;
 use crate::engine::Acquire;
-use crate::error::{Error, InvalidInput};
+use crate::error::{InputError, InvalidInput};
 
 /// The annotation with the owner id of the Lockkeeper holder that wrote the next three annotations.
 ///
@@ -38,7 +38,7 @@ const MAX_NAME_BYTES: usize = 253;
 const MAX_TIME: Duration = Duration::from_secs(253_402_300_799);
 
 /// Checks that a name is valid for a Lease. A valid name needs no escaping in a URL.
-pub(crate) fn check_name(name: &Name) -> Result<(), Error> {
+pub(crate) fn check_name(name: &Name) -> Result<(), InputError> {
     if name.as_str().len() <= MAX_NAME_BYTES && name.as_str().split('.').all(is_label) {
         return Ok(());
     }
@@ -46,7 +46,7 @@ pub(crate) fn check_name(name: &Name) -> Result<(), Error> {
         "\"{name}\" cannot name a Kubernetes Lease; use at most {MAX_NAME_BYTES} lower-case letters, digits, \"-\" and \
          \".\", with a letter or digit at both ends and around each dot, as in \"shop-janitor\""
     );
-    Err(Error::invalid(InvalidInput::Name, detail))
+    Err(InputError(InvalidInput::Name, detail))
 }
 
 /// Whether `text` has only lower-case letters, digits and inner hyphens.

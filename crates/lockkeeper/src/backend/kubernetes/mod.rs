@@ -51,7 +51,7 @@ use crate::engine::{
     Answer, Cause, Channel, Cursor, ELECTION, Engine, ForceRelease, Inspect, Listing, Renew, Reply, SignalTable, Step,
     StepError, StepFuture, StepOrigin, Subscription, Support, Target, Topic,
 };
-use crate::error::{Error, InvalidInput};
+use crate::error::{Error, InputError, InvalidInput};
 
 const ONLY_ELECTIONS: &str = "Kubernetes supports only elections; call Keeper::election or run `lockkeeper elect`, and \
                               keep other objects on Redis, PostgreSQL, etcd or ZooKeeper";
@@ -181,7 +181,7 @@ impl Engine for KubernetesEngine {
     }
 
     fn validate(&self, name: &Name, lease: Duration) -> Result<(), Error> {
-        validate(name, lease)
+        Ok(validate(name, lease)?)
     }
 
     fn needed_timeout(&self, lease: Duration) -> Duration {
@@ -195,7 +195,7 @@ impl Engine for KubernetesEngine {
 
 impl LeaseClient {
     async fn perform(&self, step: &Step, options: RequestOptions) -> Result<Reply, StepError> {
-        validate_step(step).map_err(|error| StepError::none(Cause::Invalid(error.into())))?;
+        validate_step(step).map_err(|error| StepError::none(Cause::Invalid(error)))?;
         let of_leader = options.of(ApiTraffic::Leader);
         Ok(match step {
             Step::Acquire(acquire) => Reply::Acquired(self.acquire(acquire, options).await?),
@@ -217,7 +217,7 @@ impl LeaseClient {
     }
 }
 
-fn validate_step(step: &Step) -> Result<(), Error> {
+fn validate_step(step: &Step) -> Result<(), InputError> {
     match step {
         Step::Acquire(acquire) => validate(&acquire.target.name, Duration::from_millis(acquire.lease)),
         Step::Inspect(Inspect(name)) => lease::check_name(name),
@@ -225,11 +225,11 @@ fn validate_step(step: &Step) -> Result<(), Error> {
     }
 }
 
-fn validate(name: &Name, lease: Duration) -> Result<(), Error> {
+fn validate(name: &Name, lease: Duration) -> Result<(), InputError> {
     lease::check_name(name)?;
     if lease < MIN_LEASE {
         let detail = format!("{lease:?} is too short for Kubernetes, where the minimum is {MIN_LEASE:?}");
-        return Err(Error::invalid(InvalidInput::Lease, detail));
+        return Err(InputError(InvalidInput::Lease, detail));
     }
     Ok(())
 }

@@ -24,7 +24,7 @@ pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
     let mark = stored.mark;
     let mut found = match &stored.content {
         KeyContent::Nothing => waited_for(stored),
-        KeyContent::Other(kind) => ObjectKind::Other(kind).into(),
+        KeyContent::Other(kind) => Inspection::of_kind(ObjectKind::Other(kind)),
         KeyContent::Text(text) => match number(text, &stored) {
             Some(found) => found,
             None => lock(Layout::Plain, vec![Holder::new(text.clone(), stored.time_left)], stored),
@@ -38,7 +38,7 @@ pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
                 // The hash belongs to an application, which happens to use a field `mode` too.
                 Some(_) => None,
             };
-            found.unwrap_or_else(|| ObjectKind::Other("hash").into())
+            found.unwrap_or_else(|| Inspection::of_kind(ObjectKind::Other("hash")))
         }
     };
     // `age` comes from the grant record, which only Lockkeeper's exclusive holds write. If the lock is held by a

@@ -34,7 +34,7 @@ impl SessionEngine {
         } else {
             // If Lockkeeper cannot parse the name's record, it must be another application's data. It is reported as a
             // `string`, like such a value on Redis.
-            inspect_snapshot(&snapshot).unwrap_or_else(|_| ObjectKind::Other("string").into())
+            inspect_snapshot(&snapshot).unwrap_or_else(|_| Inspection::of_kind(ObjectKind::Other("string")))
         };
         Ok(found.with_mark(mark_in(&marks)))
     }

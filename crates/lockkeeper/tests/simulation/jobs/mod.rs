@@ -49,9 +49,12 @@ pub(crate) fn mark_writes() -> Matcher {
 async fn assert_one_run(fleet: &Fleet, outage: impl Future<Output = ()>, case: &str) {
     let jobs = [(); 3].map(|()| fleet.replica().job);
     let (mut results, ()) = tokio::join!(join_all(jobs.iter().map(runs)), outage);
-    results.sort_by_key(|run| run == &Ok(true));
-    assert_eq!(results, [Ok(false), Ok(false), Ok(true)], "{case}");
-    assert_eq!(runs(&fleet.replica().job).await, Ok(false), "{case}: no mark");
+    results.sort_by_key(|run| matches!(run, Ok(true)));
+    assert!(
+        matches!(results[..], [Ok(false), Ok(false), Ok(true)]),
+        "{case}: {results:?}"
+    );
+    assert!(!runs(&fleet.replica().job).await.unwrap(), "{case}: no mark");
 }
 
 #[test(paused, model = STORES)]
@@ -131,6 +134,6 @@ async fn the_job_gets_done_wherever_a_replica_dies(store: Store) {
         drop(tokio::time::timeout(ms(100), first).await);
         let has_run = runs(&survivor.job).await.unwrap();
         assert!(has_run || has_worked, "no run after a crash at request {number}");
-        assert_eq!(runs(&survivor.job).await, Ok(false));
+        assert!(!runs(&survivor.job).await.unwrap());
     }
 }

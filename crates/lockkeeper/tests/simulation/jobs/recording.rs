@@ -29,7 +29,7 @@ async fn a_success_is_recorded_before_the_release_even_if_the_caller_leaves(stor
             assert!(!running.keeper.close().await.timed_out);
         }
         let (result, took) = timed(next).await;
-        assert_eq!(result.unwrap(), Ok(false), "{leaving:?}");
+        assert!(!result.unwrap().unwrap(), "{leaving:?}");
         assert!(took < secs(10), "the lock was not released: {took:?}");
     }
 }
@@ -66,8 +66,8 @@ async fn a_success_is_recorded_after_an_outage_that_the_lock_outlasts(store: Sto
     let fleet = Fleet::on(store, 1);
     let replica = fleet.replica();
     let work = |_| succeeding(async { replica.link.partition_for(secs(15)) });
-    assert_eq!(replica.job.run(work).await, Ok(Some(())));
-    assert_eq!(runs(&fleet.replica().job).await, Ok(false));
+    assert_eq!(replica.job.run(work).await.unwrap(), Some(()));
+    assert!(!runs(&fleet.replica().job).await.unwrap());
 }
 
 #[test(paused, model = STORES)]
@@ -92,7 +92,7 @@ async fn a_success_that_cannot_be_recorded_says_that_it_may_run_again(store: Sto
         assert!(error.to_string().contains("has finished, but may run again"), "{error}");
         assert_eq!((error.effect(), error.is_retryable()), (Effect::Possible, false));
         assert!(took <= longest, "{fault:?}: {took:?}");
-        assert_eq!(runs(&fleet.replica().job).await, Ok(true));
+        assert!(runs(&fleet.replica().job).await.unwrap());
     }
 }
 
@@ -103,8 +103,8 @@ async fn a_mark_that_arrives_after_its_lock_was_lost_leaves_the_next_run_alone(s
     let _late = first.link.on(mark_writes()).inject(Fault::DelayRequest(secs(40)));
     assert!(matches!(runs(&first.job).await, Err(Error::Unrecorded { .. })));
     let outlasting = |_| succeeding(sleep(secs(60)));
-    assert_eq!(second.job.run(outlasting).await, Ok(Some(())));
-    assert_eq!(runs(&fleet.replica().job).await, Ok(false));
+    assert_eq!(second.job.run(outlasting).await.unwrap(), Some(()));
+    assert!(!runs(&fleet.replica().job).await.unwrap());
 }
 
 #[test(paused, model = STORES)]
@@ -115,7 +115,7 @@ async fn a_run_that_is_recorded_while_its_keeper_closes_has_succeeded(store: Sto
     let run = working(&replica.job, secs(1));
     slow_write.fired().await;
     assert_eq!(replica.keeper.close_within(secs(2)).await.freed, ["job"]);
-    assert_eq!(run.await.unwrap(), Ok(true));
+    assert!(run.await.unwrap().unwrap());
 }
 
 /// `carry` calls its closure at once, and that may already be the work.
@@ -145,7 +145,7 @@ async fn at_most_once_does_not_start_after_its_lock_was_lost(store: Store) {
     let write = slow.link.on(mark_writes()).hold_requests();
     let first = working(&slow.job.at_most_once().lease(Lease::fixed(secs(5))), secs(1));
     write.fired().await;
-    assert_eq!(runs(&other.job.at_most_once()).await, Ok(true));
+    assert!(runs(&other.job.at_most_once()).await.unwrap());
     write.release();
     assert!(first.await.unwrap().is_err());
 }
@@ -172,8 +172,8 @@ async fn a_late_write_does_not_lower_the_mark(store: Store) {
     let fleet = Fleet::on(store, 1);
     let replica = fleet.replica();
     let late = replica.link.on(mark_writes()).nth(1).hold_requests();
-    assert_eq!(runs(&replica.job).await, Ok(true));
-    assert_eq!(runs(&replica.job.clone().due(hour(1))).await, Ok(true));
+    assert!(runs(&replica.job).await.unwrap());
+    assert!(runs(&replica.job.clone().due(hour(1))).await.unwrap());
     late.release();
     sleep(secs(1)).await;
     assert_eq!(replica.keeper.inspect("job").await.unwrap().mark, Some(hour(1)));
@@ -188,7 +188,7 @@ async fn the_clean_up_after_a_late_write_keeps_a_higher_mark(store: Store) {
     let slow_run = working(&slow.job, Duration::ZERO);
     late.fired().await;
     next.keeper.force_unlock("job").await.unwrap();
-    assert_eq!(runs(&next.job.due(hour(1))).await, Ok(true));
+    assert!(runs(&next.job.due(hour(1))).await.unwrap());
     late.release();
     drop(slow_run.await);
     sleep(secs(1)).await;
@@ -201,12 +201,12 @@ async fn a_mark_expires_after_three_periods_and_not_before_ten_minutes(store: St
     for (period, ttl) in [(secs(1), secs(600)), (secs(900), secs(2_700))] {
         let fleet = Fleet::on(store, 1);
         let job = fleet.replica().keeper.job("job").once_per(period).due(hour(0));
-        assert_eq!(runs(&job.clone().due(hour(1_000_000))).await, Ok(true));
+        assert!(runs(&job.clone().due(hour(1_000_000))).await.unwrap());
         sleep(ttl - ms(100)).await;
         assert!(matches!(runs(&job).await, Err(Error::MarkInFuture { .. })));
         sleep(ms(200)).await;
-        assert_eq!(runs(&job).await, Ok(true));
-        assert_eq!(runs(&job).await, Ok(false));
+        assert!(runs(&job).await.unwrap());
+        assert!(!runs(&job).await.unwrap());
     }
 }
 
@@ -217,10 +217,10 @@ async fn a_store_with_sessions_keeps_one_mark_through_a_crash(flavour: Flavour) 
     let keeper = model.keeper(&network.link(), Keeper::builder());
     for number in 0..5 {
         let job = hourly(&keeper, "job").due(hour(number));
-        assert_eq!(runs(&job).await, Ok(true));
+        assert!(runs(&job).await.unwrap());
         model.crash();
         model.restart();
-        assert_eq!(runs(&job).await, Ok(false));
+        assert!(!runs(&job).await.unwrap());
         assert_eq!(model.entries("job:lockkeeper_mark").len(), 1);
     }
     // Only a read that no failover can take back may let the work start.

@@ -170,7 +170,7 @@ async fn a_clock_that_steps_back_starts_no_run(store: Store) {
 async fn a_widened_schedule_runs_at_deployment_unless_the_mark_is_cleared(store: Store) {
     let service = Service::on(store);
     let hourly = service.replica("0 * * * *");
-    assert_eq!(runs(&hourly.job).await, Ok(true));
+    assert!(runs(&hourly.job).await.unwrap());
     let widened = service.deploy("0,3 * * * *");
     assert_eq!(service.starts_within(5).await, "09:03");
     stop(widened).await;

@@ -29,9 +29,12 @@ async fn a_run_that_is_repeated_in_the_morning_does_not_take_the_next_night(stor
     let (_, job) = nightly(&fleet, &clock, "0 3 * * *");
     for night in nights() {
         clock.step_to(night);
-        assert_eq!(job.run(async |_| Err::<(), Option<Error>>(None)).await, Err(None));
+        assert!(matches!(
+            job.run(async |_| Err::<(), Option<Error>>(None)).await,
+            Err(None)
+        ));
         clock.step_to(night + secs(7 * 3_600));
-        assert_eq!(runs(&job).await, Ok(true));
+        assert!(runs(&job).await.unwrap());
     }
 }
 
@@ -42,7 +45,7 @@ async fn calls_with_a_random_delay_cause_one_run_each_night(store: Store) {
     for night in nights() {
         for is_first in [true, false, false] {
             clock.step_to(night + secs(fastrand::u64(1_800..5_400)));
-            assert_eq!(runs(&job).await, Ok(is_first));
+            assert_eq!(runs(&job).await.unwrap(), is_first);
         }
     }
 }
@@ -51,15 +54,15 @@ async fn calls_with_a_random_delay_cause_one_run_each_night(store: Store) {
 async fn a_mark_from_a_wrong_clock_is_an_error_until_it_is_cleared(store: Store) {
     let (fleet, clock) = (Fleet::on(store, 1), WallClock::at("2028-01-10 09:00:00"));
     let (keeper, job) = nightly(&fleet, &clock, "0 3 * * *");
-    assert_eq!(runs(&job).await, Ok(true));
+    assert!(runs(&job).await.unwrap());
     clock.step_to(utc("2027-01-10 09:00:00"));
     let error = runs(&job).await.unwrap_err();
     assert!(matches!(error, Error::MarkInFuture { .. }), "{error:?}");
     for part in ["2027-01-10T02:00:00Z", "2028-01-10T02:00:00Z", "clear_mark"] {
         assert!(error.to_string().contains(part), "{error}");
     }
-    assert_eq!(keeper.clear_mark("job").await, Ok(true));
-    assert_eq!(runs(&job).await, Ok(true));
+    assert!(keeper.clear_mark("job").await.unwrap());
+    assert!(runs(&job).await.unwrap());
     let late = runs(&job.due(utc("2027-01-09 09:00:00"))).await.unwrap_err();
     assert!(
         matches!(late, Error::Superseded { .. }) && !late.to_string().contains("clear"),
@@ -78,7 +81,7 @@ async fn the_mark_and_the_wait_follow_uneven_gaps(store: Store) {
     drop(guard);
     for (pause, has_no_mark) in [(0, true), (15 * 60 - 1, false), (2, true)] {
         sleep(secs(pause)).await;
-        assert_eq!(runs(&job).await, Ok(has_no_mark));
+        assert_eq!(runs(&job).await.unwrap(), has_no_mark);
     }
 }
 
@@ -108,7 +111,10 @@ async fn a_bad_schedule_fails_before_any_request() {
             ),
             "{error:?}"
         );
-        assert_eq!(job.repeat(async |_| Ok(())).await, Err(error));
+        assert_eq!(
+            job.repeat(async |_| Ok::<_, Error>(())).await.unwrap_err().to_string(),
+            error.to_string()
+        );
     }
     assert_eq!(fleet.network.count(&Matcher::requests()), 0);
 }

@@ -13,7 +13,7 @@ async fn a_waiting_replica_takes_over_from_a_dead_one(store: Store) {
     sleep(secs(1)).await;
     dead.link.crash();
     let (result, took) = timed(runs(&waiter.job)).await;
-    assert_eq!(result, Ok(true));
+    assert!(result.unwrap());
     assert!((secs(25)..secs(35)).contains(&took), "{took:?}");
 }
 
@@ -63,7 +63,7 @@ async fn a_failing_server_ends_a_call_as_it_ends_a_lock(store: Store) {
             assert!(result.as_ref().is_err_and(Error::is_unreachable), "{result:?}");
             assert_eq!(took, expected);
             fleet.network.heal_all();
-            assert_eq!(runs(&fleet.replica().job).await, Ok(true));
+            assert!(runs(&fleet.replica().job).await.unwrap());
         }
     }
 }
@@ -79,7 +79,7 @@ async fn a_short_period_outlasts_an_outage_during_the_acquire(store: Store) {
         sleep(secs(4)).await;
         rule.remove();
     });
-    assert_eq!(result, Ok(true));
+    assert!(result.unwrap());
 }
 
 /// The server freezes after each request in turn.
@@ -100,7 +100,7 @@ async fn the_timeout_covers_both_reads_and_the_lock(store: Store) {
         // The error `None` shows that the work has started.
         let (result, took) = timed(job.run(async |_| Err::<(), Option<Error>>(None))).await;
         assert!(
-            result == Err(None) || result.is_err() && took == secs(3),
+            matches!(result, Err(None)) || result.is_err() && took == secs(3),
             "{result:?} after {took:?}"
         );
     }
@@ -116,7 +116,10 @@ async fn a_call_skips_if_the_run_has_succeeded_while_others_kept_the_lock_busy(s
     let _next_period = working(&minutely(&other).due(hour(1)), secs(600));
     sleep(secs(1)).await;
     let (result, took) = timed(runs(&minutely(&waiter))).await;
-    assert!(result == Ok(false) && took >= secs(60), "{result:?} after {took:?}");
+    assert!(
+        matches!(result, Ok(false)) && took >= secs(60),
+        "{result:?} after {took:?}"
+    );
 }
 
 #[test(paused, model = STORES)]

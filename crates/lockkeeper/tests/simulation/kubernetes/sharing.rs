@@ -53,7 +53,7 @@ async fn a_holder_without_a_duration_stays_until_it_is_removed(duration: Value) 
         ),
         "{waited:?}"
     );
-    assert_eq!(keeper.force_unlock_holder(NAME, "pod-7_go").await, Ok(true));
+    assert!(keeper.force_unlock_holder(NAME, "pod-7_go").await.unwrap());
     drop(election.try_campaign().await.unwrap());
 }
 

@@ -79,7 +79,7 @@ async fn an_abandoned_lease_is_busy_until_a_keeper_has_seen_it_expire() {
         assert!(matches!(tried, Err(Error::Busy { .. })), "{tried:?}");
         sleep(secs(10)).await;
     }
-    assert_eq!(keeper.election(NAME).leader().await, Ok(None));
+    assert_eq!(keeper.election(NAME).leader().await.unwrap(), None);
     drop(keeper.election(NAME).try_campaign().await.unwrap());
 }
 
@@ -88,13 +88,13 @@ async fn an_observer_reports_a_crash_and_writes_nothing(may_watch: bool) {
     let cluster = Cluster::with_watch(may_watch);
     let (observer, election) = cluster.election();
     let mut observation = election.observe();
-    assert_eq!(observation.changed().await, Ok(None));
+    assert_eq!(observation.changed().await.unwrap(), None);
     let (link, leader) = cluster.leader().await;
     assert_eq!(observation.changed().await.unwrap().unwrap().term, leader.term());
     link.crash();
     let (change, took) = timed(observation.changed()).await;
     assert!(
-        change == Ok(None) && (LEASE..LEASE + secs(1)).contains(&took),
+        matches!(change, Ok(None)) && (LEASE..LEASE + secs(1)).contains(&took),
         "{took:?}"
     );
     assert_eq!(observer.count(&writes()), 0);

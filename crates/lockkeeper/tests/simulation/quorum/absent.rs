@@ -59,10 +59,11 @@ async fn a_release_that_depends_on_a_silent_node_holds_up_nobody(nodes: Nodes) {
     let (mutex, guard) = bare_majority(&bed, nodes).await;
     bed.network.isolate(0);
     // Only the silent node could prove that the lock was held until the release. It gets a quarter of a second.
-    assert_eq!(timed(guard.unlock()).await, (Ok(Unlocked::Ended), ROUND_TRIP + ms(250)));
+    let (result, took) = timed(guard.unlock()).await;
+    assert_eq!((result.unwrap(), took), (Unlocked::Ended, ROUND_TRIP + ms(250)));
     let (again, took) = timed(mutex.lock()).await;
     assert_eq!(took, TWO_ROUNDS);
-    assert_eq!(again.unwrap().unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(again.unwrap().unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(paused, model = QUORUMS)]
@@ -73,7 +74,7 @@ async fn a_release_that_depends_on_a_dead_node_holds_up_nobody(nodes: Nodes) {
     drop(guard);
     let (again, took) = timed(mutex.lock()).await;
     assert_eq!(took, ROUND_TRIP + TWO_ROUNDS);
-    assert_eq!(again.unwrap().unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(again.unwrap().unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// A wait too short for any reply times out. After a longer silence, even short waits report the outage.

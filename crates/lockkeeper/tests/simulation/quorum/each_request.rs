@@ -41,7 +41,10 @@ async fn take_a_turn(bed: &Bed, client: &Client, last: &Mutex<Option<Token>>, pl
     assert!(last.replace(guard.token()) < Some(guard.token()), "{plan:?}");
     let has_majority = || held_on(bed, "a", guard.owner()).len() >= plan.nodes.majority().len();
     assert!(has_majority(), "{plan:?}");
-    assert_eq!(guard.extend(LEASE * 2).await, Ok(()), "{plan:?}");
+    guard
+        .extend(LEASE * 2)
+        .await
+        .unwrap_or_else(|error| panic!("{plan:?}: {error}"));
     sleep(ms(10)).await;
     assert_eq!((guard.state(), has_majority()), (HoldState::Held, true), "{plan:?}");
     drop(last);

@@ -14,7 +14,7 @@ async fn take_many_turns(client: &Client, lease: Lease) {
     let turns = async |name| {
         let mutex = client.mutex(&format!("busy:{name}")).lease(lease);
         for _ in 0..12 {
-            assert_eq!(mutex.lock().await.unwrap().unlock().await, Ok(Unlocked::Freed));
+            assert_eq!(mutex.lock().await.unwrap().unlock().await.unwrap(), Unlocked::Freed);
         }
     };
     join_all((0..100).map(turns)).await;
@@ -27,8 +27,8 @@ async fn an_attempt_waits_for_a_leftover_that_it_cannot_outvote(nodes: Nodes) {
     let mutex = bed.client().mutex("a");
     let guard = mutex.lock().await.unwrap();
     bed.network.on(releases("a").on_node(nodes.0 - 1)).nth(1).black_hole();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Ended));
-    assert_eq!(mutex.try_lock().await.map(drop), Ok(()));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Ended);
+    mutex.try_lock().await.map(drop).unwrap();
 }
 
 #[test(paused)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::simulation::{Matcher, busy};
+use lockkeeper::simulation::Matcher;
 use lockkeeper::{
     Effect, Error, HoldState, Keeper, Layout, Lease, LossReason, NodeOutcome, ObjectKind, Refusal, Unlocked,
 };
@@ -10,6 +10,14 @@ use tokio::time::{Instant, sleep};
 
 use super::{FIVE, Nodes, QUORUMS, THREE, TWO_ROUNDS, assert_outage, held_on, outcomes};
 use crate::fixture::{ROUND_TRIP, acquires, locking, ms, releases, secs, timed};
+
+/// The holder's remaining lease, from the error of a try of "a".
+fn time_left_of(error: &Error) -> Option<Duration> {
+    match error {
+        Error::Busy { name, time_left, .. } if name == "a" => *time_left,
+        other => panic!("{other:?}"),
+    }
+}
 
 #[test(paused, model = QUORUMS)]
 async fn a_hold_takes_two_rounds_and_its_release_one(nodes: Nodes) {
@@ -20,8 +28,9 @@ async fn a_hold_takes_two_rounds_and_its_release_one(nodes: Nodes) {
     assert_eq!(took, TWO_ROUNDS);
     assert_eq!(held_on(&bed, "a", guard.owner()), Vec::from_iter(nodes.all()));
     let failed = second.mutex("a").try_lock().await.unwrap_err();
-    assert_eq!(failed, busy("a", Some(secs(30) - TWO_ROUNDS)));
-    assert_eq!(timed(guard.unlock()).await, (Ok(Unlocked::Freed), ROUND_TRIP));
+    assert_eq!(time_left_of(&failed), Some(secs(30) - TWO_ROUNDS));
+    let (result, took) = timed(guard.unlock()).await;
+    assert_eq!((result.unwrap(), took), (Unlocked::Freed, ROUND_TRIP));
     bed.nothing_left().await;
     assert_eq!(first.traffic("a"), [nodes.0, 0, nodes.0]);
 }
@@ -55,7 +64,7 @@ async fn a_busy_attempt_leaves_nothing_behind(nodes: Nodes) {
     for node in nodes.majority() {
         bed.node(node).occupy("a", bed.layout, None);
     }
-    assert_eq!(mutex.try_lock().await.unwrap_err(), busy("a", None));
+    assert_eq!(time_left_of(&mutex.try_lock().await.unwrap_err()), None);
     sleep(ROUND_TRIP).await;
     assert_eq!(bed.count("a"), nodes.majority().len());
     let (timed_out, took) = timed(mutex.clone().max_wait(ms(100)).lock()).await;
@@ -82,7 +91,7 @@ async fn busy_members_do_not_matter_while_a_majority_is_free(nodes: Nodes) {
         let mutex = client.mutex(&name).lease(Lease::fixed(secs(5))).max_wait(ms(500));
         let (guard, took) = timed(mutex.lock()).await;
         assert_eq!(took, TWO_ROUNDS);
-        assert_eq!(guard.unwrap().unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(guard.unwrap().unlock().await.unwrap(), Unlocked::Freed);
         assert_eq!(bed.count(&name), nodes.minority().len());
     }
 }
@@ -96,7 +105,7 @@ async fn a_majority_that_is_busy_reports_when_it_may_be_free(nodes: Nodes) {
     // Three busy nodes need two expiries for a majority. So do five nodes of which one is free.
     let expiry = secs(if nodes.0 == 3 { 40 } else { 20 });
     let failed = bed.client().mutex("a").try_lock().await.unwrap_err();
-    assert_eq!(failed, busy("a", Some(expiry - ROUND_TRIP / 2)));
+    assert_eq!(time_left_of(&failed), Some(expiry - ROUND_TRIP / 2));
 }
 
 /// Held, majority down, all down. From leandromoreira/redlock-rb#108.
@@ -187,7 +196,7 @@ async fn a_release_of_an_expired_hold_reports_it_at_once(nodes: Nodes) {
         assert_lost!(unlocked, LossReason::DeadlinePassed);
         assert_eq!(took, Duration::ZERO);
         if let Some(next) = next {
-            assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+            assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
         }
     }
     // The keys vanish before the deadline. The nodes' replies are final.
@@ -205,12 +214,12 @@ async fn a_forced_unlock_frees_all_nodes_and_the_holder_learns_of_it(nodes: Node
     let bed = nodes.bed();
     let (first, second) = (bed.client(), bed.client());
     let guard = first.mutex("a").lease(Lease::renewed(ms(900))).lock().await.unwrap();
-    assert_eq!(second.force_unlock("a").await, Ok(true));
+    assert!(second.force_unlock("a").await.unwrap());
     assert_eq!(bed.count("a"), 0);
     assert_eq!(timed(guard.lost()).await.0, LossReason::GoneOnServer);
     assert_eq!(first.traffic("a")[..2], [nodes.0; 2], "its first renewal finds out");
     bed.nothing_left().await;
-    assert_eq!(second.force_unlock("a").await, Ok(false));
+    assert!(!second.force_unlock("a").await.unwrap());
 }
 
 #[test(paused, model = QUORUMS)]
@@ -276,7 +285,7 @@ async fn another_kind_of_key_on_a_majority_is_reported(nodes: Nodes) {
     // A single wrong key is outvoted and left unchanged.
     nodes.majority().skip(1).for_each(|node| bed.node(node).remove("a"));
     let guard = client.mutex("a").lock().await.unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!((bed.count("a"), bed.node(0).members("a")), (1, vec!["x".to_owned()]));
 }
 
@@ -288,7 +297,7 @@ async fn an_unlock_counts_what_earlier_requests_freed() {
     // The first round frees node 2, and the second round frees node 1.
     client.link.on(releases("a").on_node(0)).times(2).refuse_connections();
     client.link.on(releases("a").on_node(1)).times(1).refuse_connections();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     sleep(ms(100)).await;
     bed.nothing_left().await;
 
@@ -297,7 +306,7 @@ async fn an_unlock_counts_what_earlier_requests_freed() {
     let guard = client.mutex("a").lock().await.unwrap();
     client.link.on(releases("a").on_node(0)).swallow_reply_then_reset();
     // The client cannot know whether this call freed the lock on that node.
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Ended));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Ended);
     assert_eq!(bed.count("a"), 1);
 }
 

@@ -12,8 +12,11 @@ async fn assert_turns_take_no_longer(client: &Client) {
         let (guard, took) = timed(client.mutex("a").lock()).await;
         let guard = guard.unwrap();
         assert_eq!(took, TWO_ROUNDS);
-        assert_eq!(timed(guard.extend(secs(40))).await, (Ok(()), ROUND_TRIP));
-        assert_eq!(timed(guard.unlock()).await, (Ok(Unlocked::Freed), ROUND_TRIP));
+        let (result, took) = timed(guard.extend(secs(40))).await;
+        result.unwrap();
+        assert_eq!(took, ROUND_TRIP);
+        let (result, took) = timed(guard.unlock()).await;
+        assert_eq!((result.unwrap(), took), (Unlocked::Freed, ROUND_TRIP));
     }
 }
 
@@ -53,7 +56,7 @@ async fn a_late_grant_belongs_to_the_hold(nodes: Nodes) {
     assert_eq!(bed.node(0).ttl("a"), bed.node(1).ttl("a"));
     assert_eq!(client.link.count(&renewals("a").on_node(0)), 6);
     assert_eq!(client.link.count(&acquires("a")), nodes.0);
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(bed.count("a"), 0);
 }
 
@@ -63,7 +66,7 @@ async fn a_grant_that_comes_after_the_release_is_revoked(nodes: Nodes) {
     let late = bed.network.on(acquires("a").on_node(0)).hold_requests();
     let client = bed.client();
     let guard = client.mutex("a").lock().await.unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert_late_grant_is_revoked(&bed, late).await;
 }
 
@@ -85,5 +88,5 @@ async fn a_cancelled_attempt_is_revoked_everywhere(nodes: Nodes) {
         held.release();
         bed.nothing_left().await;
     }
-    assert_eq!(mutex.try_lock().await.unwrap().unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(mutex.try_lock().await.unwrap().unlock().await.unwrap(), Unlocked::Freed);
 }

@@ -46,7 +46,7 @@ async fn a_node_that_lost_the_record_is_given_it_again(nodes: Nodes) {
     }
     assert_eq!(client.traffic("a"), [2 * nodes.0, nodes.0 * nodes.0, 0]);
     assert_eq!(client.inspect("a").await.unwrap().holders.len(), 1);
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     bed.nothing_left().await;
 }
 
@@ -77,7 +77,7 @@ async fn a_hold_is_gone_only_when_a_majority_reports_it(nodes: Nodes) {
         .await
         .unwrap();
     nodes.minority().for_each(|node| forget(&bed, node, "a"));
-    assert_eq!(guard.extend(secs(20)).await, Ok(()));
+    guard.extend(secs(20)).await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);
     sleep(ROUND_TRIP).await;
     assert_eq!(bed.count("a"), nodes.0);
@@ -98,7 +98,7 @@ async fn a_record_that_is_restored_after_the_release_is_revoked(nodes: Nodes) {
     let again = client.link.on(acquires("a")).hold_requests();
     guard.extend(secs(40)).await.unwrap();
     again.fired().await;
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert_late_grant_is_revoked(&bed, again).await;
 }
 
@@ -111,7 +111,7 @@ async fn no_restore_is_sent_after_the_release(nodes: Nodes) {
     forget(&bed, 0, "a");
     let late = client.link.on(renewals("a").on_node(0)).hold_replies();
     guard.extend(secs(40)).await.unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     late.release();
     bed.nothing_left().await;
     assert_eq!(client.link.count(&acquires("a")), nodes.0);

@@ -184,7 +184,7 @@ async fn tokens_that_cannot_be_written_back_are_not_given_out(nodes: Nodes) {
     assert_eq!(took, ms(300));
     held.release();
     bed.nothing_left().await;
-    assert_eq!(mutex.try_lock().await.unwrap().unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(mutex.try_lock().await.unwrap().unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// That node has granted a low token to another caller, which can still win a majority with the third.

@@ -35,7 +35,7 @@ async fn outcome(flavour: Flavour, wait: Option<Duration>, progress: &[u64]) -> 
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
 async fn a_wait_without_a_timeout_outlasts_a_backlog(flavour: Flavour) {
     let (ended, took) = outcome(flavour, None, &[1, 9, 17, 25, 33]).await;
-    assert_eq!((ended, took.as_secs()), (Ok(Unlocked::Freed), 40));
+    assert_eq!((ended.unwrap(), took.as_secs()), (Unlocked::Freed, 40));
 }
 
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]

@@ -42,7 +42,7 @@ async fn an_extension_does_not_rely_on_the_watch(flavour: Flavour) {
     // The hold has its watch then.
     sleep(secs(2)).await;
     holder.link.on(Matcher::signals()).hold_replies();
-    assert_eq!(operator.force_unlock("a").await, Ok(true));
+    assert!(operator.force_unlock("a").await.unwrap());
     assert_eq!(guard.state(), HoldState::Held);
     assert_lost!(guard.extend(secs(600)).await, LossReason::GoneOnServer);
 }
@@ -61,7 +61,7 @@ async fn a_renewal_does_not_wait_for_a_read(flavour: Flavour) {
         assert!(reads.times_fired() > 0);
         reads.remove();
         // The hold still gets its watch.
-        assert_eq!(other.force_unlock("a").await, Ok(true));
+        assert!(other.force_unlock("a").await.unwrap());
         assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
     }
 }

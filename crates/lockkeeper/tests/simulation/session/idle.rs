@@ -28,8 +28,8 @@ async fn reading_writes_nothing_and_needs_no_session(flavour: Flavour) {
     writer.close().await;
     sleep(secs(2)).await;
     assert_eq!(reader.inspect("expired").await.unwrap().kind, None);
-    assert_eq!(reader.semaphore("expired").available_permits().await, Ok(0));
-    assert_eq!(reader.latch("latch").count().await, Ok(2));
+    assert_eq!(reader.semaphore("expired").available_permits().await.unwrap(), 0);
+    assert_eq!(reader.latch("latch").count().await.unwrap(), 2);
     let mut observer = reader.election("leader").observe();
     assert!(observer.changed().await.unwrap().is_none());
     let campaign = async {
@@ -61,7 +61,7 @@ async fn a_first_try_waits_for_its_session(flavour: Flavour) {
 async fn an_idle_keeper_closes_its_session_and_sends_nothing(flavour: Flavour) {
     let site = Site::on(flavour);
     let process = fresh(&site);
-    assert_eq!(runs(&hourly(&process, "job")).await, Ok(true));
+    assert!(runs(&hourly(&process, "job")).await.unwrap());
     process
         .semaphore("permits")
         .try_set_permits_for(1, secs(90))
@@ -122,7 +122,7 @@ async fn short_processes_and_short_sessions_sweep_what_earlier_ones_have_left(fl
         for run in 0..40 {
             let process = fresh(&site);
             let job = process.job(format!("old:job{run}")).once_per(secs(1)).due(hour(0));
-            assert_eq!(runs(&job).await, Ok(true));
+            assert!(runs(&job).await.unwrap());
             process
                 .semaphore(format!("old:permits{run}"))
                 .try_set_permits_for(1, secs(30))

@@ -39,7 +39,7 @@ async fn stopped_keeper(site: &Site) -> (Process, SteeredClock) {
 async fn begin_run(mutex: &Mutex, waiting: usize) -> (MutexGuard, Vec<Locking<'_>>) {
     let direct = mutex.lock().await.unwrap();
     let mut queue = queued(mutex, waiting + 1);
-    assert_eq!(direct.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(direct.unlock().await.unwrap(), Unlocked::Freed);
     (soon("the first of the run", queue.remove(0)).await.unwrap(), queue)
 }
 
@@ -53,13 +53,13 @@ async fn one_entry_serves_a_block_of_callers_and_then_another_process(flavour: F
     let (outsider, first) = (site.enqueue(&other, NAME).await, guard.token().get());
     assert!(first % 64 == 0 || flavour == Postgres);
     for turn in 1..block {
-        assert_eq!(guard.unlock().await, Ok(Unlocked::HandedOff));
+        assert_eq!(guard.unlock().await.unwrap(), Unlocked::HandedOff);
         guard = queue.remove(0).await.unwrap();
         assert_eq!(guard.token().get(), first + turn);
     }
     // One request was for the hold before the run.
     assert_eq!(keeper.link.count(&commits(NAME)), 2);
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     let (outsider, _) = soon("the other process", outsider).await.unwrap().unwrap();
     let token = outsider.token();
     assert!(token.get() >= first + block);
@@ -74,10 +74,10 @@ async fn the_budget_ends_by_time(flavour: Flavour) {
     let mutex = keeper.mutex(NAME);
     let (first, mut queue) = begin_run(&mutex, 2).await;
     clock.put_forward(ms(1));
-    assert_eq!(first.unlock().await, Ok(Unlocked::HandedOff));
+    assert_eq!(first.unlock().await.unwrap(), Unlocked::HandedOff);
     let second = queue.remove(0).await.unwrap();
     clock.put_forward(ms(1));
-    assert_eq!(second.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(second.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// The grant takes far longer than the hand-off budget.
@@ -96,11 +96,11 @@ async fn each_local_holder_has_its_whole_fixed_lease_after_a_slow_grant(flavour:
 
     let first = soon("the slow grant", queue.remove(0)).await.unwrap();
     clock.put_forward(Duration::from_micros(1_500));
-    assert_eq!(first.unlock().await, Ok(Unlocked::HandedOff));
+    assert_eq!(first.unlock().await.unwrap(), Unlocked::HandedOff);
     let second = queue.remove(0).await.unwrap();
     assert_eq!(second.remaining(), whole);
     clock.put_forward(Duration::from_micros(1));
-    assert_eq!(second.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(second.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(paused, model = Flavour::ALL)]
@@ -110,7 +110,7 @@ async fn a_forced_unlock_ends_the_run(flavour: Flavour) {
     let mutex = keeper.mutex(NAME);
     let (first, mut queue) = begin_run(&mutex, 1).await;
     let (outsider, token) = (site.enqueue(&operator, NAME).await, first.token());
-    assert_eq!(operator.force_unlock(NAME).await, Ok(true));
+    assert!(operator.force_unlock(NAME).await.unwrap());
     let (outsider, _) = soon("the other process", outsider).await.unwrap().unwrap();
     assert!(
         outsider.token().get() >= token.get() + 64,

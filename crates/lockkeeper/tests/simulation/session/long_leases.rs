@@ -156,7 +156,7 @@ async fn an_entry_that_is_gone_before_its_move_grants_nothing(flavour: Flavour) 
     let rule = waiting_process.link.on(moves()).times(1).hold_requests();
     held.unlock().await.unwrap();
     soon("the move", rule.fired()).await;
-    assert_eq!(holder.force_unlock("0").await, Ok(true));
+    assert!(holder.force_unlock("0").await.unwrap());
     let held = holder.mutex("0").lock().await.unwrap();
     rule.release();
     until("a new entry", || site.roles("0").len() == 2).await;

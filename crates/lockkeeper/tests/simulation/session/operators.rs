@@ -33,7 +33,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(flavour: Flavour) 
         ("read", reader.view()),
         ("permit", permit.view()),
     ] {
-        assert_eq!(operator.force_unlock(name).await, Ok(true), "{name}");
+        assert!(operator.force_unlock(name).await.unwrap(), "{name}");
         // The event arrives with the operator's reply. One that names no removal takes a read, and a durable one.
         let is_named = flavour != Postgres && name != "permit";
         let reads = if is_named { Duration::ZERO } else { ROUND_TRIP * 2 };
@@ -46,7 +46,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(flavour: Flavour) 
 
     // The holder's own keeper removes the entry, so no watch is left to report that.
     assert_eq!(spared.state(), HoldState::Held);
-    assert_eq!(keeper.force_unlock_holder("spared", spared.owner()).await, Ok(true));
+    assert!(keeper.force_unlock_holder("spared", spared.owner()).await.unwrap());
     assert_eq!(timed(spared.lost()).await, (LossReason::GoneOnServer, Duration::ZERO));
 }
 
@@ -58,7 +58,7 @@ async fn a_hold_gets_its_watch_after_a_second_or_with_an_extension(flavour: Flav
     let extended = keeper.mutex("extended").lock().await.unwrap();
     extended.extend(LONG).await.unwrap();
     for name in ["young", "extended"] {
-        assert_eq!(operator.force_unlock(name).await, Ok(true));
+        assert!(operator.force_unlock(name).await.unwrap());
     }
     sleep(ROUND_TRIP * 3).await;
     let states = (young.state(), extended.state());
@@ -73,7 +73,7 @@ async fn a_forced_unlock_needs_the_right_name(flavour: Flavour) {
     let site = Site::on(flavour);
     let (keeper, other) = (site.process().await, site.process().await);
     let guard = keeper.mutex("a").lock().await.unwrap();
-    assert_eq!(keeper.force_unlock_holder("b", guard.owner()).await, Ok(false));
+    assert!(!keeper.force_unlock_holder("b", guard.owner()).await.unwrap());
     assert!(matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. })));
     assert_eq!(guard.state(), HoldState::Held);
 }
@@ -86,7 +86,7 @@ async fn a_restored_backup_revives_no_released_entry(flavour: Flavour) {
     // The waiter uses another kind of mutex, so it waits in the store and not in the process.
     let kept = keeper.fair_mutex("kept").lock().await.unwrap();
     let (kept_permit, waiter) = (semaphore.acquire().await.unwrap(), site.enqueue(&keeper, "kept").await);
-    assert_eq!(runs(&hourly(&keeper, "job")).await, Ok(true));
+    assert!(runs(&hourly(&keeper, "job")).await.unwrap());
     let mutex = keeper.mutex("mutex").lock().await.unwrap();
     let writer = keeper.rwlock("writer").write().await.unwrap();
     let permits = semaphore.acquire_many(2).await.unwrap();
@@ -102,7 +102,7 @@ async fn a_restored_backup_revives_no_released_entry(flavour: Flavour) {
     assert_eq!(entries(), [1, 1, 3, 1, 2]);
     sleep(ROUND_TRIP * 3).await;
     assert_eq!(entries(), [0, 0, 1, 1, 2]);
-    assert_eq!(semaphore.available_permits().await, Ok(2));
+    assert_eq!(semaphore.available_permits().await.unwrap(), 2);
     kept_permit.unlock().await.unwrap();
     kept.unlock().await.unwrap();
     drop(waiter.await.unwrap().unwrap());
@@ -114,13 +114,13 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(flavour: Flavour)
     let (earlier, holder) = (site.process().await, site.process_for(LONG).await);
     let guard = holder.mutex("held").lock().await.unwrap();
     earlier.semaphore("declared").try_set_permits(1).await.unwrap();
-    assert_eq!(runs(&hourly(&earlier, "recent")).await, Ok(true));
-    assert_eq!(runs(&earlier.job("old").once_per(secs(1)).due(hour(0))).await, Ok(true));
+    assert!(runs(&hourly(&earlier, "recent")).await.unwrap());
+    assert!(runs(&earlier.job("old").once_per(secs(1)).due(hour(0))).await.unwrap());
     // This lets the mark of the short period expire, and no sweep has found that yet.
     sleep(secs(600)).await;
     for (semaphore, length) in [("lasting", LONG), ("expired", secs(2))] {
         let semaphore = earlier.semaphore(semaphore);
-        assert_eq!(semaphore.try_set_permits_for(1, length).await, Ok(true));
+        assert!(semaphore.try_set_permits_for(1, length).await.unwrap());
     }
     earlier.close().await;
 

@@ -79,7 +79,8 @@ async fn an_unlock_during_an_outage_reports_no_loss(flavour: Flavour) {
             site.model.restart();
         };
         let (outcome, ()) = tokio::join!(guard.run(|_| succeeding(async {})), end_of_outage);
-        assert_eq!((outcome, site.roles("a").len()), (Ok(()), 0), "{outage:?}");
+        outcome.unwrap_or_else(|error| panic!("{outage:?}: {error}"));
+        assert_eq!(site.roles("a").len(), 0, "{outage:?}");
     }
 }
 

@@ -51,7 +51,10 @@ async fn waiters_share_their_requests_and_keep_their_order(flavour: Flavour) {
     assert_eq!(keeper.round_trips() - before, 17);
     sleep(FEW_REQUESTS).await;
     assert!(queue.iter_mut().all(|acquiring| acquiring.now_or_never().is_none()));
-    assert_eq!((stored(&site), semaphore.acquired_permits().await), ([100, 1], Ok(100)));
+    assert_eq!(
+        (stored(&site), semaphore.acquired_permits().await.unwrap()),
+        ([100, 1], 100)
+    );
 }
 
 #[test(paused, model = Flavour::ALL)]
@@ -63,7 +66,7 @@ async fn concurrent_tries_take_exactly_the_free_permits(flavour: Flavour) {
     let (granted, busy): (Vec<_>, Vec<_>) = join_all(tries).await.into_iter().partition(Result::is_ok);
     assert!(busy.iter().all(|result| matches!(result, Err(Error::Busy { .. }))));
     assert_eq!((granted.len(), stored(&site)), (130, [130, 0]));
-    assert_eq!(semaphores[0].acquired_permits().await, Ok(130));
+    assert_eq!(semaphores[0].acquired_permits().await.unwrap(), 130);
 }
 
 /// All callers find the permits available at the same time.
@@ -87,7 +90,7 @@ async fn competing_processes_never_exceed_the_total(flavour: Flavour) {
         }
     });
     soon("all rounds", join_all(callers)).await;
-    assert_eq!(keepers[0].semaphore(NAME).available_permits().await, Ok(3));
+    assert_eq!(keepers[0].semaphore(NAME).available_permits().await.unwrap(), 3);
 }
 
 /// The first waiter wants more than there are, and the third must not take the free permit from the second.
@@ -188,11 +191,14 @@ async fn a_permit_that_is_gone_fails_no_other_release(flavour: Flavour) {
     let semaphore = keeper.semaphore(NAME).permits(20);
     let held = join_all((0..20).map(|_| semaphore.acquire().map(Result::unwrap))).await;
     let id = held[10].ids().next().unwrap();
-    assert_eq!(operator.force_unlock_holder(NAME, id).await, Ok(true));
+    assert!(operator.force_unlock_holder(NAME, id).await.unwrap());
     let mut results = join_all(held.into_iter().map(SemaphorePermit::unlock)).await;
     assert_lost!(results.remove(10), LossReason::GoneOnServer);
-    assert_eq!(results, vec![Ok(Unlocked::Freed); 19]);
-    assert_eq!(semaphore.acquired_permits().await, Ok(0));
+    assert_eq!(
+        Vec::from_iter(results.into_iter().map(Result::unwrap)),
+        [Unlocked::Freed; 19]
+    );
+    assert_eq!(semaphore.acquired_permits().await.unwrap(), 0);
 }
 
 /// Both read that a permit is free, and both add one. Only their order decides.

@@ -21,10 +21,10 @@ async fn a_count_down_whose_reply_is_lost_counts_once(flavour: Flavour) {
     keeper.link.on(commits("l")).nth(1).inject(Fault::DelayReply(secs(5)));
     let (left, ()) = tokio::join!(latch.count_down(), async {
         sleep(ROUND_TRIP * 2).await;
-        assert_eq!(other.count_down().await, Ok(0));
-        assert_eq!(other.try_set_count(2).await, Ok(true));
+        assert_eq!(other.count_down().await.unwrap(), 0);
+        assert!(other.try_set_count(2).await.unwrap());
     });
-    assert_eq!((left, other.count().await), (Ok(1), Ok(2)));
+    assert_eq!((left.unwrap(), other.count().await.unwrap()), (1, 2));
     assert_eq!(keeper.link.count(&commits("l")), 1);
     site.is_without(RECEIPTS).await;
 }
@@ -45,7 +45,7 @@ async fn a_count_down_is_not_retried_in_a_new_session(flavour: Flavour) {
         keeper.link.heal();
     });
     assert_eq!(left.unwrap_err().effect(), Effect::Possible);
-    assert_eq!((latch.count().await, keeper.link.count(&commits("l"))), (Ok(4), 1));
+    assert_eq!((latch.count().await.unwrap(), keeper.link.count(&commits("l"))), (4, 1));
     assert_eq!(keeper.link.count(&Matcher::kind(CallKind::Open)), 2);
 }
 
@@ -58,15 +58,21 @@ async fn a_change_that_arrives_after_its_retry_has_no_effect(flavour: Flavour) {
         keeper.semaphore("s"),
         keeper.link.on(commits("s")).nth(1).hold_requests(),
     );
-    assert_eq!(semaphore.add_permits(3).await, Ok(()));
+    semaphore.add_permits(3).await.unwrap();
     assert_eq!(
-        (semaphore.total_permits().await, keeper.link.count(&commits("s"))),
-        (Ok(3), 2)
+        (
+            semaphore.total_permits().await.unwrap(),
+            keeper.link.count(&commits("s"))
+        ),
+        (3, 2)
     );
-    assert_eq!(semaphore.remove().await, Ok(true));
+    assert!(semaphore.remove().await.unwrap());
     late.release();
     site.network.wait_until_idle().await;
-    assert_eq!((site.model.record("s"), semaphore.total_permits().await), (None, Ok(0)));
+    assert_eq!(
+        (site.model.record("s"), semaphore.total_permits().await.unwrap()),
+        (None, 0)
+    );
 }
 
 #[test(paused, model = Flavour::ALL)]
@@ -84,7 +90,10 @@ async fn an_arrival_whose_reply_is_lost_takes_one_seat(flavour: Flavour) {
         };
         let (unanswered, answered) = tokio::join!(arrive(&barrier, index), arrive(&other, 1 - index));
         assert_eq!((unanswered.round, unanswered.index), (answered.round, index));
-        assert_eq!((other.waiting().await, other.is_broken().await), (Ok(0), Ok(false)));
+        assert_eq!(
+            (other.waiting().await.unwrap(), other.is_broken().await.unwrap()),
+            (0, false)
+        );
         assert_eq!(arrival.times_fired(), 1);
     }
 }
@@ -98,7 +107,7 @@ async fn a_participant_that_times_out_before_its_arrival_breaks_the_barrier(flav
     assert_eq!(site.model.record("b"), None);
     requests.release();
     sleep(ms(20)).await;
-    assert_eq!(site.process().await.barrier("b", 2).is_broken().await, Ok(true));
+    assert!(site.process().await.barrier("b", 2).is_broken().await.unwrap());
 }
 
 #[test(paused, model = Flavour::ALL)]
@@ -114,7 +123,7 @@ async fn competing_count_downs_all_succeed_and_leave_nothing(flavour: Flavour) {
     let (end, counts) = tokio::join!(soon("the latch", latch.wait()), join_all(callers));
     let mut counts = counts.concat();
     counts.sort_unstable();
-    assert_eq!((end, counts), (Ok(LatchEnd::Open), (0..1_200).collect()));
+    assert_eq!((end.unwrap(), counts), (LatchEnd::Open, (0..1_200).collect()));
     site.is_without("done").await;
     site.is_without(RECEIPTS).await;
 }
@@ -132,7 +141,7 @@ async fn a_permit_is_either_drained_or_granted(flavour: Flavour) {
         drain.release();
         permit
     });
-    assert_eq!((drained, other.total_permits().await), (Ok(3), Ok(2)));
+    assert_eq!((drained.unwrap(), other.total_permits().await.unwrap()), (3, 2));
 }
 
 #[test(paused, model = Flavour::ALL)]
@@ -189,7 +198,7 @@ async fn an_expired_semaphore_frees_its_name_without_its_creator(flavour: Flavou
     let site = Site::on(flavour);
     let (creator, keeper) = (site.process().await, site.process().await);
     for name in ["listed", "reused"] {
-        assert_eq!(creator.semaphore(name).try_set_permits_for(1, ms(500)).await, Ok(true));
+        assert!(creator.semaphore(name).try_set_permits_for(1, ms(500)).await.unwrap());
     }
     creator.link.crash();
     sleep(ms(490)).await;
@@ -197,7 +206,7 @@ async fn an_expired_semaphore_frees_its_name_without_its_creator(flavour: Flavou
     assert!(matches!(early, Err(Error::WrongKind { .. })), "{early:?}");
     sleep(ms(10)).await;
     drop(keeper.mutex("reused").try_lock().await.unwrap());
-    assert_eq!(keeper.scan("listed").unwrap().next().await, Ok(None));
+    assert_eq!(keeper.scan("listed").unwrap().next().await.unwrap(), None);
     assert!(site.model.record("listed").is_some(), "a listing writes nothing");
 }
 
@@ -215,5 +224,5 @@ async fn a_receipt_is_not_looked_for_on_a_deposed_primary() {
     soon("the result", semaphore.add_permits(1)).await.unwrap();
     assert_eq!(keeper.link.count(&commits("s")), 1);
     site.model.restart();
-    assert_eq!(semaphore.available_permits().await, Ok(2));
+    assert_eq!(semaphore.available_permits().await.unwrap(), 2);
 }

@@ -128,7 +128,7 @@ async fn an_arrival_in_doubt_does_not_break_a_barrier_that_was_reset_since(flavo
         }
     );
     assert!(matches!(late, Err(Error::BarrierBroken { .. })), "{late:?}");
-    assert_eq!(barrier.is_broken().await, Ok(false));
+    assert!(!barrier.is_broken().await.unwrap());
 }
 
 #[test(paused, model = Flavour::ALL)]
@@ -152,12 +152,12 @@ async fn the_entry_of_a_waiter_is_removed_again_after_a_restore(flavour: Flavour
         backup
     };
     let (end, count, backup) = tokio::join!(latch.wait(), opening, backing_up);
-    assert_eq!((end, count), (Ok(LatchEnd::Open), Ok(0)));
+    assert_eq!((end.unwrap(), count.unwrap()), (LatchEnd::Open, 0));
 
     site.model.restore(backup);
     assert_eq!(site.roles("gate"), ["participant"]);
     // The record that the entry keeps must not in turn keep the entry.
-    assert_eq!(latch.count().await, Ok(0));
+    assert_eq!(latch.count().await.unwrap(), 0);
     sleep(SESSION_TIMEOUT * 2).await;
     assert!(site.roles("gate").is_empty());
     site.is_without("gate").await;

@@ -132,7 +132,7 @@ impl Gathering {
                 self.is_broken.set(true);
                 // A participant also gets this error if the result of its round is lost.
                 let barrier = self.world.observer.barrier(&self.name, self.parties);
-                Ok(self.world.is_calm_since(self.began) || barrier.is_broken().await == Ok(true))
+                Ok(self.world.is_calm_since(self.began) || matches!(barrier.is_broken().await, Ok(true)))
             }
             _ => Ok(false),
         }

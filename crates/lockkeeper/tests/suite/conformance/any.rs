@@ -252,7 +252,10 @@ async fn a_call_that_fails_leaves_nothing(stage: Stage) {
 
     let waiting = quiet_waiter(&keeper, &NAMES).await;
     keeper.close().await;
-    assert_eq!(soon("the end", waiting).await.unwrap().unwrap_err(), Error::Closed);
+    assert!(matches!(
+        soon("the end", waiting).await.unwrap().unwrap_err(),
+        Error::Closed
+    ));
 }
 
 #[test(on = STAGES.in_virtual_time())]

@@ -136,7 +136,7 @@ async fn no_participant_continues_before_all_have_arrived(stage: Stage) {
     let second = coming(&barriers[1]);
     becomes(&barriers[1], 2).await;
     assert!(!first.is_finished() && !second.is_finished());
-    assert_eq!(barriers[0].waiting().await, Ok(2));
+    assert_eq!(barriers[0].waiting().await.unwrap(), 2);
     let last = soon("the last", barriers[0].wait()).await.unwrap();
     assert!(last.is_leader());
     for (position, waiting) in [first, second].into_iter().enumerate() {
@@ -254,7 +254,7 @@ async fn a_zero_timeout_is_one_attempt(stage: Stage) {
     assert!(met.is_leader());
     soon("the first", waiting).await.unwrap().unwrap();
     times_out(Duration::ZERO, barriers[1].clone().max_wait(Duration::ZERO).wait()).await;
-    assert_eq!(barriers[0].is_broken().await, Ok(true));
+    assert!(barriers[0].is_broken().await.unwrap());
 }
 
 /// From redisson/redisson#4023.
@@ -327,7 +327,7 @@ async fn other_kinds_reject_the_name_of_a_barrier(stage: Stage) {
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!(barrier.is_broken().await, Ok(false), "nothing was changed");
+    assert!(!barrier.is_broken().await.unwrap(), "nothing was changed");
 }
 
 #[test(on = STAGES.shared_layer())]

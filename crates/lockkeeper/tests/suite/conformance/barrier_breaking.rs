@@ -23,7 +23,7 @@ async fn an_action_that_fails_breaks_the_barrier(stage: Stage) {
     let failed: Box<dyn std::error::Error + Send + Sync> = failed.unwrap_err();
     assert_eq!(failed.to_string(), "no paper");
     is_broken(&soon("the other", waiting).await.unwrap(), "fails");
-    assert_eq!(barriers[0].is_broken().await, Ok(true));
+    assert!(barriers[0].is_broken().await.unwrap());
 }
 
 #[test(on = STAGES.shared_layer())]
@@ -81,8 +81,8 @@ async fn a_dropped_wait_breaks_the_barrier_for_all(stage: Stage) {
     becomes(&barriers[0], 2).await;
     goes.abort();
     is_broken(&soon("the one that stays", stays).await.unwrap(), "dropped");
-    assert_eq!(barriers[0].is_broken().await, Ok(true));
-    assert_eq!(barriers[0].waiting().await, Ok(0));
+    assert!(barriers[0].is_broken().await.unwrap());
+    assert_eq!(barriers[0].waiting().await.unwrap(), 0);
 }
 
 /// On one thread, a dropped participant that kept polling would block its own leave request.
@@ -93,7 +93,7 @@ async fn a_dropped_participant_leaves_at_once() {
         let barrier = keeper.barrier(format!("gone:{round}"), 2);
         {
             let mut waiting = std::pin::pin!(barrier.wait());
-            while barrier.waiting().await != Ok(1) {
+            while !matches!(barrier.waiting().await, Ok(1)) {
                 assert!(poll_immediate(waiting.as_mut()).await.is_none());
                 tokio::task::yield_now().await;
             }
@@ -101,7 +101,7 @@ async fn a_dropped_participant_leaves_at_once() {
         for _ in 0..10 {
             tokio::task::yield_now().await;
         }
-        assert_eq!(barrier.is_broken().await, Ok(true), "round {round}");
+        assert!(barrier.is_broken().await.unwrap(), "round {round}");
     }
 }
 
@@ -143,7 +143,7 @@ async fn a_broken_barrier_stays_so_until_it_is_reset(stage: Stage) {
         is_broken(&soon("an error", barriers[1].wait()).await, "broken");
     }
     barriers[1].reset().await.unwrap();
-    assert_eq!(barriers[0].is_broken().await, Ok(false));
+    assert!(!barriers[0].is_broken().await.unwrap());
     let waiting = coming(&barriers[0]);
     let met = soon("the other", barriers[1].wait()).await.unwrap();
     assert_eq!(soon("the first", waiting).await.unwrap().unwrap().round, met.round);
@@ -188,12 +188,14 @@ async fn closing_the_keeper_breaks_the_round_at_once(stage: Stage) {
     let goes = coming(&barrier);
     becomes(&barrier, 2).await;
     soon("the close", first.close()).await;
-    assert_eq!(soon("the one that goes", goes).await.unwrap(), Err(Error::Closed));
-    assert_eq!(
-        second.barrier("closing", 3).is_broken().await,
-        Ok(true),
+    assert!(matches!(
+        soon("the one that goes", goes).await.unwrap(),
+        Err(Error::Closed)
+    ));
+    assert!(
+        second.barrier("closing", 3).is_broken().await.unwrap(),
         "before `close` returned"
     );
     is_broken(&soon("the one that stays", stays).await.unwrap(), "closing");
-    assert_eq!(barrier.wait().await, Err(Error::Closed));
+    assert!(matches!(barrier.wait().await, Err(Error::Closed)));
 }

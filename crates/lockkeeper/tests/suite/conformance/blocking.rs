@@ -47,7 +47,7 @@ fn locks_and_excludes(pair: &Pair) {
     let guard = first.blocking_lock().unwrap();
     assert!(matches!(second.blocking_try_lock(), Err(Error::Busy { .. })));
     let token = guard.token();
-    assert_eq!(guard.unlock(), Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().unwrap(), Unlocked::Freed);
     let guard = second.blocking_try_lock().unwrap();
     assert!(guard.token() > token);
     drop(guard);
@@ -68,10 +68,10 @@ fn a_thread_reenters(pair: &Pair) {
             "two holders: another thread is another caller"
         );
     });
-    assert_eq!(outer.unlock(), Ok(Unlocked::StillHeld));
+    assert_eq!(outer.unlock().unwrap(), Unlocked::StillHeld);
     drop(inner);
     assert!(matches!(second.blocking_try_lock(), Err(Error::Busy { .. })));
-    assert_eq!(innermost.unlock(), Ok(Unlocked::Freed));
+    assert_eq!(innermost.unlock().unwrap(), Unlocked::Freed);
     drop(second.blocking_try_lock().unwrap());
 }
 
@@ -107,7 +107,7 @@ fn a_movable_guard_ends_in_another_thread(pair: &Pair) {
     );
     let keeper = pair.first.clone();
     let unlocked = thread::spawn(move || keeper.block_on(guard.unlock()));
-    assert_eq!(unlocked.join().unwrap(), Ok(Unlocked::Freed));
+    assert_eq!(unlocked.join().unwrap().unwrap(), Unlocked::Freed);
     let guard = second.blocking_lock().unwrap().into_async();
     thread::spawn(move || drop(guard)).join().unwrap();
     drop(first.blocking_lock().unwrap());
@@ -128,7 +128,7 @@ fn closing_frees(pair: &Pair) {
 fn other_objects_are_used_by_block_on(pair: &Pair) {
     let keeper = pair.first.clone();
     let permits = keeper.semaphore("permits");
-    assert_eq!(keeper.block_on(permits.try_set_permits(1)), Ok(true));
+    assert!(keeper.block_on(permits.try_set_permits(1)).unwrap());
     let permit = keeper.block_on(permits.acquire()).unwrap();
     let (other, waits) = (pair.second.clone(), pair.second.semaphore("permits"));
     let waiting = thread::spawn(move || other.block_on(waits.acquire()).map(drop));
@@ -136,8 +136,8 @@ fn other_objects_are_used_by_block_on(pair: &Pair) {
         thread::yield_now();
     }
     assert!(!waiting.is_finished(), "two holders");
-    assert_eq!(keeper.block_on(permit.unlock()), Ok(Unlocked::Freed));
-    assert_eq!(waiting.join().unwrap(), Ok(()));
+    assert_eq!(keeper.block_on(permit.unlock()).unwrap(), Unlocked::Freed);
+    waiting.join().unwrap().unwrap();
 
     // The caller's own error type passes through.
     let found: Result<(), Box<dyn std::error::Error>> = keeper.block_on(async { Err("no such order".into()) });

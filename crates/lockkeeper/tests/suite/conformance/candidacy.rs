@@ -37,12 +37,13 @@ async fn a_standby_takes_over_when_the_leader_resigns(stage: Stage) {
 
     let (lost, clone) = (leader.hold().unwrap().lost(), leader.clone());
     let (reason, resigned) = tokio::join!(soon("the end of the term", lost), clone.resign());
-    assert_eq!((reason, resigned), (LossReason::Resigned, Ok(())));
+    assert_eq!(reason, LossReason::Resigned);
+    resigned.unwrap();
     assert!(!leader.is_leader(), "two holders");
     assert!(elected(&mut standby).await > term, "a token has fallen");
-    assert_eq!(leader.changed().await, Ok(None));
+    assert_eq!(leader.changed().await.unwrap(), None);
     assert_lost!(leader.changed().await, LossReason::Resigned);
-    assert_eq!(soon("a second resignation", leader.resign()).await, Ok(()));
+    soon("a second resignation", leader.resign()).await.unwrap();
 }
 
 #[test(on = STAGES)]
@@ -63,7 +64,7 @@ async fn a_standby_that_has_withdrawn_is_not_elected(stage: Stage) {
     let leadership = first.election("jobs").campaign().await.unwrap();
     drop(standing(&second).await);
     let mut resigned = standing(&second).await;
-    assert_eq!(soon("the resignation", resigned.resign()).await, Ok(()));
+    soon("the resignation", resigned.resign()).await.unwrap();
     leadership.unlock().await.unwrap();
     elected(&mut standing(&first).await).await;
     assert_lost!(resigned.changed().await, LossReason::Resigned);
@@ -76,11 +77,11 @@ async fn closing_the_keeper_ends_its_candidacies(stage: Stage) {
     elected(&mut leader).await;
     let mut standby = standing(&keeper).await;
     assert_eq!(keeper.close().await.freed, ["jobs"]);
-    assert_eq!(leader.changed().await, Ok(None));
+    assert_eq!(leader.changed().await.unwrap(), None);
     for candidacy in [&mut leader, &mut standby] {
-        assert_eq!(soon("the end", candidacy.changed()).await, Err(Error::Closed));
+        assert!(matches!(soon("the end", candidacy.changed()).await, Err(Error::Closed)));
     }
-    assert_eq!(keeper.election("jobs").stand().err(), Some(Error::Closed));
+    assert!(matches!(keeper.election("jobs").stand().err(), Some(Error::Closed)));
 }
 
 #[test(on = STAGES.in_virtual_time())]
@@ -88,11 +89,11 @@ async fn a_loop_that_ignores_the_end_does_not_spin(stage: Stage) {
     let keeper = stage.keeper().await;
     let mut candidacy = standing(&keeper).await;
     keeper.close().await;
-    assert_eq!(candidacy.next_error().await, Error::Closed);
-    assert_eq!(candidacy.changed().await, Err(Error::Closed));
+    assert!(matches!(candidacy.next_error().await, Error::Closed));
+    assert!(matches!(candidacy.changed().await, Err(Error::Closed)));
     assert!(timeout(LEASE, candidacy.next_error()).await.is_err());
     assert!(timeout(LEASE, candidacy.changed()).await.is_err());
-    assert_eq!(candidacy.clone().changed().await, Err(Error::Closed));
+    assert!(matches!(candidacy.clone().changed().await, Err(Error::Closed)));
 }
 
 #[test(on = STAGES.core())]
@@ -121,8 +122,8 @@ async fn a_deposed_leader_campaigns_again(stage: Stage) {
     let (keeper, operator) = (stage.keeper().await, stage.keeper().await);
     let mut leader = standing(&keeper).await;
     let (term, hold) = (elected(&mut leader).await, leader.hold().unwrap());
-    assert_eq!(operator.force_unlock("jobs").await, Ok(true));
-    assert_eq!(timeout(LEASE, leader.changed()).await, Ok(Ok(None)));
+    assert!(operator.force_unlock("jobs").await.unwrap());
+    assert!(matches!(timeout(LEASE, leader.changed()).await.unwrap(), Ok(None)));
     assert!(elected(&mut leader).await > term, "a token has fallen");
     // The candidacy has dropped that term's guard, and work that looks late must still stop.
     assert_eq!(soon("the old term", hold.lost()).await, LossReason::GoneOnServer);
@@ -140,7 +141,7 @@ async fn the_next_term_begins_only_after_the_margin(stage: Stage) {
         .unwrap();
     elected(&mut leader).await;
     let mut standby = standing(&second).await;
-    assert_eq!(leader.changed().await, Ok(None));
+    assert_eq!(leader.changed().await.unwrap(), None);
     let lost = Instant::now();
     elected(&mut standby).await;
     assert!((ms(800)..ms(1_000)).contains(&lost.elapsed()), "{:?}", lost.elapsed());
@@ -160,7 +161,7 @@ async fn a_resignation_waits_for_the_work_within_the_margin(stage: Stage) {
             drop(hold);
         });
         if is_lost {
-            assert_eq!(leader.changed().await, Ok(None));
+            assert_eq!(leader.changed().await.unwrap(), None);
         }
         let (began, expected) = (Instant::now(), time_to_stop.min(ms(800)));
         let (resigned, early) = tokio::join!(leader.resign(), async {
@@ -169,7 +170,7 @@ async fn a_resignation_waits_for_the_work_within_the_margin(stage: Stage) {
         });
         assert!(early.is_some(), "two holders are possible");
         assert!(resigned.is_ok() && began.elapsed() < expected + ms(50), "{resigned:?}");
-        assert_eq!(second.election("jobs").leader().await, Ok(None));
+        assert_eq!(second.election("jobs").leader().await.unwrap(), None);
     }
 }
 

@@ -26,10 +26,10 @@ async fn zero_permits_succeed_at_once(stage: Stage) {
     // Finish the connection set-up before counting round trips.
     assert_eq!(available(&semaphore).await, 0);
     let before = keeper.round_trips();
-    assert_eq!(semaphore.acquire_many(0).await, Ok(()));
-    assert_eq!(semaphore.try_acquire_many(0).await, Ok(()));
-    assert_eq!(semaphore.release(0).await, Ok(()));
-    assert_eq!(semaphore.release_if_exists(0).await, Ok(false));
+    semaphore.acquire_many(0).await.unwrap();
+    semaphore.try_acquire_many(0).await.unwrap();
+    semaphore.release(0).await.unwrap();
+    assert!(!semaphore.release_if_exists(0).await.unwrap());
     assert_invalid(semaphore.acquire_many(u32::MAX).await, "permits are too many");
     assert!(matches!(
         keeper.counting_semaphore("").acquire().await,
@@ -61,18 +61,17 @@ async fn releases_make_permits(stage: Stage) {
 async fn permits_are_set_once(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.counting_semaphore("set");
-    assert_eq!(semaphore.try_set_permits(10).await, Ok(true));
-    assert_eq!(semaphore.try_set_permits(15).await, Ok(false));
+    assert!(semaphore.try_set_permits(10).await.unwrap());
+    assert!(!semaphore.try_set_permits(15).await.unwrap());
     assert_eq!(available(&semaphore).await, 10);
-    assert_eq!(semaphore.drain_permits().await, Ok(10));
-    assert_eq!(
-        semaphore.try_set_permits(15).await,
-        Ok(false),
+    assert_eq!(semaphore.drain_permits().await.unwrap(), 10);
+    assert!(
+        !semaphore.try_set_permits(15).await.unwrap(),
         "none left is not the same as none set"
     );
-    assert_eq!(semaphore.remove().await, Ok(true));
-    assert_eq!(semaphore.remove().await, Ok(false));
-    assert_eq!(semaphore.try_set_permits_for(1, HOUR).await, Ok(true));
+    assert!(semaphore.remove().await.unwrap());
+    assert!(!semaphore.remove().await.unwrap());
+    assert!(semaphore.try_set_permits_for(1, HOUR).await.unwrap());
     assert_eq!(available(&semaphore).await, 1);
 }
 
@@ -80,7 +79,7 @@ async fn permits_are_set_once(stage: Stage) {
 async fn permits_expire_with_their_ttl(stage: Stage) {
     let keeper = stage.keeper().await;
     let (semaphore, ttl) = (keeper.counting_semaphore("set"), ms(400));
-    assert_eq!(semaphore.try_set_permits_for(1, ttl).await, Ok(true));
+    assert!(semaphore.try_set_permits_for(1, ttl).await.unwrap());
     sleep(ttl - ms(1)).await;
     assert_eq!(available(&semaphore).await, 1);
     sleep(ms(2)).await;
@@ -142,37 +141,37 @@ async fn a_timed_wait_ends_with_the_permits_or_on_time(stage: Stage) {
     assert!(matches!(here.try_acquire_many(4).await, Err(Error::Busy { .. })));
     let zero = here.clone().max_wait(Duration::ZERO).acquire_many(4).await;
     assert!(matches!(zero, Err(Error::Busy { .. })), "{zero:?}");
-    assert_eq!(
-        here.clone().max_wait(Duration::ZERO).acquire_many(2).await,
-        Ok(()),
-        "zero is one full attempt"
-    );
+    here.clone()
+        .max_wait(Duration::ZERO)
+        .acquire_many(2)
+        .await
+        .expect("zero is one full attempt");
     here.release(2).await.unwrap();
     times_out(ms(200), here.clone().max_wait(ms(200)).acquire_many(4)).await;
     let waiting = spawn(async move { second.counting_semaphore("timed").max_wait(SOON).acquire_many(4).await });
     here.release(1).await.unwrap();
     here.release(1).await.unwrap();
-    assert_eq!(soon("a long wait", waiting).await.unwrap(), Ok(()));
+    soon("a long wait", waiting).await.unwrap().unwrap();
 }
 
 #[test(on = STAGES)]
 async fn draining_takes_what_is_available(stage: Stage) {
     let semaphore = stage.keeper().await.counting_semaphore("drained");
-    assert_eq!(semaphore.drain_permits().await, Ok(0));
+    assert_eq!(semaphore.drain_permits().await.unwrap(), 0);
     semaphore.try_set_permits(10).await.unwrap();
     semaphore.acquire_many(3).await.unwrap();
-    assert_eq!(semaphore.drain_permits().await, Ok(7));
+    assert_eq!(semaphore.drain_permits().await.unwrap(), 7);
     assert_eq!(available(&semaphore).await, 0);
-    assert_eq!(semaphore.drain_permits().await, Ok(0));
+    assert_eq!(semaphore.drain_permits().await.unwrap(), 0);
 }
 
 #[test(on = STAGES)]
 async fn a_release_may_ask_that_the_semaphore_is_there(stage: Stage) {
     let semaphore = stage.keeper().await.counting_semaphore("there");
-    assert_eq!(semaphore.release_if_exists(2).await, Ok(false));
+    assert!(!semaphore.release_if_exists(2).await.unwrap());
     assert_eq!(available(&semaphore).await, 0);
-    assert_eq!(semaphore.try_set_permits(1).await, Ok(true), "nothing was made");
-    assert_eq!(semaphore.release_if_exists(2).await, Ok(true));
+    assert!(semaphore.try_set_permits(1).await.unwrap(), "nothing was made");
+    assert!(semaphore.release_if_exists(2).await.unwrap());
     assert_eq!(available(&semaphore).await, 3);
 }
 

@@ -49,13 +49,13 @@ async fn a_lower_total_takes_no_permit_from_its_holder(stage: Stage) {
     let (one, two) = (old.acquire().await.unwrap(), old.acquire_many(2).await.unwrap());
     for (permit, available) in [(one, -1), (two, 0)] {
         assert!(matches!(new.try_acquire().await, Err(Error::Busy { .. })));
-        assert_eq!(new.available_permits().await, Ok(available));
+        assert_eq!(new.available_permits().await.unwrap(), available);
         permit.unlock().await.unwrap();
     }
     // An old process that acquires late does not leave its number behind.
     let _late = old.try_acquire().await.unwrap();
     let _second = new.try_acquire().await.unwrap();
-    assert_eq!(new.available_permits().await, Ok(0));
+    assert_eq!(new.available_permits().await.unwrap(), 0);
 }
 
 #[test(on = STAGES)]
@@ -87,8 +87,8 @@ async fn an_impossible_declaration_changes_nothing(stage: Stage) {
         let rejected = soon("the rejection", semaphore.acquire_many(wanted)).await;
         assert_invalid(rejected, "permits are too many");
     }
-    assert_eq!(keeper.latch("impossible").try_set_count(7).await, Ok(true));
+    assert!(keeper.latch("impossible").try_set_count(7).await.unwrap());
     let rejected = keeper.semaphore("impossible").permits(2).acquire().await;
     assert!(matches!(rejected, Err(Error::WrongKind { .. })));
-    assert_eq!(keeper.latch("impossible").count().await, Ok(7));
+    assert_eq!(keeper.latch("impossible").count().await.unwrap(), 7);
 }

@@ -25,7 +25,7 @@ async fn one_candidate_leads_and_the_next_follows(stage: Stage) {
     }
     let next = second.election("jobs").candidate("two");
     let campaigning = blocked(&second, async move { next.campaign().await }).await;
-    assert_eq!(leadership.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(leadership.unlock().await.unwrap(), Unlocked::Freed);
     let next = soon("the next leader", campaigning).await.unwrap().unwrap();
     let leader = first.election("jobs").leader().await.unwrap().unwrap();
     assert_eq!((leader.candidate.as_str(), leader.term), ("two", Some(next.token())));
@@ -73,7 +73,7 @@ async fn candidates_take_turns_and_terms_rise(stage: Stage) {
 #[test(on = STAGES)]
 async fn any_client_can_read_the_leader(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
-    assert_eq!(second.election("known").leader().await, Ok(None));
+    assert_eq!(second.election("known").leader().await.unwrap(), None);
     let lease = Lease::fixed(Duration::from_secs(60));
     let election = first.election("known").candidate("node-7").lease(lease);
     let leadership = election.try_campaign().await.unwrap();
@@ -92,14 +92,14 @@ async fn any_client_can_read_the_leader(stage: Stage) {
     assert_eq!(found.holders.len(), 1);
     assert_eq!(found.holders[0].owner, leadership.owner());
     leadership.unlock().await.unwrap();
-    assert_eq!(second.election("known").leader().await, Ok(None));
+    assert_eq!(second.election("known").leader().await.unwrap(), None);
 }
 
 #[test(on = STAGES.core())]
 async fn an_observation_reports_each_change(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let mut observation = second.election("observed").observe();
-    assert_eq!(soon("the present", observation.changed()).await, Ok(None));
+    assert_eq!(soon("the present", observation.changed()).await.unwrap(), None);
     let election = first.election("observed").candidate("one");
     for _ in 0..3 {
         let leadership = election.campaign().await.unwrap();
@@ -115,7 +115,7 @@ async fn an_observation_reports_each_change(stage: Stage) {
             () = let_others_run(&second) => {}
         }
         leadership.unlock().await.unwrap();
-        assert_eq!(soon("a vacancy", observation.changed()).await, Ok(None));
+        assert_eq!(soon("a vacancy", observation.changed()).await.unwrap(), None);
     }
     // Re-electing the same candidate is a change too, because the term is new.
     let before = election.campaign().await.unwrap();
@@ -176,7 +176,7 @@ async fn a_cancelled_campaign_leaves_nothing(stage: Stage) {
     // A cancelled campaign that had won would block this one for its 30 s lease.
     let next = second.election("cancelled").max_wait(SOON).campaign().await.unwrap();
     next.unlock().await.unwrap();
-    assert_eq!(first.election("cancelled").leader().await, Ok(None));
+    assert_eq!(first.election("cancelled").leader().await.unwrap(), None);
 }
 
 #[test(on = STAGES.in_virtual_time())]
@@ -184,8 +184,8 @@ async fn a_leader_learns_that_it_was_deposed(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lease = Lease::renewed(ms(3_000));
     let leadership = first.election("deposed").lease(lease).campaign().await.unwrap();
-    assert_eq!(second.force_unlock("deposed").await, Ok(true));
-    assert_eq!(second.force_unlock("deposed").await, Ok(false));
+    assert!(second.force_unlock("deposed").await.unwrap());
+    assert!(!second.force_unlock("deposed").await.unwrap());
     let next = second.election("deposed").campaign().await.unwrap();
     assert!(next.token() > leadership.token());
     assert_eq!(soon("the loss", leadership.lost()).await, LossReason::GoneOnServer);
@@ -197,12 +197,12 @@ async fn a_leader_learns_that_it_was_deposed(stage: Stage) {
 async fn a_deposed_leader_leaves_its_successor_alone(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let leadership = first.election("deposed").campaign().await.unwrap();
-    assert_eq!(second.force_unlock("deposed").await, Ok(true));
-    assert_eq!(second.force_unlock("deposed").await, Ok(false));
+    assert!(second.force_unlock("deposed").await.unwrap());
+    assert!(!second.force_unlock("deposed").await.unwrap());
     let next = second.election("deposed").campaign().await.unwrap();
     assert!(next.token() > leadership.token());
     assert_lost!(leadership.unlock().await, GONE);
-    assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]))]
@@ -230,7 +230,7 @@ async fn an_election_and_a_lock_reject_each_other(stage: Stage) {
         wrong(soon("no wait", mutex.lock()).await.map(drop), word, "election");
     }
     wrong(runs(&hourly(&keeper, "both")).await.map(drop), "mutex", "election");
-    assert_eq!(leadership.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(leadership.unlock().await.unwrap(), Unlocked::Freed);
 
     let guard = keeper.mutex("both").lock().await.unwrap();
     let election = keeper.election("both");
@@ -239,7 +239,7 @@ async fn an_election_and_a_lock_reject_each_other(stage: Stage) {
     wrong(soon("no wait", election.campaign()).await.map(drop), "election", found);
     wrong(election.leader().await.map(drop), "election", "mutex");
     wrong(election.observe().changed().await.map(drop), "election", "mutex");
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES)]
@@ -264,7 +264,7 @@ async fn candidate_values_are_arbitrary_within_limits(stage: Stage) {
         ),
         "{rejected:?}"
     );
-    assert_eq!(election.leader().await, Ok(None));
+    assert_eq!(election.leader().await.unwrap(), None);
     let rejected = keeper.election("").observe().changed().await;
     assert!(
         matches!(
@@ -294,10 +294,10 @@ async fn a_closing_keeper_ends_its_terms_and_observations(stage: Stage) {
     });
     assert_eq!(first.close().await.freed, ["closed"]);
     assert_eq!(leadership.state(), HoldState::Lost(LossReason::KeeperClosed));
-    assert_eq!(
+    assert!(matches!(
         soon("the end of the observation", observing).await.unwrap(),
         Error::Closed
-    );
+    ));
     let next = second.election("closed").try_campaign().await.unwrap();
     next.unlock().await.unwrap();
 }

@@ -116,7 +116,7 @@ async fn returning_from_main_leaves_a_barrier(stage: Stage) {
         start(url, "participant"),
         stage.keeper().await.barrier("participant", 2),
     );
-    until("the participant", async || barrier.waiting().await == Ok(1)).await;
+    until("the participant", async || matches!(barrier.waiting().await, Ok(1))).await;
     let_return(program).await;
-    assert_eq!(barrier.waiting().await, Ok(0));
+    assert_eq!(barrier.waiting().await.unwrap(), 0);
 }

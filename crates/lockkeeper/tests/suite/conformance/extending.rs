@@ -29,7 +29,7 @@ async fn a_mutex_is_extended_and_never_shortened(stage: Stage) {
         guard.extend(length).await.unwrap();
         is_extended(&stage, &keeper, "mutex", guard.remaining()).await;
     }
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]).core())]
@@ -41,7 +41,7 @@ async fn the_other_kinds_are_extended(stage: Stage) {
     for name in guard.names() {
         is_extended(&stage, &keeper, name, guard.remaining()).await;
     }
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 
     let election = keeper.election("election").lease(Lease::fixed(LEASE));
     let leadership = election.campaign().await.unwrap();

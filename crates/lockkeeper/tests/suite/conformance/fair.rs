@@ -44,10 +44,10 @@ async fn a_fair_lock_excludes_and_frees(stage: Stage) {
         "two holders: a plain mutex of this name is the same lock"
     );
     let token = guard.token();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     let guard = second.fair_mutex("order:1").try_lock().await.unwrap();
     assert!(guard.token() > token);
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES.core())]
@@ -276,7 +276,7 @@ async fn a_counter_under_a_fair_lock_loses_no_update(stage: Stage) {
                     seen.0 += 1;
                     seen.1 = false;
                 }
-                assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+                assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
             }
         });
     }
@@ -293,11 +293,11 @@ async fn a_forced_unlock_wakes_the_next(stage: Stage) {
     let _guard = first.fair_mutex("forced").lock().await.unwrap();
     let waiting = locking(&second, "forced");
     queued(&first, "forced", 1).await;
-    assert_eq!(first.force_unlock("forced").await, Ok(true));
+    assert!(first.force_unlock("forced").await.unwrap());
     let next = soon("the next", waiting).await.unwrap().unwrap();
     assert_eq!(first.inspect("forced").await.unwrap().holders[0].owner, next.owner());
     next.unlock().await.unwrap();
-    assert_eq!(first.force_unlock("forced").await, Ok(false));
+    assert!(!first.force_unlock("forced").await.unwrap());
 }
 
 #[test(on = STAGES)]

@@ -21,7 +21,7 @@ async fn fenced_locks_exclude_and_their_tokens_rise(stage: Stage) {
         assert!(last < Some(guard.token()), "token {last:?} then {:?}", guard.token());
         last = Some(guard.token());
         assert_eq!(first.inspect("ledger").await.unwrap().token, last);
-        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     }
 }
 
@@ -57,7 +57,7 @@ async fn a_spin_mutex_excludes_and_waits_by_asking(stage: Stage) {
     assert!(matches!(second.mutex("spin").try_lock().await, Err(Error::Busy { .. })));
     let waiting = spawn(async move { second.spin_mutex("spin").lock().await });
     tokio::task::yield_now().await;
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     let guard = soon("the spinning waiter", waiting).await.unwrap().unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }

@@ -20,15 +20,15 @@ async fn one_permit_is_released_by_its_id(stage: Stage) {
         spawn(async move { semaphore.acquire().await })
     };
     let id = stuck.ids().next().unwrap().to_owned();
-    assert_eq!(other.force_unlock_holder("one", &id).await, Ok(true));
+    assert!(other.force_unlock_holder("one", &id).await.unwrap());
     let permit = soon("the waiter's turn", waiting).await.unwrap().unwrap();
 
     assert_lost!(stuck.unlock().await, LossReason::GoneOnServer);
-    assert_eq!(other.force_unlock_holder("one", &id).await, Ok(false), "once");
-    assert_eq!(semaphore.acquired_permits().await, Ok(2));
+    assert!(!other.force_unlock_holder("one", &id).await.unwrap(), "once");
+    assert_eq!(semaphore.acquired_permits().await.unwrap(), 2);
     kept.unlock().await.unwrap();
     permit.unlock().await.unwrap();
-    assert_eq!(semaphore.available_permits().await, Ok(2));
+    assert_eq!(semaphore.available_permits().await.unwrap(), 2);
 }
 
 #[test(on = STAGES)]
@@ -38,15 +38,15 @@ async fn all_permits_are_released(stage: Stage) {
     semaphore.set_permits(130).await.unwrap();
     let many = semaphore.acquire_many(123).await.unwrap();
     let one = semaphore.acquire().await.unwrap();
-    assert_eq!(operator.force_unlock("all").await, Ok(true));
-    assert_eq!(operator.force_unlock("all").await, Ok(false));
-    assert_eq!(semaphore.available_permits().await, Ok(130));
+    assert!(operator.force_unlock("all").await.unwrap());
+    assert!(!operator.force_unlock("all").await.unwrap());
+    assert_eq!(semaphore.available_permits().await.unwrap(), 130);
 
     drop((many, one));
     let again = semaphore.acquire_many(130).await.unwrap();
     // Releases by the former holders must not add permits.
     until("their clean-up", async || {
-        semaphore.available_permits().await == Ok(0) && semaphore.acquired_permits().await == Ok(130)
+        matches!(semaphore.available_permits().await, Ok(0)) && matches!(semaphore.acquired_permits().await, Ok(130))
     })
     .await;
     again.unlock().await.unwrap();
@@ -60,10 +60,10 @@ async fn the_holders_of_released_permits_learn_of_it(stage: Stage) {
     let many = semaphore.acquire_many(123).await.unwrap();
     let (stuck, kept) = (semaphore.acquire().await.unwrap(), semaphore.acquire().await.unwrap());
     let id = stuck.ids().next().unwrap();
-    assert_eq!(operator.force_unlock_holder("told", id).await, Ok(true));
+    assert!(operator.force_unlock_holder("told", id).await.unwrap());
     assert_eq!(soon("the loss", stuck.lost()).await, LossReason::GoneOnServer);
     assert_eq!([many.state(), kept.state()], [HoldState::Held, HoldState::Held]);
-    assert_eq!(operator.force_unlock("told").await, Ok(true));
+    assert!(operator.force_unlock("told").await.unwrap());
     for lost in [many.lost(), kept.lost()] {
         assert_eq!(soon("the loss", lost).await, LossReason::GoneOnServer);
     }
@@ -85,14 +85,10 @@ async fn an_unknown_holder_changes_nothing(stage: Stage) {
         &"a".repeat(32),
     ] {
         for name in ["none", "a mutex"] {
-            assert_eq!(
-                keeper.force_unlock_holder(name, unknown).await,
-                Ok(false),
-                "{unknown:?}"
-            );
+            assert!(!keeper.force_unlock_holder(name, unknown).await.unwrap(), "{unknown:?}");
         }
     }
-    assert_eq!(semaphore.available_permits().await, Ok(1));
+    assert_eq!(semaphore.available_permits().await.unwrap(), 1);
     guard.unlock().await.unwrap();
     assert_invalid(keeper.force_unlock("").await, "name: it is empty");
 }

@@ -86,7 +86,7 @@ async fn a_job_runs_once_in_each_period(stage: Stage) {
         (&other, hour(2) + HOUR / 2, true),
         (&one, hour(2), false),
     ] {
-        assert_eq!(runs(&job.clone().due(due)).await, Ok(is_first), "{due:?}");
+        assert_eq!(runs(&job.clone().due(due)).await.unwrap(), is_first, "{due:?}");
     }
     let late = runs(&one).await;
     assert!(
@@ -111,10 +111,10 @@ async fn a_waiting_replica_runs_the_job_unless_the_run_succeeds(stage: Stage) {
     for (number, end) in (0..).zip([End::Succeeds, End::Fails, End::Panics, End::IsCancelled]) {
         let run = Run::start(&one.clone().due(hour(number))).await;
         let waiter = waiting(&stage, &keeper, &other.clone().due(hour(number))).await;
-        assert_eq!(run.end(end).await == Some(Ok(Some(()))), end == End::Succeeds);
+        assert_eq!(matches!(run.end(end).await, Some(Ok(Some(())))), end == End::Succeeds);
         assert_eq!(
-            soon("the waiter", waiter).await.unwrap(),
-            Ok(end != End::Succeeds),
+            soon("the waiter", waiter).await.unwrap().unwrap(),
+            end != End::Succeeds,
             "{end:?}"
         );
     }
@@ -123,7 +123,7 @@ async fn a_waiting_replica_runs_the_job_unless_the_run_succeeds(stage: Stage) {
 #[test(on = STAGES)]
 async fn a_run_excludes_mutexes_and_the_runs_of_other_periods(stage: Stage) {
     let (keeper, one, other) = two_replicas(&stage).await;
-    assert_eq!(runs(&one).await, Ok(true));
+    assert!(runs(&one).await.unwrap());
     let run = Run::start(&one.due(hour(1))).await;
     let found = keeper.inspect("job").await.unwrap();
     assert_eq!(
@@ -136,8 +136,8 @@ async fn a_run_excludes_mutexes_and_the_runs_of_other_periods(stage: Stage) {
         let result = runs(&other.clone().due(due).max_wait(Duration::ZERO)).await;
         assert!(matches!(result, Err(Error::Busy { .. })), "{result:?}");
     }
-    assert_eq!(soon("a late call", runs(&other)).await, Ok(false));
-    assert_eq!(run.end(End::Succeeds).await, Some(Ok(Some(()))));
+    assert!(!soon("a late call", runs(&other)).await.unwrap());
+    assert!(matches!(run.end(End::Succeeds).await, Some(Ok(Some(())))));
 }
 
 #[test(on = STAGES)]
@@ -146,9 +146,9 @@ async fn at_most_once_counts_every_run_that_has_started(stage: Stage) {
     for (number, end) in (0..).zip([End::Succeeds, End::Fails, End::IsCancelled]) {
         let [one, other] = [&one, &other].map(|job| job.clone().at_most_once().due(hour(number)));
         let run = Run::start(&one).await;
-        assert_eq!(soon("a skip during the run", runs(&other)).await, Ok(false));
+        assert!(!soon("a skip during the run", runs(&other)).await.unwrap());
         run.end(end).await;
-        assert_eq!(runs(&one).await, Ok(false), "{end:?}");
+        assert!(!runs(&one).await.unwrap(), "{end:?}");
     }
 }
 
@@ -158,7 +158,7 @@ async fn a_run_that_loses_its_lock_is_left_to_the_next_replica(stage: Stage) {
     let overlong = one.lease(Lease::fixed(Duration::from_secs(5)));
     let result = overlong.run(|_| succeeding(tokio::time::sleep(HOUR))).await;
     assert!(result.as_ref().is_err_and(Error::is_lost), "{result:?}");
-    assert_eq!(runs(&other).await, Ok(true));
+    assert!(runs(&other).await.unwrap());
 }
 
 #[test(on = STAGES)]
@@ -181,20 +181,20 @@ async fn one_of_many_callers_runs_the_job(stage: Stage) {
 #[test(on = STAGES.core())]
 async fn a_forced_unlock_ends_the_hold_and_never_clears_the_mark(stage: Stage) {
     let (keeper, one, other) = two_replicas(&stage).await;
-    assert_eq!(runs(&one).await, Ok(true));
+    assert!(runs(&one).await.unwrap());
     let run = Run::start(&one.due(hour(1))).await;
-    assert_eq!(keeper.force_unlock("job").await, Ok(true));
+    assert!(keeper.force_unlock("job").await.unwrap());
     let result = run.end(End::Fails).await.unwrap();
-    if result != Err(Error::Closed) {
+    if !matches!(result, Err(Error::Closed)) {
         assert_lost!(result, GONE);
     }
-    assert_eq!(runs(&other).await, Ok(false));
+    assert!(!runs(&other).await.unwrap());
 
-    assert_eq!(keeper.force_unlock("job").await, Ok(false));
+    assert!(!keeper.force_unlock("job").await.unwrap());
     assert_eq!(keeper.inspect("job").await.unwrap().mark, Some(hour(0)));
-    assert_eq!(keeper.clear_mark("job").await, Ok(true));
+    assert!(keeper.clear_mark("job").await.unwrap());
     assert_eq!(keeper.inspect("job").await.unwrap().kind, None);
-    assert_eq!(runs(&other).await, Ok(true));
+    assert!(runs(&other).await.unwrap());
 }
 
 #[test(on = STAGES.core())]
@@ -203,7 +203,7 @@ async fn a_scan_finds_a_job_by_its_mark_after_its_keeper_has_closed(stage: Stage
     // Some deployments have a prefix of five bytes.
     let longest = format!("job:{}", "x".repeat(503));
     for name in ["job:a", "job:{tag}:b", &longest, "other"] {
-        assert_eq!(runs(&hourly(&keeper, name).layout(stage.layout())).await, Ok(true));
+        assert!(runs(&hourly(&keeper, name).layout(stage.layout())).await.unwrap());
     }
     keeper.close().await;
     let (mut scan, mut found) = (observer.scan("job:*").unwrap(), Vec::new());
@@ -226,8 +226,11 @@ async fn the_extreme_periods_and_times_work_and_others_are_invalid(stage: Stage)
         (second + ms(1), hour(25_000_000)),
     ] {
         assert_eq!(
-            (runs(&job(period, due)).await, runs(&job(period, due)).await),
-            (Ok(true), Ok(false))
+            (
+                runs(&job(period, due)).await.unwrap(),
+                runs(&job(period, due)).await.unwrap()
+            ),
+            (true, false)
         );
     }
     for (period, due) in [
@@ -255,11 +258,11 @@ async fn the_extreme_periods_and_times_work_and_others_are_invalid(stage: Stage)
 #[test(on = STAGES.core())]
 async fn clearing_the_mark_ends_no_hold(stage: Stage) {
     let (keeper, one, _) = two_replicas(&stage).await;
-    assert_eq!(runs(&one).await, Ok(true));
+    assert!(runs(&one).await.unwrap());
     let run = Run::start(&one.due(hour(1))).await;
-    assert_eq!(keeper.clear_mark("job").await, Ok(true));
-    assert_eq!(keeper.clear_mark("job").await, Ok(false));
-    assert_eq!(run.end(End::Succeeds).await, Some(Ok(Some(()))));
+    assert!(keeper.clear_mark("job").await.unwrap());
+    assert!(!keeper.clear_mark("job").await.unwrap());
+    assert!(matches!(run.end(End::Succeeds).await, Some(Ok(Some(())))));
 }
 
 /// This schedule matches once in 28 years, which gives its mark the longest TTL that a store must accept.
@@ -271,5 +274,5 @@ async fn the_rarest_cron_schedule_keeps_its_mark(stage: Stage) {
         .job("job")
         .cron("0 0 * 2 MON#5", "UTC")
         .layout(stage.layout());
-    assert_eq!((runs(&job).await, runs(&job).await), (Ok(true), Ok(false)));
+    assert_eq!((runs(&job).await.unwrap(), runs(&job).await.unwrap()), (true, false));
 }

@@ -25,7 +25,7 @@ fn waiting(latch: &CountDownLatch) -> JoinHandle<Result<LatchEnd, Error>> {
 
 /// Sets the count and checks it once, which loads every script that a wait needs.
 async fn set(latch: &CountDownLatch, count: u32) {
-    assert_eq!(latch.try_set_count(count).await, Ok(true));
+    assert!(latch.try_set_count(count).await.unwrap());
     let timed_out = latch.clone().max_wait(Duration::ZERO).wait().await;
     assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
 }
@@ -50,15 +50,21 @@ async fn it_counts_down_to_zero_and_no_further(stage: Stage) {
     let keeper = stage.keeper().await;
     let latch = keeper.latch("steps");
     // A latch that was never set is open, and counting it down changes nothing.
-    assert_eq!(latch.count().await, Ok(0));
-    assert_eq!(latch.count_down().await, Ok(0));
-    assert_eq!(latch.wait().await, Ok(LatchEnd::Open));
-    assert_eq!(latch.try_set_count(2).await, Ok(true));
-    assert_eq!((latch.count_down().await, latch.count().await), (Ok(1), Ok(1)));
-    assert_eq!((latch.count_down().await, latch.count().await), (Ok(0), Ok(0)));
-    assert_eq!(latch.count_down().await, Ok(0));
+    assert_eq!(latch.count().await.unwrap(), 0);
+    assert_eq!(latch.count_down().await.unwrap(), 0);
+    assert_eq!(latch.wait().await.unwrap(), LatchEnd::Open);
+    assert!(latch.try_set_count(2).await.unwrap());
+    assert_eq!(
+        (latch.count_down().await.unwrap(), latch.count().await.unwrap()),
+        (1, 1)
+    );
+    assert_eq!(
+        (latch.count_down().await.unwrap(), latch.count().await.unwrap()),
+        (0, 0)
+    );
+    assert_eq!(latch.count_down().await.unwrap(), 0);
     for _ in 0..3 {
-        assert_eq!(soon("an open latch", latch.wait()).await, Ok(LatchEnd::Open));
+        assert_eq!(soon("an open latch", latch.wait()).await.unwrap(), LatchEnd::Open);
     }
 }
 
@@ -66,15 +72,15 @@ async fn it_counts_down_to_zero_and_no_further(stage: Stage) {
 async fn the_count_is_set_once_and_a_removed_latch_is_none(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (latch, other) = (first.latch("once"), second.latch("once"));
-    assert_eq!(latch.try_set_count(0).await, Ok(false), "zero is open already");
-    assert_eq!(latch.remove().await, Ok(false));
-    assert_eq!(latch.try_set_count(5).await, Ok(true));
-    assert_eq!(other.try_set_count(7).await, Ok(false));
-    assert_eq!(other.count().await, Ok(5));
-    assert_eq!(other.remove().await, Ok(true));
-    assert_eq!(latch.remove().await, Ok(false));
-    assert_eq!(latch.count().await, Ok(0));
-    assert_eq!(latch.try_set_count(7).await, Ok(true));
+    assert!(!latch.try_set_count(0).await.unwrap(), "zero is open already");
+    assert!(!latch.remove().await.unwrap());
+    assert!(latch.try_set_count(5).await.unwrap());
+    assert!(!other.try_set_count(7).await.unwrap());
+    assert_eq!(other.count().await.unwrap(), 5);
+    assert!(other.remove().await.unwrap());
+    assert!(!latch.remove().await.unwrap());
+    assert_eq!(latch.count().await.unwrap(), 0);
+    assert!(latch.try_set_count(7).await.unwrap());
 }
 
 /// Five async waiters and two blocking ones, in one process. From redisson/redisson#5349.
@@ -94,10 +100,10 @@ async fn every_local_waiter_continues_with_the_last_count_down(stage: Stage) {
     all_wait(&stage, &first, "all", before, 7).await;
     for left in (0..5).rev() {
         assert!(waits.iter().chain(&threads).all(|wait| !wait.is_finished()), "{left}");
-        assert_eq!(other.count_down().await, Ok(left));
+        assert_eq!(other.count_down().await.unwrap(), left);
     }
     for wait in waits.into_iter().chain(threads) {
-        assert_eq!(soon("a waiter", wait).await.unwrap(), Ok(LatchEnd::Open));
+        assert_eq!(soon("a waiter", wait).await.unwrap().unwrap(), LatchEnd::Open);
     }
 }
 
@@ -123,9 +129,9 @@ async fn as_many_count_downs_as_waiters_open_it_for_all(stage: Stage) {
     reported.sort_unstable();
     assert_eq!(reported, (0..MANY).collect::<Vec<_>>(), "each number once");
     for wait in waits {
-        assert_eq!(soon("a waiter", wait).await.unwrap(), Ok(LatchEnd::Open));
+        assert_eq!(soon("a waiter", wait).await.unwrap().unwrap(), LatchEnd::Open);
     }
-    assert_eq!(latch.count().await, Ok(0));
+    assert_eq!(latch.count().await.unwrap(), 0);
 }
 
 #[test(on = STAGES.in_virtual_time())]
@@ -141,7 +147,7 @@ async fn a_timed_wait_ends_with_the_latch_or_on_time(stage: Stage) {
     });
     all_wait(&stage, &first, "timed", before, 1).await;
     second.latch("timed").count_down().await.unwrap();
-    assert_eq!(soon("a long wait", long).await.unwrap(), Ok(LatchEnd::Open));
+    assert_eq!(soon("a long wait", long).await.unwrap().unwrap(), LatchEnd::Open);
 }
 
 /// From redisson/redisson#4033.
@@ -149,7 +155,10 @@ async fn a_timed_wait_ends_with_the_latch_or_on_time(stage: Stage) {
 async fn a_zero_wait_is_one_check(stage: Stage) {
     let keeper = stage.keeper().await;
     let latch = keeper.latch("zero");
-    assert_eq!(latch.clone().max_wait(Duration::ZERO).wait().await, Ok(LatchEnd::Open));
+    assert_eq!(
+        latch.clone().max_wait(Duration::ZERO).wait().await.unwrap(),
+        LatchEnd::Open
+    );
     set(&latch, 1).await;
     let before = keeper.round_trips();
     let timed_out = latch.clone().max_wait(Duration::ZERO).wait().await;
@@ -165,12 +174,12 @@ async fn a_removed_latch_ends_waits_with_a_result_of_its_own(stage: Stage) {
     let before = first.round_trips();
     let waits: Vec<_> = (0..3).map(|_| waiting(&latch)).collect();
     all_wait(&stage, &first, "removed", before, 3).await;
-    assert_eq!(second.latch("removed").remove().await, Ok(true));
+    assert!(second.latch("removed").remove().await.unwrap());
     for wait in waits {
-        assert_eq!(soon("a waiter", wait).await.unwrap(), Ok(LatchEnd::Removed));
+        assert_eq!(soon("a waiter", wait).await.unwrap().unwrap(), LatchEnd::Removed);
     }
     // A missing latch counts as open for new waiters.
-    assert_eq!(latch.wait().await, Ok(LatchEnd::Open));
+    assert_eq!(latch.wait().await.unwrap(), LatchEnd::Open);
 }
 
 /// The wait ends with its own latch, even if a new latch has the same name when the waiter checks.
@@ -179,19 +188,19 @@ async fn a_wait_outlives_a_latch_that_is_set_again(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (latch, other) = (first.latch("again"), second.latch("again"));
     // Opens the connection and loads the script. Those requests would otherwise count as checks of the waiter.
-    assert_eq!(latch.wait().await, Ok(LatchEnd::Open));
+    assert_eq!(latch.wait().await.unwrap(), LatchEnd::Open);
     for ended in [LatchEnd::Open, LatchEnd::Removed] {
         set(&other, 1).await;
         let before = first.round_trips();
         let wait = waiting(&latch);
         all_wait(&stage, &first, "again", before, 1).await;
         if ended == LatchEnd::Open {
-            assert_eq!(other.count_down().await, Ok(0));
+            assert_eq!(other.count_down().await.unwrap(), 0);
         } else {
-            assert_eq!(other.remove().await, Ok(true));
+            assert!(other.remove().await.unwrap());
         }
-        assert_eq!(other.try_set_count(5).await, Ok(true));
-        assert_eq!(soon("the waiter", wait).await.unwrap(), Ok(ended));
+        assert!(other.try_set_count(5).await.unwrap());
+        assert_eq!(soon("the waiter", wait).await.unwrap().unwrap(), ended);
         other.remove().await.unwrap();
     }
 }
@@ -219,7 +228,7 @@ async fn a_name_of_another_kind_is_rejected(stage: Stage) {
     latch.try_set_count(1).await.unwrap();
     let rejected = keeper.mutex("other").try_lock().await;
     assert!(matches!(rejected, Err(Error::WrongKind { .. })), "{rejected:?}");
-    assert_eq!(latch.count().await, Ok(1));
+    assert_eq!(latch.count().await.unwrap(), 1);
 }
 
 #[test(on = STAGES.shared_layer())]
@@ -251,8 +260,8 @@ async fn closing_ends_waits(stage: Stage) {
     let wait = waiting(&latch);
     all_wait(&stage, &keeper, "closing", before, 1).await;
     keeper.close().await;
-    assert_eq!(soon("the waiter", wait).await.unwrap(), Err(Error::Closed));
-    assert_eq!(latch.count_down().await, Err(Error::Closed));
+    assert!(matches!(soon("the waiter", wait).await.unwrap(), Err(Error::Closed)));
+    assert!(matches!(latch.count_down().await, Err(Error::Closed)));
 }
 
 #[test(on = STAGES)]

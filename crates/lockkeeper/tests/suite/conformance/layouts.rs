@@ -34,7 +34,7 @@ async fn a_keepers_layout_applies_to_jobs_but_not_to_fair_mutexes(stage: Stage) 
     let job = hourly(&keeper, "job");
     let in_run = job.run(|_| succeeding(layout_of(&keeper, "job"))).await;
     let _guard = keeper.fair_mutex("fair").lock().await.unwrap();
-    assert_eq!(in_run, Ok(Some(Layout::Plain)));
+    assert_eq!(in_run.unwrap(), Some(Layout::Plain));
     assert_eq!(layout_of(&keeper, "fair").await, Layout::Redisson);
 }
 

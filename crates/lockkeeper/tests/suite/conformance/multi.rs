@@ -55,7 +55,7 @@ async fn all_names_are_locked_and_freed(stage: Stage) {
         let busy = second.multi_lock(["c", "d"]).try_lock().await;
         assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     }
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     for name in ["a", "b", "c", "d"] {
         assert!(is_free(&second, name).await);
     }
@@ -134,7 +134,7 @@ async fn a_single_lock_waits_for_the_set_that_has_it(stage: Stage) {
         waiters.spawn(async move { mutex.lock().await.unwrap().unlock().await });
     }
     tokio::task::yield_now().await;
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     for outcome in soon("all of them", waiters.join_all()).await {
         assert!(outcome.is_ok(), "{outcome:?}");
     }
@@ -352,5 +352,5 @@ async fn names_are_checked_before_anything_is_sent(stage: Stage) {
     assert_eq!(keeper.round_trips(), before);
     let guard = keeper.multi_lock(&many[..100]).lock().await.unwrap();
     assert_eq!(guard.tokens().count(), 100);
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }

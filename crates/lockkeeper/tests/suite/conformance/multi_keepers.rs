@@ -64,7 +64,7 @@ async fn members_of_every_kind_are_held_together(stage: Stage) {
             .names()
             .filter_map(|name| Some((name.to_owned(), guard.token_of(name)?))),
     );
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 
     let again = all.try_lock().await.unwrap();
     assert!(tokens.iter().all(|(name, token)| again.token_of(name) > Some(*token)));

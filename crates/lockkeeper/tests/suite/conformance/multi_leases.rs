@@ -46,7 +46,7 @@ async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(stage: Stage) {
     tokio::time::sleep(lease * 2).await;
     assert_eq!(renewed.state(), HoldState::Held);
     assert!(!is_free(&second, "a").await && !is_free(&second, "b").await);
-    assert_eq!(renewed.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(renewed.unlock().await.unwrap(), Unlocked::Freed);
     assert_lost!(fixed.unlock().await, LossReason::DeadlinePassed);
 }
 
@@ -92,7 +92,7 @@ async fn a_release_reports_missing_names_and_frees_the_others(stage: Stage) {
                 "{name} without {missing}"
             );
         }
-        assert_eq!(others.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(others.unlock().await.unwrap(), Unlocked::Freed);
     }
 }
 

@@ -22,9 +22,9 @@ async fn locks_excludes_and_frees(stage: Stage) {
     for other in [&first, &second] {
         assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
     }
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     let guard = soon("the freed lock", second.try_lock()).await.unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES.in_virtual_time())]
@@ -119,7 +119,7 @@ async fn a_fixed_lease_ends_and_the_holder_knows(stage: Stage) {
         HoldState::Held,
         "a late unlock leaves the new holder alone"
     );
-    assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES.in_virtual_time())]
@@ -129,7 +129,7 @@ async fn a_renewed_lease_outlives_its_length(stage: Stage) {
     let guard = first.lease(lease).lock().await.unwrap();
     times_out(ms(2_000), second.max_wait(ms(2_000)).lock()).await;
     assert_eq!(guard.state(), HoldState::Held);
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES.in_virtual_time())]
@@ -148,24 +148,24 @@ async fn extending_keeps_a_fixed_lease(stage: Stage) {
     assert_eq!(guard.remaining(), trusted);
     guard.extend(Duration::from_secs(1)).await.unwrap();
     assert_eq!(guard.remaining(), trusted, "never shortened");
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES.core())]
 async fn a_forced_unlock_frees_and_is_reported(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let (first, second) = (stage.mutex(&keeper, "forced"), stage.mutex(&other, "forced"));
-    assert_eq!(other.force_unlock("forced").await, Ok(false));
+    assert!(!other.force_unlock("forced").await.unwrap());
     let guard = first.lock().await.unwrap();
-    assert_eq!(other.force_unlock("forced").await, Ok(true));
+    assert!(other.force_unlock("forced").await.unwrap());
     let next = soon("the freed lock", second.lock()).await.unwrap();
     assert!(next.token() > guard.token());
     // The owner that an operator saw may be gone. The current holder must keep the lock.
-    assert_eq!(keeper.force_unlock_holder("forced", guard.owner()).await, Ok(false));
+    assert!(!keeper.force_unlock_holder("forced", guard.owner()).await.unwrap());
     assert_lost!(guard.unlock().await, GONE);
-    assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
     let guard = soon("the lock", first.lock()).await.unwrap();
-    assert_eq!(other.force_unlock_holder("forced", guard.owner()).await, Ok(true));
+    assert!(other.force_unlock_holder("forced", guard.owner()).await.unwrap());
     soon("the freed lock", second.lock())
         .await
         .unwrap()

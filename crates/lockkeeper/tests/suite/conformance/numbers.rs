@@ -131,7 +131,7 @@ async fn calls_of_another_kind_are_rejected_and_change_nothing(stage: Stage) {
         for other in offered(&stage, ALL).filter(|other| *other != there) {
             other.is_rejected(&keeper, name, there).await;
         }
-        assert_eq!(there.count(&keeper, name).await, Ok(3), "{there:?}");
+        assert_eq!(there.count(&keeper, name).await.unwrap(), 3, "{there:?}");
         let seen = keeper.inspect(name).await.unwrap();
         assert_eq!(seen.kind, Some(there.kind()));
     }
@@ -147,10 +147,13 @@ async fn held_permits_are_no_other_number(stage: Stage) {
         other.is_rejected(&keeper, "held", Semaphore).await;
     }
     assert_eq!(
-        (semaphore.total_permits().await, semaphore.acquired_permits().await),
-        (Ok(2), Ok(2))
+        (
+            semaphore.total_permits().await.unwrap(),
+            semaphore.acquired_permits().await.unwrap()
+        ),
+        (2, 2)
     );
-    assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES)]
@@ -162,7 +165,7 @@ async fn a_name_is_free_for_another_kind_once_it_is_given_up(stage: Stage) {
             assert!(before.make(&keeper, name).await, "{before:?}");
             assert!(before.remove(&keeper, name).await, "{before:?}");
             assert!(after.make(&keeper, name).await, "{before:?} {after:?}");
-            assert_eq!(after.count(&keeper, name).await, Ok(3));
+            assert_eq!(after.count(&keeper, name).await.unwrap(), 3);
             assert!(after.remove(&keeper, name).await);
         }
     }
@@ -170,7 +173,7 @@ async fn a_name_is_free_for_another_kind_once_it_is_given_up(stage: Stage) {
     let latch = keeper.latch("opens");
     for after in offered(&stage, [Semaphore, Counting]) {
         latch.try_set_count(1).await.unwrap();
-        assert_eq!(latch.count_down().await, Ok(0));
+        assert_eq!(latch.count_down().await.unwrap(), 0);
         assert!(after.make(&keeper, "opens").await);
         latch.count().await.unwrap_err();
         assert!(after.remove(&keeper, "opens").await);
@@ -197,6 +200,6 @@ async fn a_plain_mutex_is_no_number(stage: Stage) {
                 "{error}"
             ),
         }
-        assert_eq!(there.count(&keeper, name).await, Ok(3), "{there:?}");
+        assert_eq!(there.count(&keeper, name).await.unwrap(), 3, "{there:?}");
     }
 }

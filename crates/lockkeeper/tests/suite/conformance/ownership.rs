@@ -12,11 +12,14 @@ const STAGES: Stages = Stages::BOTH_LAYOUTS;
 #[test(on = STAGES)]
 async fn is_locked_sees_the_holder_of_any_process(stage: Stage) {
     let (own, other) = stage.two("seen").await;
-    assert_eq!(other.is_locked().await, Ok(false));
+    assert!(!other.is_locked().await.unwrap());
     let guard = own.lock().await.unwrap();
-    assert_eq!((own.is_locked().await, other.is_locked().await), (Ok(true), Ok(true)));
+    assert_eq!(
+        (own.is_locked().await.unwrap(), other.is_locked().await.unwrap()),
+        (true, true)
+    );
     drop(guard);
-    assert_eq!(own.is_locked().await, Ok(false));
+    assert!(!own.is_locked().await.unwrap());
 }
 
 /// Two tasks of one thread are separate callers, and any task may release a guard.
@@ -48,10 +51,10 @@ async fn a_scope_reenters_what_it_holds(stage: Stage) {
         matches!(other.try_lock().await, Err(Error::Busy { .. })),
         "outside of the scope it is busy"
     );
-    assert_eq!(outer.unlock().await, Ok(Unlocked::StillHeld));
+    assert_eq!(outer.unlock().await.unwrap(), Unlocked::StillHeld);
     drop(inner);
     assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
-    assert_eq!(innermost.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(innermost.unlock().await.unwrap(), Unlocked::Freed);
     drop(scope.lock(&mutex).await.unwrap());
     drop(soon("the lock after its scope", mutex.try_lock()).await.unwrap());
 }

@@ -31,7 +31,7 @@ async fn a_fixed_lease_expires(stage: Stage) {
     assert!(began.elapsed() >= SHORT, "two holders");
     assert!(next.token() > guard.token());
     assert_lost!(guard.unlock().await, LossReason::DeadlinePassed);
-    assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES.timed())]
@@ -40,7 +40,7 @@ async fn a_renewed_lease_outlasts_a_wait(stage: Stage) {
     let guard = first.lease(Lease::renewed(RENEWED)).lock().await.unwrap();
     let timed_out = second.clone().max_wait(BEYOND).lock().await;
     // First, because a holder that knows of its loss is no second holder.
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert!(
         matches!(timed_out, Err(Error::TimedOut { waited, .. }) if waited >= BEYOND),
         "{timed_out:?}"
@@ -52,7 +52,7 @@ async fn a_renewed_lease_outlasts_a_wait(stage: Stage) {
 async fn the_other_kinds_expire(stage: Stage) {
     let (first, second, began) = (stage.keeper().await, stage.keeper().await, Instant::now());
     let brief = second.semaphore("brief");
-    assert_eq!(brief.try_set_permits_for(2, SHORT).await, Ok(true));
+    assert!(brief.try_set_permits_for(2, SHORT).await.unwrap());
     assert_eq!(counts(&brief).await, (2, 0, 2));
     let _dead = every_kind(&first).lease(Lease::fixed(SHORT)).lock().await.unwrap();
 
@@ -87,6 +87,6 @@ async fn the_other_kinds_are_renewed_until_they_are_removed(stage: Stage) {
     for name in guard.names() {
         assert!(second.inspect(name).await.unwrap().is_held(), "{name}");
     }
-    assert_eq!(second.force_unlock("read").await, Ok(true));
+    assert!(second.force_unlock("read").await.unwrap());
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
 }

@@ -30,14 +30,14 @@ async fn readers_are_together_and_writers_alone(stage: Stage) {
     assert!(is_busy(&first.try_write().await) && is_busy(&second.try_write().await));
     for reader in readers {
         assert!(is_busy(&second.try_write().await));
-        assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
     }
     let writer = second.try_write().await.unwrap();
     for lock in [&first, &second] {
         assert!(is_busy(&lock.try_write().await) && is_busy(&lock.try_read().await));
     }
     assert!(first.try_read().await.is_err());
-    assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
     first.try_read().await.unwrap().unlock().await.unwrap();
 }
 
@@ -158,9 +158,9 @@ async fn every_hold_is_renewed(stage: Stage) {
         tokio::time::sleep(ms(50)).await;
     }
     for reader in readers {
-        assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
     }
-    assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// Waits until `writers` writers are registered as waiting.
@@ -211,7 +211,7 @@ async fn other_kinds_are_rejected_and_kept(stage: Stage) {
             "{rejected:?}"
         );
     }
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 
     let (reader, twin) = (lock.read().await.unwrap(), keeper.mutex("one"));
     let writer = other.rwlock("two").write().await.unwrap();
@@ -219,21 +219,21 @@ async fn other_kinds_are_rejected_and_kept(stage: Stage) {
     for mutex in fenced.chain([twin, keeper.mutex("two"), keeper.fair_mutex("two")]) {
         assert!(matches!(mutex.try_lock().await, Err(Error::WrongKind { .. })));
     }
-    assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
-    assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
+    assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES)]
 async fn readers_and_writers_are_freed_by_force(stage: Stage) {
     let (first, second) = two(&stage, "force").await;
     let operator = stage.keeper().await;
-    assert_eq!(operator.force_unlock("force").await, Ok(false));
+    assert!(!operator.force_unlock("force").await.unwrap());
     let first = first.lease(Lease::fixed(Duration::from_secs(60)));
     let (one, other) = (first.read().await.unwrap(), first.read().await.unwrap());
-    assert_eq!(operator.force_unlock_holder("force", one.owner()).await, Ok(true));
-    assert_eq!(operator.force_unlock_holder("force", one.owner()).await, Ok(false));
+    assert!(operator.force_unlock_holder("force", one.owner()).await.unwrap());
+    assert!(!operator.force_unlock_holder("force", one.owner()).await.unwrap());
     assert_eq!(operator.inspect("force").await.unwrap().holders[0].owner, other.owner());
-    assert_eq!(operator.force_unlock("force").await, Ok(true));
+    assert!(operator.force_unlock("force").await.unwrap());
     for reader in [one, other] {
         assert_lost!(reader.unlock().await, GONE);
     }
@@ -245,10 +245,10 @@ async fn readers_and_writers_are_freed_by_force(stage: Stage) {
         } else {
             operator.force_unlock("force").await
         };
-        assert_eq!(freed, Ok(true));
+        assert!(freed.unwrap());
         let reader = soon("the reader who waited", waiting).await.unwrap();
         assert_lost!(writer.unlock().await, GONE);
-        assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
     }
 }
 
@@ -261,7 +261,7 @@ async fn an_extended_read_hold_keeps_writers_out_for_longer(stage: Stage) {
     assert!(one.remaining() > Duration::from_secs(15));
     assert!(another.remaining() < ms(300), "each by itself");
     times_out(ms(700), second.clone().max_wait(ms(700)).write()).await;
-    assert_eq!(one.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(one.unlock().await.unwrap(), Unlocked::Freed);
     second.try_write().await.unwrap().unlock().await.unwrap();
 }
 

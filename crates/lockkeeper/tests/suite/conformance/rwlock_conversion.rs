@@ -34,7 +34,7 @@ async fn a_writer_becomes_a_reader_and_nobody_writes_in_between(stage: Stage) {
     for other in readers {
         soon("a reader beside it", other).await.unwrap().unlock().await.unwrap();
     }
-    assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
     second.try_write().await.unwrap().unlock().await.unwrap();
 }
 
@@ -51,7 +51,7 @@ async fn a_reader_that_was_a_writer_is_renewed(stage: Stage) {
         assert_eq!(reader.state(), HoldState::Held);
         tokio::time::sleep(ms(50)).await;
     }
-    assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
     second.try_write().await.unwrap().unlock().await.unwrap();
 }
 
@@ -73,7 +73,7 @@ async fn the_only_reader_becomes_the_writer(stage: Stage) {
     }
     let reader = writer.downgrade().await.unwrap();
     let writer = reader.try_upgrade().await.unwrap();
-    assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
     second.try_write().await.unwrap().unlock().await.unwrap();
 }
 
@@ -98,9 +98,9 @@ async fn two_readers_cannot_both_become_writers(stage: Stage) {
     }
     // Both still read.
     assert!(is_busy(&second.try_write().await));
-    assert_eq!(another.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(another.unlock().await.unwrap(), Unlocked::Freed);
     let writer = one.try_upgrade().await.unwrap();
-    assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES.in_virtual_time())]
@@ -113,7 +113,7 @@ async fn a_reader_is_still_renewed_after_a_failed_upgrade(stage: Stage) {
     tokio::time::sleep(ms(700)).await;
     assert!(is_busy(&second.try_write().await));
     let writer = reader.try_upgrade().await.unwrap();
-    assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES)]
@@ -122,16 +122,16 @@ async fn a_lost_hold_is_not_converted(stage: Stage) {
     let operator = stage.keeper().await;
     let lease = Lease::fixed(Duration::from_secs(60));
     let reader = first.clone().lease(lease).read().await.unwrap();
-    assert_eq!(operator.force_unlock("lost").await, Ok(true));
+    assert!(operator.force_unlock("lost").await.unwrap());
     let writer = second.write().await.unwrap();
     let (reader, error) = reader.try_upgrade().await.unwrap_err().into_parts();
     assert_lost!(Err::<(), _>(error), LossReason::GoneOnServer);
     assert_eq!(reader.state(), HoldState::Lost(LossReason::GoneOnServer));
     drop(reader);
-    assert_eq!(operator.force_unlock("lost").await, Ok(true));
+    assert!(operator.force_unlock("lost").await.unwrap());
     let other = first.read().await.unwrap();
     assert_lost!(writer.downgrade().await, GONE);
-    assert_eq!(other.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(other.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES.in_virtual_time())]

@@ -26,13 +26,13 @@ async fn a_scope_that_writes_may_read_and_write(stage: Stage) {
     let writing = scope.write(&lock).await.unwrap();
     assert_eq!(keeper.round_trips(), before, "no round trip");
     assert_eq!((reading.owner(), writing.token()), (outer.owner(), outer.token()));
-    assert_eq!(writing.unlock().await, Ok(Unlocked::StillHeld));
-    assert_eq!(outer.unlock().await, Ok(Unlocked::StillHeld));
+    assert_eq!(writing.unlock().await.unwrap(), Unlocked::StillHeld);
+    assert_eq!(outer.unlock().await.unwrap(), Unlocked::StillHeld);
     // The inner guard keeps the write hold.
     assert!(is_busy(&other.rwlock("inside").try_read().await));
     let writing = scope.write(&lock).await.unwrap();
     drop(reading);
-    assert_eq!(writing.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(writing.unlock().await.unwrap(), Unlocked::Freed);
     assert!(other.rwlock("inside").try_write().await.is_ok(), "free");
 }
 
@@ -48,7 +48,7 @@ async fn writing_in_a_scope_that_reads_reports_a_deadlock(stage: Stage) {
     assert_invalid(rejected, "holds its read lock; call try_upgrade");
     assert_eq!(keeper.round_trips(), before);
     let writer = reading.try_upgrade().await.unwrap();
-    assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES.shared_layer())]
@@ -64,8 +64,8 @@ async fn a_scope_that_reads_is_not_stopped_by_a_writer_that_waits(stage: Stage) 
     .await;
     assert!(is_busy(&lock.try_read().await), "a stranger is kept out");
     let inner = soon("the inner guard", scope.read(&lock)).await.unwrap();
-    assert_eq!(outer.unlock().await, Ok(Unlocked::StillHeld));
-    assert_eq!(inner.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(outer.unlock().await.unwrap(), Unlocked::StillHeld);
+    assert_eq!(inner.unlock().await.unwrap(), Unlocked::Freed);
     drop(soon("the writer", writing).await.unwrap().unwrap());
 }
 
@@ -88,7 +88,7 @@ async fn shared_holds_are_not_converted(stage: Stage) {
     // A read guard that shares a write hold upgrades at once.
     let writer = inner.try_upgrade().await.unwrap();
     assert!(writer.token().get() > 0);
-    assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES.shared_layer())]
@@ -106,7 +106,7 @@ async fn another_scope_is_a_stranger(stage: Stage) {
 
     let failed = Scope::new().read(&lock.clone().max_wait(Duration::ZERO)).await;
     assert!(matches!(failed, Err(Error::Busy { .. })), "{failed:?}");
-    assert_eq!(outer.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(outer.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES.shared_layer())]
@@ -116,12 +116,12 @@ fn threads_read_together_and_write_alone(pair: &Pair) {
     assert!(second.blocking_try_read().is_ok());
     assert!(is_busy(&second.blocking_try_write()));
     assert_eq!(reader.name(), "threads");
-    assert_eq!(reader.unlock(), Ok(Unlocked::Freed));
+    assert_eq!(reader.unlock().unwrap(), Unlocked::Freed);
     let writer = second.blocking_write().unwrap();
     assert!(is_busy(&first.blocking_try_read()) && is_busy(&first.blocking_try_write()));
 
     assert!(writer.remaining() > Duration::from_secs(1));
-    assert_eq!(writer.unlock(), Ok(Unlocked::Freed));
+    assert_eq!(writer.unlock().unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES.shared_layer())]
@@ -134,17 +134,17 @@ fn a_thread_reenters(pair: &Pair) {
     thread::scope(|scope| {
         scope.spawn(|| assert!(is_busy(&lock.blocking_try_read()), "another thread is a stranger"));
     });
-    assert_eq!(writer.unlock(), Ok(Unlocked::StillHeld));
-    assert_eq!(writing.unlock(), Ok(Unlocked::StillHeld));
+    assert_eq!(writer.unlock().unwrap(), Unlocked::StillHeld);
+    assert_eq!(writing.unlock().unwrap(), Unlocked::StillHeld);
     assert!(is_busy(&other.blocking_try_read()));
-    assert_eq!(reading.unlock(), Ok(Unlocked::Freed));
+    assert_eq!(reading.unlock().unwrap(), Unlocked::Freed);
 
     let reader = lock.blocking_read().unwrap();
     let again = lock.blocking_read().unwrap();
     for rejected in [lock.blocking_write(), lock.blocking_try_write()] {
         assert_invalid(rejected, "would deadlock");
     }
-    assert_eq!(reader.unlock(), Ok(Unlocked::StillHeld));
+    assert_eq!(reader.unlock().unwrap(), Unlocked::StillHeld);
     assert!(is_busy(&other.blocking_try_write()));
     // A movable guard no longer belongs to this thread, so the thread cannot re-enter.
     let movable = again.into_async();
@@ -166,7 +166,7 @@ fn a_thread_converts(pair: &Pair) {
     let reader = writer.downgrade().unwrap();
     assert!(other.blocking_try_read().is_ok() && is_busy(&other.blocking_try_write()));
     assert!(lock.blocking_read().is_ok());
-    assert_eq!(reader.unlock(), Ok(Unlocked::Freed));
+    assert_eq!(reader.unlock().unwrap(), Unlocked::Freed);
     assert!(other.max_wait(SOON).blocking_write().is_ok());
 }
 

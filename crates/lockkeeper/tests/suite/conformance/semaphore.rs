@@ -26,7 +26,7 @@ pub(super) async fn counts(semaphore: &Semaphore) -> (i64, u32, i64) {
 
 pub(super) async fn with_permits(keeper: &Keeper, name: &str, permits: u32) -> Semaphore {
     let semaphore = keeper.semaphore(name);
-    assert_eq!(semaphore.try_set_permits(permits).await, Ok(true));
+    assert!(semaphore.try_set_permits(permits).await.unwrap());
     semaphore
 }
 
@@ -78,7 +78,7 @@ async fn a_release_wakes_a_waiter(stage: Stage) {
             Err(Error::Busy { time_left, .. }) if time_left.is_some() != stage.has_sessions()
         ));
         let waiting = blocked(keeper, async move { other.acquire().await }).await;
-        assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
         soon("the released permit", waiting)
             .await
             .unwrap()
@@ -113,7 +113,7 @@ async fn one_release_wakes_every_waiter_that_can_go(stage: Stage) {
         if sleeps { Ok(()) } else { Err(asked) }
     })
     .await;
-    assert_eq!(all.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(all.unlock().await.unwrap(), Unlocked::Freed);
     let mut permits = Vec::new();
     for wait in waits {
         permits.push(soon("a waiter", wait).await.unwrap().unwrap());
@@ -167,7 +167,7 @@ async fn concurrent_requests_for_several_permits_are_all_granted(stage: Stage) {
         .into_iter()
         .collect();
     for task in tasks {
-        assert_eq!(soon("a want", task).await.unwrap(), Ok(Unlocked::Freed));
+        assert_eq!(soon("a want", task).await.unwrap().unwrap(), Unlocked::Freed);
     }
     assert_eq!(counts(&first.semaphore("wants")).await, (2, 0, 2));
 }
@@ -187,8 +187,8 @@ async fn permits_that_end_are_available_again(stage: Stage) {
     let more = semaphore.try_acquire_many(5).await.expect("what ended is available");
     assert_eq!(counts(&semaphore).await, (0, 8, 8));
     drop(ending);
-    assert_eq!(more.unlock().await, Ok(Unlocked::Freed));
-    assert_eq!(kept.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(more.unlock().await.unwrap(), Unlocked::Freed);
+    assert_eq!(kept.unlock().await.unwrap(), Unlocked::Freed);
     counts_become(&semaphore, (8, 0, 8)).await;
 }
 
@@ -208,7 +208,7 @@ async fn a_waiter_needs_no_message_when_a_permit_ends(stage: Stage) {
         (0, 1, 1),
         "the permit of another is left alone"
     );
-    assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES.in_virtual_time())]
@@ -227,7 +227,7 @@ async fn an_expired_permit_is_reported_and_released_once(stage: Stage) {
     // The clean-up must not raise the number of permits above the total.
     let kept = semaphore.acquire_many(3).await.unwrap();
     assert_eq!(counts(&semaphore).await, (0, 3, 3));
-    assert_eq!(kept.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(kept.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(counts(&semaphore).await, (3, 0, 3));
 }
 
@@ -244,8 +244,8 @@ async fn renewed_permits_outlive_their_lease_and_extended_ones_too(stage: Stage)
     tokio::time::sleep(lease * 3).await;
     assert_eq!([renewed.state(), extended.state()], [HoldState::Held, HoldState::Held]);
     assert_eq!(counts(&semaphore).await, (0, 3, 3));
-    assert_eq!(renewed.unlock().await, Ok(Unlocked::Freed));
-    assert_eq!(extended.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(renewed.unlock().await.unwrap(), Unlocked::Freed);
+    assert_eq!(extended.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES)]

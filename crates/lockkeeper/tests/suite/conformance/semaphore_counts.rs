@@ -39,7 +39,7 @@ async fn a_wait_without_permits_ends_on_time(stage: Stage) {
 async fn permits_are_set_once_and_changed_any_time(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "set", 10).await;
-    assert_eq!(semaphore.try_set_permits(15).await, Ok(false));
+    assert!(!semaphore.try_set_permits(15).await.unwrap());
     for (more, wanted) in [(5, 15), (-10, 5), (-10, -5), (15, 10)] {
         semaphore.add_permits(more).await.unwrap();
         assert_eq!(counts(&semaphore).await, (wanted, 0, wanted));
@@ -55,8 +55,8 @@ async fn permits_are_set_once_and_changed_any_time(stage: Stage) {
     third.add_permits(2).await.unwrap();
     assert_eq!(counts(&third).await, (2, 0, 2));
     let fourth = keeper.semaphore("set for a time");
-    assert_eq!(fourth.try_set_permits_for(2, HOUR).await, Ok(true));
-    assert_eq!(fourth.try_set_permits_for(3, HOUR).await, Ok(false));
+    assert!(fourth.try_set_permits_for(2, HOUR).await.unwrap());
+    assert!(!fourth.try_set_permits_for(3, HOUR).await.unwrap());
     assert_eq!(counts(&fourth).await, (2, 0, 2));
 }
 
@@ -71,7 +71,7 @@ async fn lowering_below_the_held_count_makes_availability_negative(stage: Stage)
     assert!(matches!(semaphore.try_acquire().await, Err(Error::Busy { .. })));
     semaphore.set_permits(4).await.unwrap();
     assert_eq!(counts(&semaphore).await, (1, 3, 4));
-    assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(counts(&semaphore).await, (4, 0, 4));
 }
 
@@ -90,8 +90,8 @@ async fn ids_are_redissons_and_counts_agree(stage: Stage) {
         );
     }
     assert_eq!(counts(&here).await, (3, 7, 10));
-    assert_eq!(six.unlock().await, Ok(Unlocked::Freed));
-    assert_eq!(one.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(six.unlock().await.unwrap(), Unlocked::Freed);
+    assert_eq!(one.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(counts(&there).await, (10, 0, 10));
 }
 
@@ -125,28 +125,28 @@ async fn invalid_numbers_are_rejected_before_anything_is_sent(stage: Stage) {
         })
     ));
     assert_eq!(keeper.round_trips(), before);
-    assert_eq!(semaphore.try_set_permits(i32::MAX.cast_unsigned()).await, Ok(true));
+    assert!(semaphore.try_set_permits(i32::MAX.cast_unsigned()).await.unwrap());
     let most = semaphore.acquire_many(1000).await.unwrap();
-    assert_eq!(semaphore.acquired_permits().await, Ok(1000));
-    assert_eq!(most.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(semaphore.acquired_permits().await.unwrap(), 1000);
+    assert_eq!(most.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES)]
 async fn draining_takes_what_is_available(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.semaphore("drained");
-    assert_eq!(semaphore.drain_permits().await, Ok(0));
+    assert_eq!(semaphore.drain_permits().await.unwrap(), 0);
     semaphore.try_set_permits(10).await.unwrap();
     let permit = semaphore.acquire_many(3).await.unwrap();
-    assert_eq!(semaphore.drain_permits().await, Ok(7));
-    assert_eq!(semaphore.drain_permits().await, Ok(0));
+    assert_eq!(semaphore.drain_permits().await.unwrap(), 7);
+    assert_eq!(semaphore.drain_permits().await.unwrap(), 0);
     assert_eq!(counts(&semaphore).await, (0, 3, 3));
-    assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(counts(&semaphore).await, (3, 0, 3));
     semaphore.add_permits(-5).await.unwrap();
     assert_eq!(
-        semaphore.drain_permits().await,
-        Ok(0),
+        semaphore.drain_permits().await.unwrap(),
+        0,
         "less than none is left as it is"
     );
     assert_eq!(counts(&semaphore).await, (-2, 0, -2));
@@ -158,14 +158,14 @@ async fn a_removed_semaphore_costs_its_holders_their_permits(stage: Stage) {
     let semaphore = with_permits(&keeper, "removed", 3).await;
     let dropped = semaphore.acquire().await.unwrap();
     let held = semaphore.acquire().await.unwrap();
-    assert_eq!(semaphore.remove().await, Ok(true));
-    assert_eq!(semaphore.remove().await, Ok(false));
+    assert!(semaphore.remove().await.unwrap());
+    assert!(!semaphore.remove().await.unwrap());
 
     assert_lost!(held.unlock().await, GONE);
     drop(dropped);
     // Releasing permits does not recreate a removed semaphore.
     assert_eq!(counts(&semaphore).await, (0, 0, 0));
-    assert_eq!(semaphore.try_set_permits(2).await, Ok(true));
+    assert!(semaphore.try_set_permits(2).await.unwrap());
     assert_eq!(counts(&semaphore).await, (2, 0, 2));
 }
 
@@ -178,7 +178,7 @@ async fn a_holder_learns_that_its_semaphore_was_removed(stage: Stage) {
         .acquire()
         .await
         .unwrap();
-    assert_eq!(semaphore.remove().await, Ok(true));
+    assert!(semaphore.remove().await.unwrap());
     assert_eq!(soon("the loss", permit.lost()).await, LossReason::GoneOnServer);
     drop(permit);
     assert_eq!(counts(&semaphore).await, (0, 0, 0));
@@ -189,8 +189,8 @@ async fn a_semaphore_with_a_ttl_leaves_nothing(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.semaphore("brief");
     let ttl = ms(400);
-    assert_eq!(semaphore.try_set_permits_for(2, ttl).await, Ok(true));
-    assert_eq!(semaphore.try_set_permits_for(2, ttl).await, Ok(false));
+    assert!(semaphore.try_set_permits_for(2, ttl).await.unwrap());
+    assert!(!semaphore.try_set_permits_for(2, ttl).await.unwrap());
     let permit = semaphore.acquire().await.unwrap();
     tokio::time::sleep(ttl - ms(1)).await;
     assert_eq!(counts(&semaphore).await, (1, 1, 2));
@@ -236,7 +236,7 @@ async fn a_name_of_another_kind_is_rejected(stage: Stage) {
         );
     }
     assert_eq!(counts(&semaphore).await, (1, 1, 2));
-    assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(on = STAGES)]

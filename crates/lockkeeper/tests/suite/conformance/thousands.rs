@@ -53,7 +53,7 @@ async fn closing_keeps_its_timeout_on_the_embedded_engine() {
     assert_eq!((report.freed.len(), report.unconfirmed.len()), (10_000, 0));
     // The margins run side by side, and `close` checks every 5 ms whether it is done.
     assert!((margin..=margin + Duration::from_millis(5)).contains(&began.elapsed()));
-    assert_eq!(other.scan("order:*").unwrap().next().await, Ok(None));
+    assert_eq!(other.scan("order:*").unwrap().next().await.unwrap(), None);
 }
 
 #[test(long, multi_thread)]

@@ -79,7 +79,7 @@ async fn a_credentials_function_provides_the_token() {
     let token = |_| async { Ok(Credentials::password(KubernetesCluster::ADMIN_TOKEN)) };
     let url = cluster.url_of(cluster.address(), &cluster.fresh_namespace(), "outdated");
     let keeper = Keeper::builder().credentials(token).connect(&url).await.unwrap();
-    assert_eq!(keeper.election("janitor").leader().await, Ok(None));
+    assert_eq!(keeper.election("janitor").leader().await.unwrap(), None);
 }
 
 #[test(stores)]
@@ -93,7 +93,7 @@ async fn the_metadata_of_others_is_kept() {
     let metadata = json!({ "labels": { "app": "shop" }, "annotations": { "team": "a" }, "ownerReferences": [owner] });
     cluster.request_lease("PATCH", &namespace, "janitor", &json!({ "metadata": metadata }));
     leadership.extend(Duration::from_secs(60)).await.unwrap();
-    assert_eq!(leadership.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(leadership.unlock().await.unwrap(), Unlocked::Freed);
     election.campaign().await.unwrap().unlock().await.unwrap();
 
     let lease = cluster.lease(&namespace, "janitor");
@@ -140,7 +140,8 @@ async fn a_lost_reply_costs_no_term() {
         relay.release();
     };
     let (extended, ()) = tokio::join!(leadership.extend(Duration::from_secs(60)), lose_reply);
-    assert_eq!((extended, leadership.unlock().await), (Ok(()), Ok(Unlocked::Freed)));
+    extended.unwrap();
+    assert_eq!(leadership.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(stores)]
@@ -196,7 +197,7 @@ async fn a_term_survives_a_restart_and_a_frozen_etcd() {
 
     cluster.kill(0);
     let (extended, ()) = tokio::join!(leadership.extend(lease), cluster.restart(0));
-    assert_eq!(extended, Ok(()));
+    extended.unwrap();
 
     cluster.etcd().freeze(0);
     let thaw = async {

@@ -106,7 +106,10 @@ impl Procedure {
             Self::Barrier => {
                 let [first, second] = [keeper, other].map(|keeper| keeper.barrier(name, 2).lease(Lease::renewed(LONG)));
                 let (first, second) = tokio::try_join!(first.wait(), async {
-                    wait_until("the arrival", LONG_TIMEOUT, async || second.waiting().await == Ok(1)).await;
+                    wait_until("the arrival", LONG_TIMEOUT, async || {
+                        matches!(second.waiting().await, Ok(1))
+                    })
+                    .await;
                     second.wait().await
                 })?;
                 assert_eq!((first.round, first.index, second.index), (second.round, 0, 1));

@@ -56,5 +56,5 @@ fn a_fixed_lease_ends(layout: Layout) {
     assert!(next.token() > guard.token());
     assert_lost!(guard.extend(Duration::from_secs(1)), LossReason::DeadlinePassed);
     assert_lost!(guard.unlock(), LossReason::DeadlinePassed);
-    assert_eq!(second.block_on(next.unlock()), Ok(Unlocked::Freed));
+    assert_eq!(second.block_on(next.unlock()).unwrap(), Unlocked::Freed);
 }

@@ -62,7 +62,7 @@ async fn work_never_starts_without_the_lock() {
     hourly(&keeper, "a").max_wait(SECOND).carry(never).await.unwrap_err();
 
     keeper.close().await;
-    assert_eq!(guard.carry(never).await, Err(Error::Closed));
+    assert!(matches!(guard.carry(never).await, Err(Error::Closed)));
 }
 
 #[test(paused)]
@@ -71,7 +71,7 @@ async fn a_loss_cancels_the_work() {
     let error = timeout(SECOND, mutex.carry(slow)).await.unwrap().unwrap_err();
     assert!(error.is_lost());
     assert_eq!(error.to_string(), "the hold on \"a\" was lost: its deadline passed");
-    assert_eq!(mutex.run(slow).await, Err(error));
+    assert_eq!(mutex.run(slow).await.unwrap_err().to_string(), error.to_string());
 }
 
 #[test]
@@ -82,10 +82,16 @@ async fn a_loss_that_only_the_release_detects_replaces_a_value_but_not_an_error(
         let keeper = keeper.clone();
         move |_| async move { keeper.force_unlock("a").await.and(result) }
     };
-    let (gone, own) = (LossReason::GoneOnServer, Error::Closed);
+    let gone = LossReason::GoneOnServer;
     assert_lost!(mutex.carry(forced(Ok(1))).await, gone);
-    assert_eq!(mutex.carry(forced(Err(own.clone()))).await, Err(own.clone()));
-    assert_eq!(mutex.run(forced(Err(own.clone()))).await, Err(own));
+    assert!(matches!(
+        mutex.carry(forced(Err(Error::Closed))).await,
+        Err(Error::Closed)
+    ));
+    assert!(matches!(
+        mutex.run(forced(Err(Error::Closed))).await,
+        Err(Error::Closed)
+    ));
     assert_lost!(mutex.run(forced(Ok(1))).await, gone);
 }
 

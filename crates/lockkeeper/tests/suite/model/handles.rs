@@ -76,5 +76,5 @@ fn a_candidacy_ends_with_the_runtime_of_its_embedded_keeper() {
     let runtime = || lockkeeper_testkit::lanes::Runtime::Paused.build();
     let candidacy = runtime().block_on(async { Keeper::embedded().election("a").stand().unwrap() });
     let resigned = runtime().block_on(soon("the resignation", candidacy.resign()));
-    assert_eq!(resigned, Err(Error::Closed));
+    assert!(matches!(resigned, Err(Error::Closed)));
 }

@@ -40,7 +40,7 @@ async fn work_and_extend_in_turn_outlast_the_lease() {
         guard.extend(5 * second).await.unwrap();
     }
     tokio::time::advance(3 * second).await;
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(paused)]

@@ -112,7 +112,7 @@ async fn a_period_begins_a_second_early_and_at_most_a_tenth_of_its_length() {
             (early, false),
         ] {
             clock.advance(after).await;
-            assert_eq!(runs(&job).await, Ok(is_first), "{period:?}, {after:?}");
+            assert_eq!(runs(&job).await.unwrap(), is_first, "{period:?}, {after:?}");
         }
         let mark = keeper.inspect("report").await.unwrap().mark;
         assert_eq!(mark, Some(std::time::UNIX_EPOCH + period));
@@ -128,7 +128,10 @@ async fn a_call_keeps_the_period_in_which_it_began() {
     let waiter = spawn(async move { runs(&waiting).await });
     clock.advance(20 * MINUTE).await;
     drop(guard);
-    assert_eq!((waiter.await.unwrap(), runs(&job).await), (Ok(true), Ok(true)));
+    assert_eq!(
+        (waiter.await.unwrap().unwrap(), runs(&job).await.unwrap()),
+        (true, true)
+    );
 }
 
 #[test(on = BothRuntimes)]
@@ -199,7 +202,7 @@ async fn a_blocking_caller_acquires_before_its_timeout() {
         .unwrap()
         .unwrap();
     wait_until("its end", SOON, async || waiter.is_finished()).await;
-    assert_eq!(waiter.join().unwrap(), Ok(()));
+    waiter.join().unwrap().unwrap();
 }
 
 #[test]

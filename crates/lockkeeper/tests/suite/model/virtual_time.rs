@@ -117,7 +117,7 @@ async fn work_is_cancelled_at_the_deadline_and_its_value_kept_before() {
     assert_lost!(ran, LossReason::DeadlinePassed);
     assert!(started.elapsed() < 10 * SECOND);
     let ran = mutex.run(|_| succeeding(tokio::time::sleep(5 * SECOND))).await;
-    assert_eq!(ran, Ok(()));
+    ran.unwrap();
 }
 
 /// A local waiter gets the lock when the holder's lease expires.
@@ -197,7 +197,7 @@ async fn a_leader_leads_through_hours_and_its_successor_comes_with_the_end_of_it
     let _dead = std::mem::ManuallyDrop::new(fixed.campaign().await.unwrap());
     let mut observation = other.election("fixed").observe();
     assert!(observation.changed().await.unwrap().is_some());
-    assert_eq!(observation.changed().await, Ok(None));
+    assert_eq!(observation.changed().await.unwrap(), None);
     let gone = last.elapsed();
     assert!(gone >= 30 * SECOND && gone < 31 * SECOND, "{gone:?}");
     assert!(other.election("fixed").try_campaign().await.is_ok());
@@ -222,7 +222,7 @@ async fn waiting_for_a_latch_costs_nothing_while_nothing_happens() {
     assert_eq!(keeper.round_trips(), looked + 10, "one re-check each");
     other.latch("quiet").count_down().await.unwrap();
     for wait in waits {
-        assert_eq!(wait.await.unwrap(), Ok(LatchEnd::Open));
+        assert_eq!(wait.await.unwrap().unwrap(), LatchEnd::Open);
     }
 }
 
@@ -235,7 +235,7 @@ async fn renewed_permits_live_through_hours_and_fixed_ones_come_back_on_time() {
     let renewed = semaphore.acquire_many(2).await.unwrap();
     advance(5 * 3600 * SECOND).await;
     assert_eq!(renewed.state(), HoldState::Held);
-    assert_eq!(semaphore.acquired_permits().await, Ok(2));
+    assert_eq!(semaphore.acquired_permits().await.unwrap(), 2);
     let fixed = semaphore
         .clone()
         .lease(Lease::fixed(10 * SECOND))
@@ -251,9 +251,9 @@ async fn renewed_permits_live_through_hours_and_fixed_ones_come_back_on_time() {
         "{waited:?}"
     );
     assert_eq!(fixed.state(), HoldState::Lost(LossReason::DeadlinePassed));
-    assert_eq!(semaphore.acquired_permits().await, Ok(3));
+    assert_eq!(semaphore.acquired_permits().await.unwrap(), 3);
     drop((renewed, fixed, got));
-    assert_eq!(semaphore.available_permits().await, Ok(3));
+    assert_eq!(semaphore.available_permits().await.unwrap(), 3);
 }
 
 #[test(paused)]
@@ -268,7 +268,7 @@ async fn a_waiter_for_permits_retries_no_sooner_than_it_must() {
     tokio::time::sleep(25 * SECOND).await;
     keeper.counting_semaphore("plain").release(1).await.unwrap();
     let (got, asked) = waiting.await.unwrap();
-    assert_eq!(got, Ok(()));
+    got.unwrap();
     // Steps of the engine that both share: set, first attempt, the one after subscribing, release, the last attempt.
     assert!(asked <= 5, "{asked}");
 }

@@ -39,7 +39,7 @@ async fn values_are_shown_and_changes_are_made_together() {
             "done"
         })
         .await;
-    assert_eq!(outcome, Ok("done"));
+    assert_eq!(outcome.unwrap(), "done");
     let kept: i64 = stage.ask(&["PTTL", "a"]).await;
     let short: i64 = stage.ask(&["PTTL", "short"]).await;
     assert!((45_000..=50_000).contains(&kept) && (35_000..=40_000).contains(&short));
@@ -57,8 +57,11 @@ async fn a_decision_not_to_write_writes_nothing() {
         .updates()
         .update(&["a"], |values, _| values[0].is_none())
         .await;
-    assert_eq!(outcome, Ok(true));
-    assert_eq!(stage.engine.updates().update(&[] as &[&str], |_, _| 7).await, Ok(7));
+    assert!(outcome.unwrap());
+    assert_eq!(
+        stage.engine.updates().update(&[] as &[&str], |_, _| 7).await.unwrap(),
+        7
+    );
     assert!(stage.server.keys().await.is_empty());
 }
 
@@ -80,7 +83,7 @@ async fn a_change_in_between_is_seen_and_decided_anew() {
             seen + 1
         })
         .await;
-    assert_eq!(outcome, Ok(21));
+    assert_eq!(outcome.unwrap(), 21);
     assert_eq!(shown, [0, 10, 20]);
     assert_eq!(stage.ask::<u64>(&["GET", "a"]).await, 21);
 }
@@ -153,14 +156,17 @@ async fn another_kind_of_key_is_reported() {
     let stage = Stage::new().await;
     stage.ask::<u64>(&["RPUSH", "list\n", "x"]).await;
     let decide = |_: &[_], _: &mut Changes| -> u8 { panic!("there is nothing to show") };
-    assert_eq!(
-        stage.engine.updates().update(&["a", "list\n"], decide).await,
-        Err(Error::WrongKind {
-            name: "list\\n".to_owned(),
-            wanted: ObjectKind::Other("string"),
-            found: ObjectKind::Other("list")
-        })
-    );
+    let error = stage
+        .engine
+        .updates()
+        .update(&["a", "list\n"], decide)
+        .await
+        .unwrap_err();
+    let Error::WrongKind { name, wanted, found } = error else {
+        panic!("{error:?}")
+    };
+    assert_eq!(name, "list\\n");
+    assert_eq!([wanted, found], ["string", "list"].map(ObjectKind::Other));
 }
 
 #[test(wire)]
@@ -217,7 +223,7 @@ async fn a_dropped_update_leaves_nothing_watched() {
         // This would fail if the old `WATCH` were still active.
         stage.ask::<u64>(&["INCR", "watched"]).await;
         let once = updates.clone().attempts(1);
-        assert_eq!(once.update(&["mine"], write).await, Ok(()));
+        once.update(&["mine"], write).await.unwrap();
     }
 }
 

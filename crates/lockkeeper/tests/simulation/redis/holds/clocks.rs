@@ -58,7 +58,7 @@ async fn a_restored_machine_learns_that_its_hold_expired(layout: Layout) {
     assert_lost!(guard.unlock().await, LossReason::GoneOnServer);
     sleep(ROUND_TRIP).await;
     assert_eq!(next.state(), HoldState::Held, "the other's hold is left alone");
-    assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(paused, model = LAYOUTS)]
@@ -103,7 +103,7 @@ async fn clocks_of_clients_may_differ_by_hours(layout: Layout) {
     assert_eq!(guard.state(), HoldState::Held);
     let waiting = locking(&second);
     sleep(ms(20)).await;
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     let (next, _) = timed(waiting).await.0.unwrap().unwrap();
     assert_eq!(next.state(), HoldState::Held);
 }

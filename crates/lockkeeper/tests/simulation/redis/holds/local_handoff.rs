@@ -53,7 +53,7 @@ impl Turns {
     async fn begin(&self, waiting: usize) -> (MutexGuard, Vec<Locking<'_>>) {
         let direct = soon("the first lock", self.mutex.lock()).await.unwrap();
         let mut queue: Vec<Locking<'_>> = (0..=waiting).map(|_| queued(&self.mutex)).collect();
-        assert_eq!(direct.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(direct.unlock().await.unwrap(), Unlocked::Freed);
         let first = soon("the first of the queue", queue.remove(0)).await.unwrap();
         (first, queue)
     }
@@ -83,12 +83,12 @@ async fn the_budget_ends_by_time(layout: Layout) {
     let (first, mut queue) = turns.begin(2).await;
     let (owner, token) = (first.owner().to_owned(), first.token().get());
     turns.clock.put_forward(ms(5));
-    assert_eq!(first.unlock().await, Ok(Unlocked::HandedOff));
+    assert_eq!(first.unlock().await.unwrap(), Unlocked::HandedOff);
     let second = soon("the second", queue.remove(0)).await.unwrap();
     assert_eq!(second.owner(), owner, "the same hold");
     assert_eq!(second.token().get(), token + 1);
     turns.clock.put_forward(ms(16));
-    assert_eq!(second.unlock().await, Ok(Unlocked::Freed), "the time is over");
+    assert_eq!(second.unlock().await.unwrap(), Unlocked::Freed, "the time is over");
     let third = soon("the third", queue.remove(0)).await.unwrap();
     assert_ne!(third.owner(), owner);
     assert!(third.token().get() > token + 1);
@@ -164,7 +164,7 @@ async fn each_local_guard_has_its_whole_fixed_lease(layout: Layout) {
     let mut guard = first;
     for (index, next) in (1..).zip(queue) {
         turns.clock.put_forward(ms(15));
-        assert_eq!(guard.unlock().await, Ok(Unlocked::HandedOff));
+        assert_eq!(guard.unlock().await.unwrap(), Unlocked::HandedOff);
         guard = soon("the next", next).await.unwrap();
         let remaining = guard.remaining();
         assert!(remaining >= trusted, "{index}: {remaining:?} of {trusted:?}");
@@ -247,7 +247,7 @@ async fn a_doubtful_hold_is_not_handed_off(layout: Layout) {
         turns.bed.network.thaw(0);
     };
     let (unlocked, ()) = tokio::join!(biased; unlocking, thawing);
-    assert_eq!(unlocked, Ok(Unlocked::Freed));
+    assert_eq!(unlocked.unwrap(), Unlocked::Freed);
     let second = soon("the second", queue.remove(0)).await.unwrap();
     assert_ne!(second.owner(), owner);
 }
@@ -264,7 +264,7 @@ async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
             while !is_over.get() {
                 let guard = hot.lock().await.unwrap();
                 sleep(HOLD).await;
-                if guard.unlock().await == Ok(Unlocked::HandedOff) {
+                if matches!(guard.unlock().await, Ok(Unlocked::HandedOff)) {
                     handoffs.set(handoffs.get() + 1);
                 }
             }
@@ -352,7 +352,7 @@ async fn a_waiter_with_another_lease_gets_a_hold_of_its_own(layout: Layout) {
     let short = turns.mutex.clone().lease(Lease::fixed(secs(5)));
     let (first, _) = turns.begin(0).await;
     let waiting = queued(&short);
-    assert_eq!(first.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(first.unlock().await.unwrap(), Unlocked::Freed);
     let next = soon("the next guard", waiting).await.unwrap();
     assert!(next.remaining() < secs(5), "{:?}", next.remaining());
 }

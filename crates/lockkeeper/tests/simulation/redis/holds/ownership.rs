@@ -27,7 +27,7 @@ async fn tasks_of_one_thread_exclude_each_other(layout: Layout) {
     let (guard, took) = timed(second).await;
     assert_eq!(took, ROUND_TRIP * 2, "a release and an acquire");
     assert!(guard.unwrap().token() > token);
-    assert_eq!(unlocked.await.unwrap(), Ok(Unlocked::Freed));
+    assert_eq!(unlocked.await.unwrap().unwrap(), Unlocked::Freed);
 }
 
 /// From bsm/redislock#74.

@@ -41,7 +41,7 @@ async fn held() -> (Bed, MutexGuard) {
 /// Unlocks, and returns the waiter's guard and how long after the start of the unlock it came.
 async fn pass(guard: MutexGuard, waiter: Waiter) -> (MutexGuard, Duration) {
     let (freed, token) = (Instant::now(), guard.token());
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     let (next, got) = timed(waiter).await.0.unwrap().unwrap();
     assert!(next.token() > token);
     (next, got - freed)
@@ -177,7 +177,7 @@ async fn a_pause_right_after_a_handoff_costs_no_lock() {
     sleep(ms(100)).await;
     assert_eq!(guard.state(), HoldState::Held);
     assert!(guard.remaining() > secs(25), "{:?}", guard.remaining());
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// Order matters most when holds are long.
@@ -259,7 +259,7 @@ async fn a_stale_handoff_message_is_ignored() {
     slow.release();
     sleep(secs(1)).await;
     assert!(!waiter.is_finished(), "a peer has it");
-    assert_eq!(bed.client().force_unlock(NAME).await, Ok(true));
+    assert!(bed.client().force_unlock(NAME).await.unwrap());
     let (guard, _) = timed(waiter).await.0.unwrap().unwrap();
     guard.unlock().await.unwrap();
 }

@@ -46,7 +46,7 @@ async fn a_stalled_renewal_is_retried_within_the_lease(layout: Layout) {
     bed.network.clear_log();
     stays(HoldState::Held, &guard, &other, LEASE * 2).await;
     assert_eq!(client.traffic("stalled"), [0, 6, 0], "renewal goes on");
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// From redisson/redisson#775.
@@ -64,7 +64,7 @@ async fn a_black_hole_within_the_lease_does_not_end_the_hold(layout: Layout) {
     // The last lost renewal times out, and the pause after it is at most an eighth of the period.
     sleep(ms(100) + PERIOD / 8 + ROUND_TRIP).await;
     stays(HoldState::Held, &guard, &other, LEASE * 2).await;
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// Asserts that no owner id was renewed after its release was sent, and returns the number of renewed owner ids.
@@ -95,12 +95,12 @@ async fn a_released_lock_is_never_renewed(layout: Layout) {
             sleep(PERIOD - ms(1)).await;
         }
         match round % 3 {
-            0 => assert_eq!(guard.unlock().await, Ok(Unlocked::Freed)),
+            0 => assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed),
             1 => drop(guard),
             _ => {
                 let inner = scope.lock(&mutex).await.unwrap();
-                assert_eq!(guard.unlock().await, Ok(Unlocked::StillHeld));
-                assert_eq!(inner.unlock().await, Ok(Unlocked::Freed));
+                assert_eq!(guard.unlock().await.unwrap(), Unlocked::StillHeld);
+                assert_eq!(inner.unlock().await.unwrap(), Unlocked::Freed);
             }
         }
     };
@@ -125,7 +125,7 @@ async fn nothing_is_renewed_after_many_fast_cycles(layout: Layout) {
             }
             assert_eq!(guard.state(), HoldState::Held);
             if round % 2 == 0 {
-                assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+                assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
             }
         }
     };
@@ -206,7 +206,7 @@ async fn a_disconnected_holder_notices_the_loss_before_the_next_grant(layout: La
     assert_eq!(guard.state(), HoldState::Lost(reason.clone()));
     assert_lost!(guard.unlock().await, reason);
     client.link.heal();
-    assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
     let again = timed(hold(&client, "cut", lease)).await.0;
     assert_eq!(again.state(), HoldState::Held);
 }
@@ -227,7 +227,7 @@ async fn one_guard_is_extended_any_number_of_times(layout: Layout) {
     assert_eq!((guard.owner(), guard.token()), (owner.as_str(), token));
     assert_eq!(bed.server().holder("extended"), Some(owner));
     assert_eq!(client.traffic("extended"), [1, 40, 0], "taken once");
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// The retries speed up towards the deadline, so that a short recovery of the server is enough.

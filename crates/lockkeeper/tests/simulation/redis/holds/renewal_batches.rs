@@ -69,6 +69,6 @@ async fn a_lost_reply_of_a_batch_hurts_nobody(layout: Layout) {
     assert_eq!(faults.map(|fault| fault.times_fired()), [1, 1]);
     assert_eq!(batch_sizes(&bed)[0], 20);
     for guard in guards {
-        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     }
 }

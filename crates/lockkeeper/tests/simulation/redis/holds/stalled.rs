@@ -20,7 +20,7 @@ async fn a_try_ends_although_an_unlock_is_not_polled() {
     assert!(tried.is_err(), "{tried:?}");
     assert_eq!(took, secs(2), "the response timeout");
     slow.release();
-    assert_eq!(unlocking.await, Ok(Unlocked::Ended));
+    assert_eq!(unlocking.await.unwrap(), Unlocked::Ended);
     drop(mutex.try_lock().await.unwrap());
 }
 
@@ -57,7 +57,8 @@ async fn a_frozen_server_does_not_withhold_the_result() {
         async { Ok::<_, Error>(7) }
     });
     // The release gets one response timeout.
-    assert_eq!(timed(carried).await, (Ok(7), ROUND_TRIP + secs(2)));
+    let (result, took) = timed(carried).await;
+    assert_eq!((result.unwrap(), took), (7, ROUND_TRIP + secs(2)));
     bed.network.thaw(0);
     bed.nothing_left().await;
 }

@@ -70,7 +70,11 @@ async fn no_lost_request_or_reply_keeps_the_lock_from_a_waiter(waiter: Waiter) {
         let (began, case) = (Instant::now(), format!("request {request}, has run: {has_run}"));
         let is_unknown = has_run || request == 2;
         let expected = if is_unknown { Unlocked::Ended } else { Unlocked::Freed };
-        assert_eq!((guard.unlock().await, lost.times_fired()), (Ok(expected), 1), "{case}");
+        assert_eq!(
+            (guard.unlock().await.unwrap(), lost.times_fired()),
+            (expected, 1),
+            "{case}"
+        );
         let (next, at) = soon("the lock", waiting).await.unwrap().unwrap();
         assert!(next.token() > token, "{case}");
         // The response timeout, and the longest pause of a poller.

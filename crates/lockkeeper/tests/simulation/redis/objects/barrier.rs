@@ -30,7 +30,7 @@ async fn a_lost_reply_to_a_leave_still_reports_the_timeout() {
     let left = barrier.clone().max_wait(ms(50)).wait().await;
     assert!(matches!(left, Err(Error::TimedOut { .. })), "{left:?}");
     assert_eq!((lost.times_fired(), bed.network.count(&leaves)), (1, 2));
-    assert_eq!(barrier.is_broken().await, Ok(true));
+    assert!(barrier.is_broken().await.unwrap());
 }
 
 #[test(paused)]
@@ -55,6 +55,6 @@ async fn living_participants_outlast_their_leases() {
     sleep(LEASE * 10).await;
     let round = arrive(&clients[2], LEASE).await.await.unwrap().unwrap();
     for waiting in early {
-        assert_eq!(waiting.await.unwrap(), Ok(round));
+        assert_eq!(waiting.await.unwrap().unwrap(), round);
     }
 }

@@ -40,7 +40,7 @@ async fn a_hold_that_is_converted_back_survives_the_revocation_of_its_predecesso
         );
         sleep(ms(10)).await;
     }
-    assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
     nothing_is_left_of(&bed, "a").await;
 }
 
@@ -110,7 +110,7 @@ async fn a_cancelled_conversion_leaves_nothing(conversion: Conversion) {
         held_back.release();
         nothing_is_left_of(&bed, "a").await;
     }
-    assert_eq!(lock.try_write().await.unwrap().unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(lock.try_write().await.unwrap().unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// A read renewal that fails because the hold was just upgraded is not a loss.
@@ -132,7 +132,7 @@ async fn a_renewal_on_its_way_does_not_spoil_an_upgrade() {
     answers.release();
     let writer = upgrading.await.unwrap().unwrap();
     assert_eq!(writer.state(), HoldState::Held);
-    assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
     nothing_is_left_of(&bed, "a").await;
 }
 
@@ -148,5 +148,8 @@ async fn a_scope_does_not_re_enter_a_hold_during_its_upgrade() {
     let rejected = scope.read(&lock).await.unwrap_err();
     assert!(rejected.to_string().contains("during its upgrade"), "{rejected}");
     answers.release();
-    assert_eq!(upgrading.await.unwrap().unwrap().unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(
+        upgrading.await.unwrap().unwrap().unlock().await.unwrap(),
+        Unlocked::Freed
+    );
 }

@@ -12,7 +12,7 @@ async fn a_lost_reply_costs_no_term() {
     let bed = bed();
     let (client, other) = (bed.client_within(ms(200)), bed.client());
     let mut observation = other.election("lost").observe();
-    assert_eq!(observation.changed().await, Ok(None));
+    assert_eq!(observation.changed().await.unwrap(), None);
     client.link.on(acquires("lost")).swallow_reply_then_reset();
     let election = client.election("lost").candidate("one");
     let (leadership, leader) = tokio::join!(election.campaign(), observation.changed());
@@ -23,9 +23,10 @@ async fn a_lost_reply_costs_no_term() {
         "the retry got the same term"
     );
     client.link.on(releases("lost")).nth(1).black_hole();
-    assert_eq!(leadership.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(leadership.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(client.traffic("lost"), [2, 0, 2]);
-    assert_eq!(timed(observation.changed()).await, (Ok(None), ROUND_TRIP));
+    let (result, took) = timed(observation.changed()).await;
+    assert_eq!((result.unwrap(), took), (None, ROUND_TRIP));
     drop(observation);
     nothing_is_left_of(&bed, "lost").await;
 }
@@ -43,7 +44,10 @@ async fn a_campaign_that_nobody_waits_for_is_withdrawn() {
     assert!(call.await.unwrap_err().is_cancelled());
     sleep(ROUND_TRIP).await;
     held_back.release();
-    assert_eq!(other.try_campaign().await.unwrap().unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(
+        other.try_campaign().await.unwrap().unlock().await.unwrap(),
+        Unlocked::Freed
+    );
     nothing_is_left_of(&bed, "gone").await;
 }
 
@@ -62,7 +66,7 @@ async fn a_lost_message_costs_one_recheck() {
     let observing = spawn(async move { observation.changed().await });
     bed.somebody_listens("unheard").await;
     bed.server().remove("unheard");
-    assert_eq!(timed(observing).await.0.unwrap(), Ok(None));
+    assert_eq!(timed(observing).await.0.unwrap().unwrap(), None);
     let [.., before, last] = &*client.link.calls(&Matcher::requests()) else {
         panic!("fewer than two queries")
     };
@@ -76,7 +80,7 @@ async fn an_observation_outlives_an_outage_and_reports_it() {
     let bed = bed();
     let client = bed.client_from(Keeper::builder().unreachable_after(ms(800)));
     let mut observation = client.election("outage").observe();
-    assert_eq!(observation.changed().await, Ok(None));
+    assert_eq!(observation.changed().await.unwrap(), None);
     let refusing = client.link.on(Matcher::any()).refuse_connections();
     bed.server().drop_subscribers();
     let error = soon("the outage", observation.changed()).await.unwrap_err();
@@ -108,5 +112,5 @@ async fn a_cut_leader_stops_before_the_next_one_leads() {
     client.link.heal();
     assert_lost!(leadership.unlock().await, reason);
     assert_eq!(client.inspect("cut").await.unwrap().holders[0].owner, next.owner());
-    assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
 }

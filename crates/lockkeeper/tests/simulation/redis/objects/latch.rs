@@ -40,7 +40,7 @@ async fn a_lost_message_only_delays_the_result(ended: LatchEnd) {
         _ => bed.server().remove("a"),
     }
     let (reported, took) = timed(waiting).await;
-    assert_eq!(reported.unwrap(), Ok(ended));
+    assert_eq!(reported.unwrap().unwrap(), ended);
     // A re-check comes after a second and its jitter. Without a stored result, a last message gets another second.
     let most = ms(if ended == LatchEnd::Vanished { 2_100 } else { 1_100 });
     assert!(took <= most + ROUND_TRIP, "{took:?}");
@@ -53,7 +53,7 @@ async fn a_latch_that_expires_is_noticed_at_once() {
     bed.server().set_text("java", "1", Some(secs(2)));
     let (ended, took) = timed(bed.client().latch("java").wait()).await;
     // The waiter allows one second for a last message.
-    assert_eq!((ended, took), (Ok(LatchEnd::Vanished), secs(3) + ROUND_TRIP * 2));
+    assert_eq!((ended.unwrap(), took), (LatchEnd::Vanished, secs(3) + ROUND_TRIP * 2));
 }
 
 /// The message for a newly set count is not mistaken for a removal. That holds even if a check finds the latch gone
@@ -69,7 +69,7 @@ async fn a_count_that_was_set_is_taken_for_no_removal() {
     assert_eq!(bed.network.count(&operations("java")), 3);
     bed.server().publish(CHANNEL, "0");
     let (ended, took) = timed(waiting).await;
-    assert_eq!((ended.unwrap(), took), (Ok(LatchEnd::Open), ROUND_TRIP / 2));
+    assert_eq!((ended.unwrap().unwrap(), took), (LatchEnd::Open, ROUND_TRIP / 2));
 }
 
 /// An opened latch is reported as open, even if it is set again before the waiter returns.
@@ -82,7 +82,7 @@ async fn an_opening_is_not_covered_by_the_next_message() {
     bed.server().publish(CHANNEL, "0");
     bed.server().publish(CHANNEL, "1");
     let (ended, took) = timed(waiting).await;
-    assert_eq!((ended.unwrap(), took), (Ok(LatchEnd::Open), ROUND_TRIP * 3 / 2));
+    assert_eq!((ended.unwrap().unwrap(), took), (LatchEnd::Open, ROUND_TRIP * 3 / 2));
 }
 
 /// A wait that expires during its last check reports a timeout, because the server was reachable.

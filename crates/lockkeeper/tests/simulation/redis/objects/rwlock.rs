@@ -60,6 +60,6 @@ async fn a_flush_while_held_is_reported() {
             assert!(matches!(other.try_write().await, Err(Error::Busy { .. })));
             assert_eq!(reader.state(), HoldState::Held);
         }
-        assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
     }
 }

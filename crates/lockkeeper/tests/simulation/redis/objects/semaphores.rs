@@ -55,7 +55,7 @@ async fn no_acquire_waits_out_its_timeout_while_permits_are_free() {
     assert!(took < secs(1), "{took:?}");
     for name in 0..NAMES {
         assert_eq!(counts(&leased(1, name)).await, (1, 0));
-        assert_eq!(plain(1, name).available_permits().await, Ok(1));
+        assert_eq!(plain(1, name).available_permits().await.unwrap(), 1);
     }
     assert_eq!(bed.server().channels(), [""; 0]);
 }
@@ -80,8 +80,11 @@ async fn a_late_message_still_wakes_the_waiter() {
         releasing
     );
     let woken = ms(100) + delay + ROUND_TRIP * 2;
-    assert_eq!((permit.0.map(drop), permit.1), (Ok(()), woken));
-    assert_eq!(number, (Ok(()), woken));
+    permit.0.map(drop).unwrap();
+    assert_eq!(permit.1, woken);
+    let (result, took) = number;
+    result.unwrap();
+    assert_eq!(took, woken);
 }
 
 /// A zero wait is one full attempt, however slow the network is. From redisson/redisson#4033.
@@ -93,13 +96,13 @@ async fn a_zero_wait_succeeds_on_a_slow_network() {
     let permit = leased.clone().max_wait(zero).acquire().await.unwrap();
     plain.max_wait(zero).acquire().await.unwrap();
     assert_eq!(
-        bed.client().latch("open").max_wait(zero).wait().await,
-        Ok(LatchEnd::Open)
+        bed.client().latch("open").max_wait(zero).wait().await.unwrap(),
+        LatchEnd::Open
     );
     let busy = bed.client().semaphore("leased").max_wait(zero).acquire().await;
     assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     assert_eq!(slow.times_fired(), 4);
-    assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// The connection breaks after the server stored the permit, but before the reply. From apache/curator#855.
@@ -117,14 +120,14 @@ async fn a_lost_reply_costs_no_permit() {
     sleep(secs(5)).await;
     assert_eq!([client.traffic("leased"), client.traffic("plain")], [[3, 0, 0]; 2]);
     assert_eq!(
-        (counts(&leased).await, plain.available_permits().await),
-        ((0, 2), Ok(0))
+        (counts(&leased).await, plain.available_permits().await.unwrap()),
+        ((0, 2), 0)
     );
-    assert_eq!(permit.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
     plain.release(2).await.unwrap();
     assert_eq!(
-        (counts(&leased).await, plain.available_permits().await),
-        ((2, 0), Ok(2))
+        (counts(&leased).await, plain.available_permits().await.unwrap()),
+        ((2, 0), 2)
     );
 }
 
@@ -138,21 +141,21 @@ async fn a_cancelled_acquire_releases_its_permits() {
     let call = spawn(async move { drop(tokio::join!(one.acquire_many(2), other.acquire_many(2))) });
     held_back.fired_times(2).await;
     assert_eq!(
-        (counts(&leased).await, plain.available_permits().await),
-        ((0, 2), Ok(0))
+        (counts(&leased).await, plain.available_permits().await.unwrap()),
+        ((0, 2), 0)
     );
     call.abort();
     assert!(call.await.unwrap_err().is_cancelled());
     sleep(ROUND_TRIP).await;
     assert_eq!(
-        (counts(&leased).await, plain.available_permits().await),
-        ((2, 0), Ok(2))
+        (counts(&leased).await, plain.available_permits().await.unwrap()),
+        ((2, 0), 2)
     );
     held_back.release();
     sleep(secs(5)).await;
     assert_eq!(
-        (counts(&leased).await, plain.available_permits().await),
-        ((2, 0), Ok(2))
+        (counts(&leased).await, plain.available_permits().await.unwrap()),
+        ((2, 0), 2)
     );
 }
 
@@ -163,8 +166,8 @@ async fn a_lost_reply_counts_down_once() {
     other.try_set_count(3).await.unwrap();
     for left in (0..3).rev() {
         let lost = client.link.on(operations("lost")).swallow_reply_then_reset();
-        assert_eq!(client.latch("lost").count_down().await, Ok(left));
-        assert_eq!((lost.times_fired(), other.count().await), (1, Ok(left)));
+        assert_eq!(client.latch("lost").count_down().await.unwrap(), left);
+        assert_eq!((lost.times_fired(), other.count().await.unwrap()), (1, left));
     }
 }
 
@@ -197,7 +200,7 @@ async fn permits_of_dead_holders_return_within_a_lease() {
     sleep(secs(5)).await;
     assert!(clients.iter().all(|client| client.traffic("leased")[2] > 0));
     assert_eq!(counts(&semaphore).await, (0, 3));
-    assert_eq!(all.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(all.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(counts(&semaphore).await, (3, 0));
 }
 
@@ -208,7 +211,7 @@ async fn a_lost_release_takes_effect_once(fault: Fault) {
     let ((semaphore, _), client) = (both_with(&bed, 2).await, bed.client());
     let permit = client.semaphore("leased").acquire_many(2).await.unwrap();
     client.link.on(releases("leased")).nth(1).inject(fault);
-    assert_eq!(permit.unlock().await, Ok(Unlocked::Ended));
+    assert_eq!(permit.unlock().await.unwrap(), Unlocked::Ended);
     assert_eq!(
         (client.traffic("leased"), counts(&semaphore).await),
         ([1, 0, 2], (2, 0))

@@ -85,7 +85,7 @@ async fn a_member_that_expires_before_the_last_grant_is_never_returned(wait: Dur
     if wait.is_zero() {
         assert_lost!(result, LossReason::DeadlinePassed);
     } else {
-        assert_eq!(result, Ok(HoldState::Held));
+        assert_eq!(result.unwrap(), HoldState::Held);
     }
     far.nothing_left().await;
 }

@@ -25,7 +25,7 @@ async fn a_direct_attempt_reports_that_the_keeper_closed() {
     let closing = spawn(async move { keeper.close().await });
     sleep(ms(100)).await;
     slow.release();
-    assert_eq!(direct.await.unwrap().map(drop), Err(Error::Closed));
+    assert!(matches!(direct.await.unwrap(), Err(Error::Closed)));
     assert_eq!(closing.await.unwrap(), CloseReport::default());
     assert_eq!(client.traffic("seat")[0], 1);
     assert_eq!(bed.server().inspect("seat").waiting.len(), 0);
@@ -46,7 +46,7 @@ async fn closing_waits_for_attempts_on_their_way() {
     let (report, took) = timed(closing).await;
     assert_eq!((report.unwrap().timed_out, took), (false, CLOSE_POLL));
     assert!(!bed.server().exists("seat"));
-    assert_eq!(direct.await.unwrap().map(drop), Err(Error::Closed));
+    assert!(matches!(direct.await.unwrap(), Err(Error::Closed)));
 }
 
 /// A waiter held no lock, so `close` must not count it as freed. That is so at each stage of its wait.
@@ -60,7 +60,7 @@ async fn a_waiter_that_is_closed_is_not_reported_as_freed() {
         sleep(waited).await;
         assert!(waited < ms(7) || bed.server().inspect("seat").waiting.len() == 1);
         assert_eq!(client.close().await, CloseReport::default(), "{waited:?}");
-        assert_eq!(waiting.await.unwrap().map(drop), Err(Error::Closed));
+        assert!(matches!(waiting.await.unwrap(), Err(Error::Closed)));
         assert_eq!(bed.server().inspect("seat").waiting.len(), 0, "{waited:?}");
     }
 }
@@ -133,7 +133,8 @@ async fn closing_ends_calls_that_the_server_leaves_unanswered() {
     assert_lost!(extended, LossReason::KeeperClosed);
     assert_eq!(took, Duration::ZERO);
     let (asked, took) = asking.await.unwrap();
-    assert_eq!((asked.map(drop), took), (Err(Error::Closed), Duration::ZERO));
+    assert!(matches!(asked, Err(Error::Closed)));
+    assert_eq!(took, Duration::ZERO);
 }
 
 /// `close` has its own timeout and reports what it could not release. From etcd-io/etcd#10111.

@@ -22,7 +22,7 @@ async fn a_flush_while_held_is_reported_and_tokens_rise(layout: Layout) {
     assert!(next.token() > guard.token(), "although the record of it was flushed");
     assert_lost!(guard.unlock().await, LossReason::GoneOnServer);
     client.close().await;
-    assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
     bed.nothing_left().await;
 }
 
@@ -49,7 +49,7 @@ async fn releasing_an_expired_lock_returns_at_once(layout: Layout) {
         assert_eq!(client.traffic("expired"), [1, 0, 1]);
         if let Some(next) = next {
             assert_eq!(next.state(), HoldState::Held);
-            assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+            assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
         }
     }
 }
@@ -65,5 +65,5 @@ async fn a_clock_that_is_put_forward_costs_the_hold_and_reports_it(layout: Layou
     assert!(next.token() > guard.token());
     assert_eq!(guard.lost().await, LossReason::GoneOnServer);
     assert_eq!(asked.elapsed(), secs(2) + ROUND_TRIP);
-    assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
 }

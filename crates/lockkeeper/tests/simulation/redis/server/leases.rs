@@ -60,7 +60,7 @@ async fn durations_that_are_no_lease_are_rejected_before_anything_is_sent(layout
     assert_eq!(client.traffic("lease"), [1, 0, 0]);
     assert_eq!(bed.server().ttl("lease"), Some(secs(20) - ms(1)));
     assert!(matches!(other.mutex("lease").try_lock().await, Err(Error::Busy { .. })));
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(paused, model = LAYOUTS)]
@@ -79,7 +79,7 @@ async fn accepted_leases_are_rounded_up_to_milliseconds(layout: Layout) {
         assert!(guard.remaining() < duration);
         assert_eq!(client.link.calls(&acquires("whole"))[0].lease, Some(expected));
         assert_eq!(bed.server().ttl("whole"), Some(expected - ms(1)));
-        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
         bed.nothing_left().await;
     }
 }

@@ -60,7 +60,10 @@ async fn waits_end_on_time(row: (Outage, Layout)) {
     assert_eq!([tried, zero], [request_timeout; 2]);
     bed.network.heal_all();
     let (again, took) = timed(client.mutex("afterwards").lock()).await;
-    assert_eq!((again.unwrap().unlock().await, took), (Ok(Unlocked::Freed), ROUND_TRIP));
+    assert_eq!(
+        (again.unwrap().unlock().await.unwrap(), took),
+        (Unlocked::Freed, ROUND_TRIP)
+    );
     drop(guard);
     sleep(secs(2)).await;
     bed.nothing_left().await;
@@ -93,7 +96,7 @@ async fn a_cancelled_wait_leaves_the_holder_alone(layout: Layout) {
     assert_eq!(bed.server().channels(), [""; 0]);
     let failed = waiter.mutex("left").try_lock().await.unwrap_err();
     assert_eq!(failed.effect(), Effect::None);
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     drop(holder.mutex("left").try_lock().await.expect("nobody else took it"));
     sleep(secs(60)).await;
     assert_eq!(waiter.traffic("left")[0], 3, "two of the wait, and the try");
@@ -113,7 +116,7 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
     let ours = client.mutex("ours").lease(Lease::fixed(secs(2))).lock().await.unwrap();
     let doomed = client.mutex("doomed").lock().await.unwrap();
     let forced = client.mutex("forced").lock().await.unwrap();
-    assert_eq!(other.force_unlock("forced").await, Ok(true));
+    assert!(other.force_unlock("forced").await.unwrap());
     assert_lost!(forced.unlock().await, LossReason::GoneOnServer);
 
     client.link.partition();
@@ -137,7 +140,7 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
     sleep(secs(2)).await;
     assert!(!bed.server().exists("doomed"));
     held.unlock().await.unwrap();
-    assert_eq!(mutex.lock().await.unwrap().unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(mutex.lock().await.unwrap().unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// No renewal is answered, so the hold is lost at its deadline. The late replies do not revive it.
@@ -170,7 +173,11 @@ async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it(layout: 
     assert_lost!(guard.unlock().await, reason);
     client.close().await;
     assert_eq!(next.state(), HoldState::Held);
-    assert_eq!(next.unlock().await, Ok(Unlocked::Freed), "the clean-up left it alone");
+    assert_eq!(
+        next.unlock().await.unwrap(),
+        Unlocked::Freed,
+        "the clean-up left it alone"
+    );
     bed.nothing_left().await;
     bed.network.clear_log();
     sleep(secs(60)).await;

@@ -72,8 +72,8 @@ async fn a_transient_refusal_is_waited_for(refusal: Refusal) {
     assert!(took <= secs(1) + ROUND_TRIP, "the longest pause, but {took:?}");
     let (held, (guard, _)) = (both.0.unwrap().unwrap(), both.1.unwrap().unwrap());
     assert!(held.remaining() > secs(38));
-    assert_eq!(held.unlock().await, Ok(Unlocked::Freed));
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(held.unlock().await.unwrap(), Unlocked::Freed);
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     bed.nothing_left().await;
 }
 
@@ -87,7 +87,7 @@ async fn a_release_that_was_refused_is_retried(refusal: Refusal) {
         client.mutex(name).lease(Lease::fixed(secs(60))).lock().await.unwrap()
     };
     drop(lock("dropped").await);
-    assert_eq!(lock("unlocked").await.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(lock("unlocked").await.unlock().await.unwrap(), Unlocked::Freed);
     sleep(ms(100)).await;
     bed.nothing_left().await;
     assert_eq!(["dropped", "unlocked"].map(|name| client.traffic(name)), [[1, 0, 3]; 2]);

@@ -35,7 +35,7 @@ async fn a_cancelled_acquire_is_released_and_not_renewed(layout: Layout) {
     sleep(secs(5)).await;
     assert_eq!(client.traffic("cancelled")[..2], [1, 0]);
     assert_eq!(guard.state(), HoldState::Held);
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     bed.nothing_left().await;
 }
 
@@ -57,7 +57,7 @@ async fn a_slow_reply_leaves_one_hold(layout: Layout) {
         [guard.owner(); 2]
     );
     assert_eq!([first.token, seen.token], [Some(guard.token()); 2], "one grant");
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     drop(other.mutex("slow").try_lock().await.unwrap());
 }
 
@@ -89,7 +89,7 @@ async fn a_frozen_server_grants_nothing_afterwards(layout: Layout) {
     bed.nothing_left().await;
     buried.remove();
     let guard = client.mutex("frozen").lock().await.unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// The first request is stuck until after its use-by time.
@@ -99,7 +99,7 @@ async fn an_acquire_that_runs_late_is_refused(layout: Layout) {
     let client = bed.client_within(ms(150));
     let stuck = client.link.on(acquires("stuck")).nth(1).hold_requests();
     let guard = client.mutex("stuck").lock().await.unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(client.traffic("stuck"), [2, 0, 1]);
     client.close().await;
     stuck.release();
@@ -116,7 +116,7 @@ async fn an_acquire_that_arrives_after_its_own_release_is_undone(layout: Layout)
     let slow = client.link.on(acquires("fresh")).nth(1).hold_requests();
     client.link.on(acquires("fresh")).cut_after_request();
     let guard = client.mutex("fresh").lease(MINUTE).lock().await.unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     sleep_until(use_by - ROUND_TRIP).await;
     slow.release();
     sleep(ROUND_TRIP).await;
@@ -140,7 +140,7 @@ async fn a_release_without_a_reply_is_retried(layout: Layout) {
         } else {
             first.black_hole()
         });
-        assert_eq!(guard.unlock().await, Ok(expected));
+        assert_eq!(guard.unlock().await.unwrap(), expected);
         assert_eq!(client.traffic("swallowed"), [1, 0, 2]);
         bed.nothing_left().await;
     }

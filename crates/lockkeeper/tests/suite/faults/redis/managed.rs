@@ -128,7 +128,7 @@ async fn locks_and_operators_need_none_of_the_withheld_commands() {
             assert!(keeper.scan("*")?.next().await?.is_some());
             keeper.force_unlock("m").await
         };
-        assert_eq!(work.await, Ok(true), "{restriction:?}");
+        assert!(work.await.unwrap(), "{restriction:?}");
     }
 }
 

@@ -229,7 +229,7 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionSto
             .await
             .unwrap();
     }
-    assert_eq!(runs(&hourly(&earlier, "recent")).await, Ok(true));
+    assert!(runs(&hourly(&earlier, "recent")).await.unwrap());
     earlier.close().await;
 
     wait_until("the sweep", LONG_TIMEOUT, async || {

@@ -37,12 +37,12 @@ async fn a_count_down_whose_reply_is_lost_counts_once(store: SessionStore) {
     other.try_set_count(2).await.unwrap();
     site.relay.hold_replies_from(write(store));
     let (left, ()) = tokio::join!(latch.count_down(), async {
-        wait_until("the write", LONG_TIMEOUT, async || other.count().await == Ok(1)).await;
-        assert_eq!(other.count_down().await, Ok(0));
-        assert_eq!(other.try_set_count(2).await, Ok(true));
+        wait_until("the write", LONG_TIMEOUT, async || matches!(other.count().await, Ok(1))).await;
+        assert_eq!(other.count_down().await.unwrap(), 0);
+        assert!(other.try_set_count(2).await.unwrap());
         site.lose_replies();
     });
-    assert_eq!((left, other.count().await), (Ok(1), Ok(2)));
+    assert_eq!((left.unwrap(), other.count().await.unwrap()), (1, 2));
     site.is_without(RECEIPTS).await;
 }
 
@@ -56,11 +56,12 @@ async fn a_change_that_arrives_after_its_retry_has_no_effect(store: SessionStore
         wait_until("the request", LONG_TIMEOUT, async || site.relay.held_bytes() > 0).await;
         site.relay.strand();
     });
-    assert_eq!((added, semaphore.total_permits().await), (Ok(()), Ok(3)));
-    assert_eq!(semaphore.remove().await, Ok(true));
+    added.unwrap();
+    assert_eq!(semaphore.total_permits().await.unwrap(), 3);
+    assert!(semaphore.remove().await.unwrap());
     site.relay.release();
     for _ in 0..20 {
-        assert_eq!(semaphore.total_permits().await, Ok(0));
+        assert_eq!(semaphore.total_permits().await.unwrap(), 0);
     }
 }
 
@@ -107,7 +108,7 @@ async fn competing_count_downs_all_succeed_and_leave_nothing(store: SessionStore
     let (end, counts) = tokio::join!(timeout(LONG_TIMEOUT, latch.wait()), join_all(callers));
     let mut counts = counts.concat();
     counts.sort_unstable();
-    assert_eq!((end, counts), (Ok(Ok(LatchEnd::Open)), (0..1_200).collect()));
+    assert_eq!((end.unwrap().unwrap(), counts), (LatchEnd::Open, (0..1_200).collect()));
     site.is_without("done").await;
     site.is_without(RECEIPTS).await;
 }

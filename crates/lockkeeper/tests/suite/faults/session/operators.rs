@@ -34,7 +34,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStor
         ("permit", permit.view()),
     ];
     for (name, _) in &holds {
-        assert_eq!(operator.force_unlock(name).await, Ok(true), "{name}");
+        assert!(operator.force_unlock(name).await.unwrap(), "{name}");
     }
     for (name, hold) in holds {
         let lost = timeout(LONG_TIMEOUT, hold.lost()).await;
@@ -47,7 +47,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStor
 
     // The holder's own keeper removes the entry, so no watch is left to report that.
     assert_eq!(spared.state(), HoldState::Held);
-    assert_eq!(keeper.force_unlock_holder("spared", spared.owner()).await, Ok(true));
+    assert!(keeper.force_unlock_holder("spared", spared.owner()).await.unwrap());
     assert_eq!(timeout(LONG_TIMEOUT, spared.lost()).await, Ok(LossReason::GoneOnServer));
 }
 
@@ -61,7 +61,7 @@ async fn a_restored_backup_revives_no_released_entry(store: Store) {
     let kept = keeper.fair_mutex("kept").lease(lease).lock().await;
     let (kept, kept_permit) = (kept.unwrap(), semaphore.clone().lease(lease).acquire().await.unwrap());
     let waiter = enqueue(&keeper, "kept").await;
-    assert_eq!(runs(&hourly(&keeper, "job")).await, Ok(true));
+    assert!(runs(&hourly(&keeper, "job")).await.unwrap());
     let mutex = keeper.mutex("a/mutex").lock().await.unwrap();
     let writer = keeper.rwlock("writer").write().await.unwrap();
     let permits = semaphore.acquire_many(2).await.unwrap();
@@ -82,7 +82,7 @@ async fn a_restored_backup_revives_no_released_entry(store: Store) {
         wait_until(name, LONG_TIMEOUT, is_released).await;
     }
     assert!(other.inspect("job").await.unwrap().mark.is_some());
-    assert_eq!(other.semaphore("permits").available_permits().await, Ok(2));
+    assert_eq!(other.semaphore("permits").available_permits().await.unwrap(), 2);
     assert_eq!(other.inspect("kept").await.unwrap().waiting.len(), 1);
     kept_permit.unlock().await.unwrap();
     kept.unlock().await.unwrap();

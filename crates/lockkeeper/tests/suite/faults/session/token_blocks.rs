@@ -24,16 +24,16 @@ async fn the_next_grant_lies_above_the_whole_block(store: SessionStore) {
     let direct = mutex.lock().await.unwrap();
     let mut queue: Vec<_> = (0..=block).map(|_| mutex.lock().boxed()).collect();
     assert!(queue.iter_mut().all(|locking| locking.now_or_never().is_none()));
-    assert_eq!(direct.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(direct.unlock().await.unwrap(), Unlocked::Freed);
     let mut guard = soon("the first of the run", queue.remove(0)).await.unwrap();
     let (outsider, first) = (enqueue(&other, NAME).await, guard.token().get());
     assert!(first % 64 == 0 || store == SessionStore::Postgres, "token {first}");
     for turn in 1..block {
-        assert_eq!(guard.unlock().await, Ok(Unlocked::HandedOff));
+        assert_eq!(guard.unlock().await.unwrap(), Unlocked::HandedOff);
         guard = queue.remove(0).await.unwrap();
         assert_eq!(guard.token().get(), first + turn, "the token");
     }
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     let outsider = soon("the other process", outsider).await.unwrap().unwrap();
     let token = outsider.token();
     assert!(token.get() >= first + block);

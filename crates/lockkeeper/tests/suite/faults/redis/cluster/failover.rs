@@ -39,10 +39,10 @@ async fn a_slot_that_moves_takes_its_locks_along() {
     soon("a renewal on the new master", held.extend(Duration::from_secs(60)))
         .await
         .unwrap();
-    assert_eq!(soon("the unlock", new.unlock()).await, Ok(Unlocked::Freed));
-    assert_eq!(soon("the unlock", held.unlock()).await, Ok(Unlocked::Freed));
+    assert_eq!(soon("the unlock", new.unlock()).await.unwrap(), Unlocked::Freed);
+    assert_eq!(soon("the unlock", held.unlock()).await.unwrap(), Unlocked::Freed);
     let guard = soon("the waiter", waiting).await.unwrap().unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(timed, multi_thread)]
@@ -60,9 +60,9 @@ async fn an_orderly_failover_keeps_held_locks() {
     clock.until_renewed(|| held.remaining()).await;
     assert_eq!(held.state(), HoldState::Held);
     assert!(exists(cluster.replica(0), &name).await);
-    assert_eq!(soon("the unlock", held.unlock()).await, Ok(Unlocked::Freed));
+    assert_eq!(soon("the unlock", held.unlock()).await.unwrap(), Unlocked::Freed);
     let guard = soon("the waiter", waiting).await.unwrap().unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(timed, multi_thread)]
@@ -73,7 +73,7 @@ async fn a_master_that_dies_is_replaced_and_the_others_continue() {
     keeper.mutex(&name).lock().await.unwrap().unlock().await.unwrap();
     cluster.master(0).kill();
     let guard = keeper.mutex(&other).lock().await.unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     let started = Instant::now();
     let wait = Duration::from_millis(300);
     let error = keeper.mutex(&name).max_wait(wait).lock().await.unwrap_err();
@@ -90,7 +90,7 @@ async fn a_master_that_dies_is_replaced_and_the_others_continue() {
     })
     .await;
     assert!(exists(cluster.replica(0), &name).await);
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// When a whole shard is down, its locks fail with the reason and all other locks keep working.
@@ -126,8 +126,8 @@ async fn a_shard_that_is_down_fails_alone() {
     soon("the loss", held.lost()).await;
     assert_eq!(safe.state(), HoldState::Held, "renewed beside the shard that is down");
     let guard = keeper.mutex(&names[2]).lock().await.unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
-    assert_eq!(safe.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
+    assert_eq!(safe.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// A shard that does not answer must not hold up the renewals of others, however many there are.
@@ -158,7 +158,7 @@ async fn holds_of_other_shards_are_renewed_beside_a_frozen_one() {
     .await;
     assert!(frozen.len() > 30 && healthy.len() > 60);
     for guard in healthy {
-        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     }
     cluster.master(0).thaw();
 }

@@ -86,7 +86,7 @@ async fn every_name_is_locked_on_its_own_shard() {
             let shard = cluster.first_master_of(cluster.slot(&name).await);
             assert!(exists(cluster.master(shard), &name).await);
             guard.extend(Duration::from_secs(40)).await.unwrap();
-            assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+            assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
         }
     }
 }
@@ -155,9 +155,9 @@ async fn read_write_locks_live_on_the_shard_of_their_name() {
                 matches!(other.try_read().await, Err(Error::Busy { .. })),
                 "a writer waits"
             );
-            assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
+            assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
             let writer = soon("the writer who waited", writing).await.unwrap().unwrap();
-            assert_eq!(writer.unlock().await, Ok(Unlocked::Freed));
+            assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
             renewed.push(lock.read().await.unwrap());
         }
     }
@@ -166,7 +166,7 @@ async fn read_write_locks_live_on_the_shard_of_their_name() {
     clock.until_renewed(shortest).await;
     for reader in renewed {
         assert_eq!(reader.state(), HoldState::Held);
-        assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
     }
 }
 
@@ -189,7 +189,7 @@ async fn semaphores_and_latches_live_on_the_shards_of_their_names() {
                 async move { semaphore.acquire().await }
             });
             listened(&cluster, "redisson_sc", &name).await;
-            assert_eq!(both.unlock().await, Ok(Unlocked::Freed));
+            assert_eq!(both.unlock().await.unwrap(), Unlocked::Freed);
             soon("a permit", waiting)
                 .await
                 .unwrap()
@@ -197,7 +197,7 @@ async fn semaphores_and_latches_live_on_the_shards_of_their_names() {
                 .unlock()
                 .await
                 .unwrap();
-            assert_eq!(semaphore.total_permits().await, Ok(2));
+            assert_eq!(semaphore.total_permits().await.unwrap(), 2);
         }
         let counting = first.counting_semaphore(format!("{{{plain}}}:plain"));
         counting.try_set_permits(1).await.unwrap();
@@ -222,8 +222,8 @@ async fn semaphores_and_latches_live_on_the_shards_of_their_names() {
             &format!("{plain} latch"),
         )
         .await;
-        assert_eq!(latch.count_down().await, Ok(0));
-        assert_eq!(soon("the latch", waiting).await.unwrap(), Ok(LatchEnd::Open));
+        assert_eq!(latch.count_down().await.unwrap(), 0);
+        assert_eq!(soon("the latch", waiting).await.unwrap().unwrap(), LatchEnd::Open);
     }
     let split = first.latch("{orders}:42");
     let refused = split.try_set_count(1).await;
@@ -232,7 +232,7 @@ async fn semaphores_and_latches_live_on_the_shards_of_their_names() {
         matches!(&refused, Err(Error::Refused { refusal, .. }) if *refusal == slot),
         "{refused:?}"
     );
-    assert_eq!(split.count().await, Ok(0), "nothing was set");
+    assert_eq!(split.count().await.unwrap(), 0, "nothing was set");
 }
 
 /// Waits until the channel of `name` has a subscriber on any shard.
@@ -313,7 +313,7 @@ async fn one_seed_node_is_enough_and_none_is_an_error() {
     for index in 0..3 {
         let name = name_on(&cluster, index).await;
         let guard = keeper.mutex(&name).lock().await.unwrap();
-        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     }
     let error = Keeper::connect("redis+cluster://127.0.0.1:1,127.0.0.1:2")
         .await

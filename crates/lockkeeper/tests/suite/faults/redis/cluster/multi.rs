@@ -54,7 +54,7 @@ async fn names_of_all_shards_are_taken_together_renewed_and_freed() {
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert_eq!(all.state(), HoldState::Held);
     all.extend(SOON).await.unwrap();
-    assert_eq!(all.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(all.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(held(&cluster, &names).await, [false; 3]);
 
     // Losing one name loses the whole hold, and the other names are released.
@@ -91,7 +91,7 @@ async fn one_busy_name_on_any_shard_leaves_the_others_free() {
         wait_until("no name held", SOON, async || held(&cluster, &names).await == only).await;
         single.unlock().await.unwrap();
         let all = soon("the waiter", waiting).await.unwrap().unwrap();
-        assert_eq!(all.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(all.unlock().await.unwrap(), Unlocked::Freed);
         assert_eq!(held(&cluster, &names).await, [false; 3]);
     }
 }
@@ -140,7 +140,7 @@ async fn a_wait_that_is_dropped_anywhere_holds_nothing() {
     }
     all_become_free(&cluster, &names).await;
     let guard = soon("all of them", keeper.multi_lock(&names).lock()).await.unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// While one shard is unreachable, the names on other shards are not kept.
@@ -165,13 +165,13 @@ async fn a_shard_that_is_down_keeps_no_name_of_the_others() {
         let guard = soon("a name of another shard", second.mutex(&names[index]).lock())
             .await
             .unwrap();
-        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     }
 }
 
 async fn waits_for(keeper: &Keeper, name: &str, waiting: u32) {
     wait_until("a participant to wait", SOON, async || {
-        keeper.barrier(name, 2).waiting().await == Ok(waiting)
+        matches!(keeper.barrier(name, 2).waiting().await, Ok(waiting))
     })
     .await;
 }

@@ -29,7 +29,7 @@ async fn blocking_code_does_not_starve_renewal() {
     assert!(guard.remaining() > Duration::ZERO);
     assert_eq!(bed.holder("blocked").await.as_deref(), Some(guard.owner()));
     assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// The old connection never comes back, so the driver must replace it. From redisson/redisson#775.
@@ -47,7 +47,7 @@ async fn a_black_hole_within_the_lease_does_not_end_the_hold() {
     hole.remove();
     tokio::time::sleep(lease).await;
     assert_eq!(bed.holder("hole").await.as_deref(), Some(guard.owner()));
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// When the key expires on the server, in microseconds of the machine's time.

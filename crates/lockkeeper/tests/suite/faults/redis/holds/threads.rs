@@ -32,7 +32,7 @@ async fn a_guard_is_given_up_in_another_thread() {
     let unlocked = tokio::task::spawn_blocking(move || unlocked.join().unwrap())
         .await
         .unwrap();
-    assert_eq!(unlocked, Ok(Unlocked::Freed));
+    assert_eq!(unlocked.unwrap(), Unlocked::Freed);
     drop(soon("the lock unlocked elsewhere", other.lock()).await.unwrap());
 
     // Dropped in a plain thread.
@@ -46,7 +46,10 @@ async fn a_guard_is_given_up_in_another_thread() {
         guard.extend(Duration::from_secs(40)).await.unwrap();
         guard.unlock().await
     });
-    assert_eq!(soon("the other task", unlocked).await.unwrap(), Ok(Unlocked::Freed));
+    assert_eq!(
+        soon("the other task", unlocked).await.unwrap().unwrap(),
+        Unlocked::Freed
+    );
 }
 
 fn runtime() -> Runtime {
@@ -82,7 +85,7 @@ fn the_end_of_a_runtime_frees_without_panic_or_hang() {
         let guard_of_task = ending.block_on(hold_in_a_task(&server.url()));
         end(ending);
         let guard = other.blocking_lock().expect(how);
-        assert_eq!(guard.unlock(), Ok(Unlocked::Freed), "{how}");
+        assert_eq!(guard.unlock().unwrap(), Unlocked::Freed, "{how}");
         drop(guard_of_task);
     }
 }

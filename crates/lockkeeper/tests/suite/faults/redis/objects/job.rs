@@ -12,7 +12,7 @@ const MARK: &str = "lockkeeper_mark:{job}";
 #[test(multi_thread, wire)]
 async fn the_mark_is_a_time_that_lasts_three_periods() {
     let bed = Bed::new(Layout::Redisson);
-    assert_eq!(runs(&hourly(&bed.direct().await, "job")).await, Ok(true));
+    assert!(runs(&hourly(&bed.direct().await, "job")).await.unwrap());
     assert_eq!(bed.ask::<String>(cmd("GET").arg(MARK)).await, "1620000000000");
     let seconds: u64 = bed.ask(cmd("TTL").arg(MARK)).await;
     assert!((10_000..=10_800).contains(&seconds), "{seconds}");
@@ -58,6 +58,6 @@ async fn a_success_counts_only_once_the_replicas_have_the_mark() {
         wait_until("a second write of the mark", SOON, async || waits().await >= 3).await;
         group.restore_link(1).await;
     };
-    assert_eq!(tokio::join!(call, retried).0, Ok(Some(())));
+    assert_eq!(tokio::join!(call, retried).0.unwrap(), Some(()));
     assert!(has(&group, 1, MARK).await && has(&group, 2, MARK).await);
 }

@@ -28,7 +28,7 @@ async fn a_peers_messages_show_how_its_latch_ended() {
         ending.atomic().del("java").publish(CHANNEL, message);
         let mut connection = bed.server().connection().await;
         let _: () = ending.query_async(&mut connection).await.unwrap();
-        assert_eq!(soon("the end", waiting).await.unwrap(), Ok(ended));
+        assert_eq!(soon("the end", waiting).await.unwrap().unwrap(), ended);
         // The next round must not take this subscription for its own.
         bed.nobody_listens().await;
     }
@@ -53,6 +53,6 @@ async fn a_latch_that_opened_while_disconnected_is_seen_after_reconnecting() {
     other.latch("dark").count_down().await.unwrap();
     bed.proxy().accept_connections();
     for wait in waits {
-        assert_eq!(soon("the end", wait).await.unwrap(), Ok(LatchEnd::Open));
+        assert_eq!(soon("the end", wait).await.unwrap().unwrap(), LatchEnd::Open);
     }
 }

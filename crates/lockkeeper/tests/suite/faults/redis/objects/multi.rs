@@ -41,7 +41,7 @@ async fn a_zero_wait_takes_free_names_on_a_slow_network() {
         .await
         .unwrap_err();
     assert!(matches!(error, Error::Busy { .. }), "{error:?}");
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// The server has every name before the client has any reply.
@@ -91,6 +91,6 @@ async fn a_lock_of_redissons_keeps_all_out_and_wakes_when_it_is_freed() {
         let holds: u32 = bed.ask(cmd("HGET").arg(name).arg(owner)).await;
         assert_eq!(holds, 1, "as Redisson's lock stores it");
     }
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     nothing_is_left(&bed).await;
 }

@@ -84,7 +84,7 @@ async fn a_lost_reply_of_a_conversion_costs_nothing() {
     let reader = soon("the downgrade", writer.downgrade()).await.unwrap();
     lost.fired().await;
     assert!(bed.direct().await.rwlock("lost").try_write().await.is_err());
-    assert_eq!(reader.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
     free(&bed, "lost").await;
 }
 

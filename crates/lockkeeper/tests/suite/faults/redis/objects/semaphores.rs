@@ -28,9 +28,12 @@ async fn a_repeated_request_has_one_effect() {
     plain.try_set_permits(5).await.unwrap();
     plain.acquire_many(3).await.unwrap();
     plain.release(1).await.unwrap();
-    assert_eq!(other.counting_semaphore("twice too").available_permits().await, Ok(3));
+    assert_eq!(
+        other.counting_semaphore("twice too").available_permits().await.unwrap(),
+        3
+    );
     let latch = keeper.latch("twice latch");
     latch.try_set_count(3).await.unwrap();
-    assert_eq!(latch.count_down().await, Ok(2));
-    assert_eq!(other.latch("twice latch").count().await, Ok(2));
+    assert_eq!(latch.count_down().await.unwrap(), 2);
+    assert_eq!(other.latch("twice latch").count().await.unwrap(), 2);
 }

@@ -64,7 +64,7 @@ async fn a_key_of_another_kind_is_rejected_and_kept(layout: Layout) {
         let _: () = bed.ask(cmd("DEL").arg("K")).await;
         // The handle works again once the key is gone.
         let guard = soon("the lock without the key", mutex.lock()).await.unwrap();
-        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
         let _: () = bed.ask(&cmd("FLUSHALL")).await;
     }
 }
@@ -119,7 +119,7 @@ async fn the_other_layout_is_rejected_and_kept(layout: Layout) {
         assert!(matches!(rejected, Err(Error::WrongKind { .. })), "{rejected:?}");
     }
     assert_eq!(bed.holder("shared").await.as_deref(), Some(guard.owner()));
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     let next = twin.lock().await.unwrap();
-    assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
 }

@@ -31,7 +31,7 @@ async fn an_exit_with_a_guard_costs_the_lease() {
         assert!((1_800_000..=3_600_000).contains(&ttl), "nobody could free it: {ttl}");
         bed.ask::<()>(cmd("PEXPIRE").arg("exit").arg(0)).await;
         let next = bed.mutex(&bed.direct().await, "exit").try_lock().await;
-        assert_eq!(next.unwrap().unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(next.unwrap().unlock().await.unwrap(), Unlocked::Freed);
     }
 }
 
@@ -51,7 +51,7 @@ async fn an_exit_after_releasing_costs_nothing() {
             assert!(status.success(), "{status}");
             let next = mutex.try_lock().await;
             let next = next.unwrap_or_else(|error| panic!("freed before the end by {orders:?}: {error}"));
-            assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+            assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
         }
     }
 }
@@ -78,7 +78,7 @@ async fn killed_holders_cost_at_most_a_lease(layout: Layout) {
         );
         assert!(last < Some(next.token()));
         last = Some(next.token());
-        assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
     }
     bed.nothing_left().await;
 }

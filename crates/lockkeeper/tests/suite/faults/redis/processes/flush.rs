@@ -98,7 +98,7 @@ async fn the_timeout_of_a_resignation_starts_after_the_margin() {
     until("the term", async || candidacy.is_leader()).await;
     let _view_of_running_work = candidacy.hold().unwrap();
     time_to_end(candidacy);
-    assert_eq!(keeper.election("a").leader().await, Ok(None));
+    assert_eq!(keeper.election("a").leader().await.unwrap(), None);
 }
 
 #[test(timed)]

@@ -21,7 +21,7 @@ async fn one_holder_on_all_nodes_and_nothing_left_afterwards(bed: Bed) {
         bed.mutex(&second, "a").try_lock().await,
         Err(Error::Busy { time_left: Some(_), .. })
     ));
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     bed.everywhere("a", 0).await;
     let guard = bed.mutex(&second, "a").try_lock().await.unwrap();
     drop(guard);
@@ -106,5 +106,5 @@ async fn a_failed_write_is_reported_by_each_node() {
     bed.everywhere("a", 0).await;
     // Existing holds can still be extended and released.
     held.extend(ms(40_000)).await.unwrap();
-    assert_eq!(held.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(held.unlock().await.unwrap(), Unlocked::Freed);
 }

@@ -21,8 +21,8 @@ async fn a_dead_minority_costs_nothing() {
             soon("an extension", guard.extend(ms(40_000))).await.unwrap();
         }
         assert_eq!(
-            soon("a release", guard.unlock()).await,
-            Ok(Unlocked::Freed),
+            soon("a release", guard.unlock()).await.unwrap(),
+            Unlocked::Freed,
             "turn {turn}"
         );
     }

@@ -134,7 +134,7 @@ async fn connecting_needs_a_majority_and_no_more() {
     bed.servers[1].kill();
     let keeper = Keeper::connect(&bed.url()).await.unwrap();
     let guard = soon("a majority", keeper.mutex("a").lock()).await.unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     bed.servers[2].kill();
     assert_unreachable(&soon("an answer", Keeper::connect(&bed.url())).await.unwrap_err());
 }

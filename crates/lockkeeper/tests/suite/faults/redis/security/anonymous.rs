@@ -34,7 +34,7 @@ async fn missing_credentials_are_rejected_on_request() {
         let url = format!("{url}?require-auth=true");
         let error = Keeper::connect(&url).await.unwrap_err();
         assert_invalid(Err::<(), _>(&error), "require-auth is set");
-        assert_eq!(Keeper::connect_lazy(&url).unwrap_err(), error);
+        assert_eq!(Keeper::connect_lazy(&url).unwrap_err().to_string(), error.to_string());
         // The message has the cause, so a source would be printed twice.
         assert!(error.to_string().contains("require-auth"), "{error}");
         assert!(std::error::Error::source(&error).is_none());

@@ -35,7 +35,7 @@ async fn evals(server: &RedisServer) -> u64 {
 #[test(wire)]
 async fn with_loaded_scripts_everything_works_without_sending_one() {
     let server = server();
-    assert_eq!(load_scripts(&server.url()).await[0].1, Ok(()));
+    load_scripts(&server.url()).await[0].1.as_ref().unwrap();
     let loaded = evals(&server).await;
     let clock = SteeredClock::running();
     let keeper = Keeper::builder()

@@ -39,7 +39,7 @@ async fn use_every_shard(cluster: &RedisCluster, keeper: &Keeper) {
             exists(cluster.master(index), &name).await,
             "{name} is on master {index}"
         );
-        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     }
 }
 
@@ -91,7 +91,7 @@ async fn slots_that_move_and_masters_that_change_are_followed_over_tls() {
     cluster.begin_move(slot, from, to).await;
     cluster.end_move(slot, from, to).await;
     guard.extend(LONG_TIMEOUT).await.unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 
     let name = name_on(&cluster, 2).await;
     let lease = Lease::renewed(Duration::from_secs(4));
@@ -100,7 +100,7 @@ async fn slots_that_move_and_masters_that_change_are_followed_over_tls() {
     // Longer than the lease: it is renewed on the new master.
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(guard.state(), HoldState::Held);
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     are_encrypted([cluster.master(1), cluster.replica(2)].into_iter()).await;
 }
 

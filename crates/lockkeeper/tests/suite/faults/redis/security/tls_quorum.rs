@@ -51,7 +51,7 @@ async fn a_quorum_acquires_subscribes_and_renews_over_tls() {
     clock.until_renewed(|| guard.remaining()).await;
     assert_eq!(guard.state(), HoldState::Held);
     are_encrypted(masters.iter()).await;
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     waiting.await.unwrap().unwrap().unlock().await.unwrap();
 }
 

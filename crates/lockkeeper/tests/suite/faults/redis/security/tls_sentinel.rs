@@ -58,5 +58,5 @@ async fn the_master_is_found_and_followed_over_tls() {
     })
     .await;
     are_encrypted(group.nodes()[promoted..=promoted].iter()).await;
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }

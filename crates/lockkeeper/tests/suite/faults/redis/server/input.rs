@@ -80,7 +80,7 @@ async fn the_last_tokens_are_exact_and_then_exhausted(layout: Layout) {
         for expected in LAST - 2..=LAST {
             let guard = mutex.lock().await.unwrap();
             assert_eq!(guard.token().get(), expected, "each number is exact");
-            assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+            assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
         }
         let before: Vec<u8> = bed.ask(cmd("DUMP").arg(key)).await;
         for failed in [mutex.try_lock().await, mutex.clone().max_wait(SOON).lock().await] {
@@ -194,9 +194,9 @@ async fn strange_names_work_or_are_rejected(layout: Layout) {
             found.insert(slot);
         }
         assert_eq!(found.len(), 1, "{name:?} is spread: {keys:?}");
-        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
         let next = soon("the strange lock's waiter", waiting).await.unwrap().unwrap();
-        assert_eq!(next.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
         bed.nothing_left().await;
         let _: () = bed.ask(&cmd("FLUSHALL")).await;
     }

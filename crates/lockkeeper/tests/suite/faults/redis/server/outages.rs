@@ -261,7 +261,11 @@ async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it((layout,
     assert_lost!(guard.unlock().await, reason);
     soon("all clean-up", keeper.close()).await;
     assert_eq!(next.state(), HoldState::Held);
-    assert_eq!(next.unlock().await, Ok(Unlocked::Freed), "the clean-up left it alone");
+    assert_eq!(
+        next.unlock().await.unwrap(),
+        Unlocked::Freed,
+        "the clean-up left it alone"
+    );
     bed.nothing_is_left_of("paused").await;
 }
 

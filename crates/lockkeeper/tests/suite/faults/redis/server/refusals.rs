@@ -40,7 +40,7 @@ fn assert_no_retry(bed: &Bed) {
 /// Loads all scripts, so that no request is retried because its script was missing.
 async fn load_scripts(bed: &Bed) {
     let loaded = Keeper::builder().load_scripts(&bed.server().url()).await;
-    assert_eq!(loaded.unwrap()[0].1, Ok(()));
+    loaded.unwrap()[0].1.as_ref().unwrap();
 }
 
 fn refusal_of(error: &Error) -> Refusal {
@@ -76,7 +76,7 @@ async fn out_of_memory_refuses_acquires_and_nothing_else(layout: Layout) {
     assert_eq!(guard.state(), HoldState::Held);
     guard.extend(HOUR * 2).await.unwrap();
     assert!(bed.ttl("full").await > 7_000_000);
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert!(!bed.is_locked("full").await);
     configure(&bed, "maxmemory", "0").await;
     drop(other.try_lock().await.unwrap());
@@ -192,12 +192,12 @@ async fn a_transient_refusal_is_waited_for((layout, condition): (Layout, Conditi
     let log = bed.proxy().log();
     assert!(log.iter().all(|request| request.command != "SCRIPT"), "{log:?}");
     condition.end(admin).await;
-    assert_eq!(soon("the release", unlocking).await.unwrap(), Ok(Unlocked::Freed));
+    assert_eq!(soon("the release", unlocking).await.unwrap().unwrap(), Unlocked::Freed);
     let held = soon("the extension", extending).await.unwrap().unwrap();
     assert!(held.remaining() > HOUR);
-    assert_eq!(held.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(held.unlock().await.unwrap(), Unlocked::Freed);
     let (guard, _) = soon("the lock", waiting).await.unwrap().unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     for name in ["awaited", "held", "unlocked"] {
         bed.nothing_is_left_of(name).await;
     }

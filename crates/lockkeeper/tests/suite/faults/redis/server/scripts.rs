@@ -56,10 +56,10 @@ async fn a_flush_while_held_is_not_noticed() {
     assert_eq!(guard.state(), HoldState::Held);
     assert!(bed.ttl("flushed").await > 0);
     flush().await;
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     flush().await;
     let guard = soon("the lock", bed.mutex(&other, "flushed").try_lock()).await.unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// In each round, one of four callers flushes the scripts while the others use them.

@@ -121,7 +121,7 @@ async fn calls_find_their_way_around_a_silent_connection() {
         .unwrap();
     assert_eq!(seen.holders[0].owner, guard.owner());
     let freed = around_the_silence(&bed, "an unlock", guard.unlock()).await;
-    assert_eq!(freed, Ok(Unlocked::Freed));
+    assert_eq!(freed.unwrap(), Unlocked::Freed);
     let guard = around_the_silence(&bed, "a lock", mutex.lock()).await.unwrap();
     let freeing = async {
         drop(guard);

@@ -44,7 +44,7 @@ async fn a_lost_reply_costs_no_token(layout: Layout) {
     assert_eq!(bed.writes(CLOCK_KEY, "ZADD"), tokens + 1, "one token");
     let seen = keeper.inspect("lost").await.unwrap();
     assert_eq!((seen.token, seen.holders[0].holds), (Some(guard.token()), 1));
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     bed.nothing_is_left_of("lost").await;
 }
 
@@ -65,7 +65,7 @@ async fn an_acquire_that_arrives_after_its_own_release_is_undone() {
         .unwrap();
     cut.fired().await;
     slow.fired().await;
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     slow.release();
     wait_until("the late request", SOON, async || bed.grants("fresh") == 2).await;
     // The lock is freed by the request's use-by time at the latest, two seconds after it was sent.
@@ -84,20 +84,24 @@ async fn a_lost_reply_of_a_release_is_no_theft() {
     let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
     let guard = bed.mutex(&keeper, "theft").lock().await.unwrap();
     let lost = bed.proxy().on(releases("theft")).swallow_reply_then_reset();
-    assert_eq!(soon("the release", guard.unlock()).await, Ok(Unlocked::Ended));
+    assert_eq!(soon("the release", guard.unlock()).await.unwrap(), Unlocked::Ended);
     lost.fired().await;
     // The same without a reset, where the retry is sent on another connection.
     let guard = bed.mutex(&keeper, "theft").lock().await.unwrap();
     let connections = bed.proxy().connections();
     let old = releases("theft").when(move |request| request.connection <= connections);
     let silent = bed.proxy().on(old).hold_replies();
-    assert_eq!(soon("the release", guard.unlock()).await, Ok(Unlocked::Ended));
+    assert_eq!(soon("the release", guard.unlock()).await.unwrap(), Unlocked::Ended);
     silent.fired().await;
     let guard = soon("the freed lock", bed.mutex(&other, "theft").try_lock())
         .await
         .unwrap();
     soon("all clean-up", keeper.close()).await;
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed), "no late request freed it");
+    assert_eq!(
+        guard.unlock().await.unwrap(),
+        Unlocked::Freed,
+        "no late request freed it"
+    );
     bed.nothing_is_left_of("theft").await;
 }
 
@@ -120,7 +124,7 @@ async fn a_repeated_request_has_one_effect(layout: Layout) {
         assert_eq!(bed.writes(CLOCK_KEY, "ZADD"), tokens + round);
         assert_eq!(keeper.inspect("twice").await.unwrap().holders[0].holds, 1);
         guard.extend(Duration::from_secs(40)).await.unwrap();
-        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
         assert!(!bed.is_locked("twice").await);
     }
     assert!(steps().await - ran >= 40 && twice.times_fired() >= 20);
@@ -140,7 +144,7 @@ async fn a_cut_request_has_one_effect(layout: Layout) {
         assert_eq!(bed.grants("cut"), round);
         assert!(token < Some(guard.token()));
         token = Some(guard.token());
-        assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+        assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
         soon("all that is left of it", async {
             bed.nothing_is_left_of("cut").await;
         })
@@ -155,7 +159,7 @@ async fn a_reply_slower_than_the_drivers_default_is_awaited() {
     let keeper = bed.behind_proxy().await;
     let slow = bed.proxy().on(Matcher::any()).delay_replies(Duration::from_millis(700));
     let guard = bed.mutex(&keeper, "patient").try_lock().await.unwrap();
-    assert_eq!(guard.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert!(slow.times_fired() >= 2);
     let Traffic { acquires, releases, .. } = traffic(bed.proxy(), "patient");
     assert_eq!((acquires, releases), (1, 1), "neither was sent again");

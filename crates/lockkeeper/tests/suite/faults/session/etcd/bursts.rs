@@ -41,7 +41,7 @@ async fn on_a_slow_server(site: &Site, burst: impl AsyncFnOnce(&Keeper)) {
         () = is_in_doubt => panic!("the unrelated hold is {:?}", unrelated.state()),
         ended = timeout(LONG_TIMEOUT * 10, async { tokio::join!(waves, burst(&keeper)) }) => drop(ended.unwrap()),
     }
-    assert_eq!(unrelated.unlock().await, Ok(Unlocked::Freed));
+    assert_eq!(unrelated.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(long, multi_thread)]
@@ -58,7 +58,8 @@ async fn thousands_of_fair_waiters_are_all_served() {
             assert!(ended.is_none(), "{ended:?}");
         }
         guard.unlock().await.unwrap();
-        assert_eq!(waiters.join_all().await.into_iter().find_map(Result::err), None);
+        let failure = waiters.join_all().await.into_iter().find_map(Result::err);
+        assert!(failure.is_none(), "{failure:?}");
     })
     .await;
 }
@@ -71,7 +72,8 @@ async fn thousands_of_tries_on_free_names_all_succeed() {
         let tries = JoinSet::from_iter(mutexes.map(async |mutex| mutex.try_lock().await));
         let guards = tries.join_all().await.into_iter().map(Result::unwrap);
         let unlocks = join_all(guards.map(|guard| tokio::spawn(guard.unlock()))).await;
-        assert_eq!(unlocks.into_iter().find_map(|unlock| unlock.unwrap().err()), None);
+        let failure = unlocks.into_iter().find_map(|unlock| unlock.unwrap().err());
+        assert!(failure.is_none(), "{failure:?}");
     })
     .await;
     site.is_without("row").await;

@@ -264,7 +264,7 @@ async fn an_operator_inspects_and_unlocks_on_a_full_server() {
     }
     let [operator] = keepers(&server.url()).await;
     for name in ["one", "two", "foreign"] {
-        assert_eq!(operator.force_unlock(name).await, Ok(true), "{name}");
+        assert!(operator.force_unlock(name).await.unwrap(), "{name}");
         assert_eq!(operator.inspect(name).await.unwrap().holders, []);
     }
 }

@@ -113,7 +113,10 @@ async fn looking_behind_a_load_balancer_never_reads_the_standby(installer: &'sta
     standby.upstream().hold();
     let _guard = lock(&holder, "a").await;
     for _ in 0..10 {
-        assert_eq!(look_at(&url_for(OWNER, balancer.address())).await, HELD);
+        assert_eq!(
+            look_at(&url_for(OWNER, balancer.address())).await.map(Result::unwrap),
+            HELD
+        );
     }
     for seen in look_at(&url_for(READER, balancer.address())).await {
         assert_refused(seen, Refusal::Unsupported, "the primary's own address");

@@ -27,7 +27,10 @@ async fn a_condition_is_checked_only_after_the_change_before_it() {
         site.has_blocked_backends(2).await;
         drop(stall);
     });
-    assert_eq!((one.unwrap() + two.unwrap(), latches[0].count().await), (4 + 3, Ok(3)));
+    assert_eq!(
+        (one.unwrap() + two.unwrap(), latches[0].count().await.unwrap()),
+        (4 + 3, 3)
+    );
 }
 
 /// Forwards traffic up to an addition, which loses its closing `Sync` message. Then all connections stay open and

@@ -36,15 +36,15 @@ async fn each_answered_write_but_a_release_survives_a_crash() {
     crash().await;
     assert!(is_busy(&other, "mutex").await, "two holders");
 
-    assert_eq!(other.force_unlock("mutex").await, Ok(true));
+    assert!(other.force_unlock("mutex").await.unwrap());
     crash().await;
     assert!(!is_busy(&other, "mutex").await);
 
-    assert_eq!(keeper.latch("latch").try_set_count(3).await, Ok(true));
+    assert!(keeper.latch("latch").try_set_count(3).await.unwrap());
     crash().await;
     assert_eq!(server.sql("SELECT name FROM lockkeeper.record").await, ["latch"]);
 
-    assert_eq!(runs(&hourly(&keeper, "job")).await, Ok(true));
+    assert!(runs(&hourly(&keeper, "job")).await.unwrap());
     crash().await;
     let marks = "SELECT name FROM lockkeeper.entry WHERE role = 'mark'";
     assert_eq!(server.sql(marks).await, ["job:lockkeeper_mark"]);

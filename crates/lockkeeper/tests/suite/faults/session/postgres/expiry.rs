@@ -119,8 +119,11 @@ async fn clients_in_different_time_zones_agree() {
     let (east, west) = (in_zone("EAST-12").await, in_zone("WEST12").await);
     for (one, other, name) in [(&east, &west, "a"), (&west, &east, "b")] {
         let is_held = async { is_busy(other, name).await && other.inspect(name).await.unwrap().is_held() };
-        assert_eq!(hourly(one, name).run(|_| succeeding(is_held)).await, Ok(Some(true)));
-        assert_eq!(runs(&hourly(other, name)).await, Ok(false));
+        assert_eq!(
+            hourly(one, name).run(|_| succeeding(is_held)).await.unwrap(),
+            Some(true)
+        );
+        assert!(!runs(&hourly(other, name)).await.unwrap());
     }
     let lasts = "SELECT expires_at - now() BETWEEN '170 min' AND '180 min' FROM lockkeeper.entry WHERE role = 'mark'";
     assert_eq!(site.sql(lasts).await, ["t", "t"]);

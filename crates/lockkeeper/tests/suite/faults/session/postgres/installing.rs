@@ -20,7 +20,7 @@ async fn the_owner_can_lock_and_fence_after_an_administrator_has_installed() {
     );
     database.sql_as(OWNER, &fence).await;
     guard.unlock().await.unwrap();
-    assert_eq!(keeper.latch("l").try_set_count(1).await, Ok(true));
+    assert!(keeper.latch("l").try_set_count(1).await.unwrap());
 }
 
 /// A subscriber stops for good at the first change of a table that it lacks.
@@ -39,7 +39,7 @@ async fn a_publisher_gets_the_schema_only_after_its_subscriber() {
 
     let install = schema(DEFAULT_SCHEMA).unwrap();
     for role in [OWNER, SUPERUSER] {
-        assert_eq!(look_at(&database.url(role)).await, FREE);
+        assert_eq!(look_at(&database.url(role)).await.map(Result::unwrap), FREE);
         assert_refused(database.lock_as(role, "a").await, Refusal::Unsupported, "warehouse");
     }
     let refusal = database.server.client().await.try_sql(&install).await.unwrap_err();

@@ -15,11 +15,11 @@ async fn looking_and_forced_unlocks_write_nothing_to_an_empty_database() {
     let before = database.admin.sql(next_id).await;
     for role in [SUPERUSER, OWNER, READER] {
         let keeper = database.keeper(role).await;
-        assert_eq!(look(&keeper).await, FREE, "{role}");
-        assert_eq!(keeper.force_unlock("a").await, Ok(false), "{role}");
-        assert_eq!(keeper.election("e").leader().await, Ok(None), "{role}");
-        assert_eq!(keeper.latch("l").count().await, Ok(0), "{role}");
-        assert_eq!(keeper.semaphore("s").available_permits().await, Ok(0), "{role}");
+        assert_eq!(look(&keeper).await.map(Result::unwrap), FREE, "{role}");
+        assert!(!keeper.force_unlock("a").await.unwrap(), "{role}");
+        assert_eq!(keeper.election("e").leader().await.unwrap(), None, "{role}");
+        assert_eq!(keeper.latch("l").count().await.unwrap(), 0, "{role}");
+        assert_eq!(keeper.semaphore("s").available_permits().await.unwrap(), 0, "{role}");
         let _report = keeper.close().await;
         assert!(!database.has_schema().await, "{role} has installed the schema");
         assert_eq!(database.admin.sql(next_id).await, before, "{role} has written");
@@ -30,9 +30,9 @@ async fn looking_and_forced_unlocks_write_nothing_to_an_empty_database() {
 async fn a_keeper_that_found_no_schema_sees_a_later_hold() {
     let database = Database::start().await;
     let operator = database.keeper(SUPERUSER).await;
-    assert_eq!(look(&operator).await, FREE);
+    assert_eq!(look(&operator).await.map(Result::unwrap), FREE);
     let _guard = database.lock_as(OWNER, "a").await.unwrap();
-    assert_eq!(look(&operator).await, HELD);
+    assert_eq!(look(&operator).await.map(Result::unwrap), HELD);
 }
 
 #[test(stores = [SUPERUSER, OWNER], multi_thread)]
@@ -42,16 +42,16 @@ async fn a_role_that_may_only_read_sees_every_object(installer: &'static str) {
     let _guard = lock(&holder, "a").await;
     let _term = holder.election("e").campaign().await.unwrap();
     let _permit = holder.semaphore("s").permits(3).acquire().await.unwrap();
-    assert_eq!(holder.latch("l").try_set_count(2).await, Ok(true));
+    assert!(holder.latch("l").try_set_count(2).await.unwrap());
 
     let reader = database.keeper(READER).await;
-    assert_eq!(look(&reader).await, HELD);
+    assert_eq!(look(&reader).await.map(Result::unwrap), HELD);
     assert!(reader.election("e").leader().await.unwrap().is_some());
-    assert_eq!(reader.semaphore("s").available_permits().await, Ok(2));
-    assert_eq!(reader.latch("l").count().await, Ok(2));
+    assert_eq!(reader.semaphore("s").available_permits().await.unwrap(), 2);
+    assert_eq!(reader.latch("l").count().await.unwrap(), 2);
     assert_refused(reader.force_unlock("a").await, Refusal::Permission, "");
     assert_refused(reader.mutex("b").try_lock().await, Refusal::Permission, "");
-    assert_eq!(look(&reader).await, HELD);
+    assert_eq!(look(&reader).await.map(Result::unwrap), HELD);
 }
 
 #[test(stores, multi_thread)]
@@ -61,7 +61,7 @@ async fn looking_works_in_a_read_only_database() {
     let read_only = "ALTER DATABASE postgres SET default_transaction_read_only = on";
     database.admin.sql(read_only).await;
     for role in [OWNER, READER, SUPERUSER] {
-        assert_eq!(look_at(&database.url(role)).await, HELD, "{role}");
+        assert_eq!(look_at(&database.url(role)).await.map(Result::unwrap), HELD, "{role}");
     }
     let refused = database.keeper(OWNER).await.mutex("b").try_lock().await;
     assert_refused(refused, Refusal::ReadOnly, "default_transaction_read_only");
@@ -122,7 +122,7 @@ async fn the_advised_grants_let_a_role_look_and_fence_but_not_lock() {
     database.admin.sql(grants_to("fence")).await;
     database.sql_as(TENANT, "SELECT lockkeeper.fence('a', 1)").await;
     database.admin.sql(grants_to("inspect")).await;
-    assert_eq!(look_at(&database.url(TENANT)).await, HELD);
+    assert_eq!(look_at(&database.url(TENANT)).await.map(Result::unwrap), HELD);
     assert_refused(
         database.lock_as(TENANT, "b").await,
         Refusal::Permission,

@@ -89,5 +89,5 @@ pub(super) async fn look_at(url: &str) -> [Result<bool, Error>; 2] {
     }
 }
 
-pub(super) const HELD: [Result<bool, Error>; 2] = [Ok(true), Ok(true)];
-pub(super) const FREE: [Result<bool, Error>; 2] = [Ok(false), Ok(false)];
+pub(super) const HELD: [bool; 2] = [true; 2];
+pub(super) const FREE: [bool; 2] = [false; 2];

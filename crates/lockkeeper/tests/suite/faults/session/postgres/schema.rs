@@ -54,7 +54,7 @@ async fn a_role_without_rights_is_told_the_statements_that_it_needs() {
     let (guard, waiter) = (lock(&keeper, "a").await, enqueue(&quiet(&url).await, "a").await);
     guard.unlock().await.unwrap();
     drop(waiter.await.unwrap().unwrap());
-    assert_eq!(keeper.latch("l").try_set_count(1).await, Ok(true));
+    assert!(keeper.latch("l").try_set_count(1).await.unwrap());
 }
 
 #[test(stores, multi_thread)]
@@ -153,7 +153,7 @@ async fn the_view_shows_who_holds_and_who_waits() {
     let named = async |name| quiet(&with_parameters(&site.url(), &format!("client-name={name}"))).await;
     let (shop, report) = (named("shop").await, named("report").await);
     let (guard, _waiter) = (lock(&shop, "a").await, enqueue(&report, "a").await);
-    assert_eq!(runs(&hourly(&shop, "job")).await, Ok(true));
+    assert!(runs(&hourly(&shop, "job")).await.unwrap());
     let _permit = shop.semaphore("pool").permits(1).acquire().await.unwrap();
     let _readers = (
         shop.rwlock("rw").read().await.unwrap(),
@@ -191,7 +191,7 @@ async fn no_step_scans_a_whole_table() {
     waiter.await.unwrap().unwrap().unlock().await.unwrap();
     keeper.latch("l").try_set_count(2).await.unwrap();
     keeper.latch("l").count_down().await.unwrap();
-    assert_eq!(runs(&hourly(&keeper, "job")).await, Ok(true));
+    assert!(runs(&hourly(&keeper, "job")).await.unwrap());
     other.scan("*").unwrap().next().await.unwrap();
     tokio::join!(keeper.close(), other.close());
 

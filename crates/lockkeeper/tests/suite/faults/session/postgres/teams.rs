@@ -55,7 +55,10 @@ async fn no_grant_ends_the_holds_of_the_schemas_owner() {
         second.unlock().await.unwrap();
         wait_until("a renewal", LONG_TIMEOUT, async || guard.extend(HOUR).await).await;
         assert!(is_busy(&database.keeper(OWNER).await, "a").await, "two holders");
-        assert_eq!((guard.state(), look(&keeper).await), (HoldState::Held, HELD));
+        assert_eq!(
+            (guard.state(), look(&keeper).await.map(Result::unwrap)),
+            (HoldState::Held, HELD)
+        );
         let found = warning(&database.url(OWNER)).await;
         assert!(found.as_ref().is_some_and(|found| found.contains(named)), "{found:?}");
     }
@@ -77,7 +80,7 @@ async fn an_application_with_special_rights_locks_in_the_schema_of_its_migration
         database.admin.sql(&create).await;
         let keeper = database.keeper(role).await;
         let guard = lock(&keeper, "a").await;
-        assert_eq!(look(&keeper).await, HELD, "{right}");
+        assert_eq!(look(&keeper).await.map(Result::unwrap), HELD, "{right}");
         guard.unlock().await.unwrap();
         let found = warning(&database.url(role)).await;
         assert!(found.as_ref().is_some_and(|found| found.contains(OWNER)), "{found:?}");

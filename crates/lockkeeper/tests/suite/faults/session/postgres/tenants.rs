@@ -93,7 +93,7 @@ async fn code_in_a_lesser_roles_schema_never_runs(row: (&'static str, Plant)) {
     database.has_no_clients().await;
     // This keeper has seen the schema while it was harmless.
     let early = database.keeper(SUPERUSER).await;
-    assert_eq!(look(&early).await, HELD);
+    assert_eq!(look(&early).await.map(Result::unwrap), HELD);
     database.sql_as(author, ALARM).await;
     database.sql_as(author, &plant.statements()).await;
 
@@ -126,14 +126,14 @@ async fn code_in_a_lesser_roles_schema_never_runs(row: (&'static str, Plant)) {
 async fn a_superuser_trusts_no_schema_that_appears_after_it_has_connected() {
     let database = Database::start().await;
     let keeper = database.keeper(SUPERUSER).await;
-    assert_eq!(look(&keeper).await, FREE);
+    assert_eq!(look(&keeper).await.map(Result::unwrap), FREE);
     database.admin.sql("DROP SCHEMA IF EXISTS lockkeeper CASCADE").await;
     for statements in [ALARM, &schema(DEFAULT_SCHEMA).unwrap(), &Plant::Functions.statements()] {
         database.sql_as(TENANT, statements).await;
     }
     let (seen, locked) = (look(&keeper).await, keeper.mutex("a").try_lock().await);
     database.assert_no_alarm("looking or locking");
-    assert_eq!(seen, FREE);
+    assert_eq!(seen.map(Result::unwrap), FREE);
     assert_refused(locked, Refusal::Permission, "");
 }
 
@@ -222,7 +222,7 @@ async fn a_superusers_login_is_refused_whatever_role_it_takes() {
         let url = with_parameters(&database.url(login), parameter);
         let (seen, locked) = (look_at(&url).await, try_start(&url).await);
         database.assert_no_alarm(parameter);
-        assert_eq!(seen, FREE, "{url}");
+        assert_eq!(seen.map(Result::unwrap), FREE, "{url}");
         assert_refused(locked, Refusal::Permission, "superuser");
     };
     try_with(SUPERUSER, &format!("options[role]={OWNER}")).await;
@@ -242,7 +242,7 @@ async fn no_role_looks_with_code_that_any_role_can_change() {
     for statements in [ALARM, &install, &Plant::Functions.statements(), open] {
         database.sql_as(OWNER, statements).await;
     }
-    assert_eq!(look_at(&database.url(OWNER)).await, FREE);
+    assert_eq!(look_at(&database.url(OWNER)).await.map(Result::unwrap), FREE);
 }
 
 /// The owner of a database sets the search path of all its users.
@@ -255,7 +255,7 @@ async fn no_name_is_resolved_through_the_search_path(user: &'static str) {
     }
     let seen = look_at(&database.url(SUPERUSER)).await;
     database.assert_no_alarm("looking");
-    assert_eq!(seen, FREE);
+    assert_eq!(seen.map(Result::unwrap), FREE);
     let installed = database
         .server
         .client()
@@ -272,13 +272,13 @@ async fn no_name_is_resolved_through_the_search_path(user: &'static str) {
     guard.unlock().await.unwrap();
     let guard = waiter.await.unwrap().unwrap();
     for role in [SUPERUSER, READER] {
-        assert_eq!(look_at(&database.url(role)).await, HELD);
+        assert_eq!(look_at(&database.url(role)).await.map(Result::unwrap), HELD);
     }
-    assert_eq!(keeper.force_unlock("a").await, Ok(true));
+    assert!(keeper.force_unlock("a").await.unwrap());
     soon("the loss", guard.lost()).await;
     let _permit = keeper.semaphore("s").permits(2).acquire().await.unwrap();
     let _reader = keeper.rwlock("rw").read().await.unwrap();
-    assert_eq!(runs(&hourly(&keeper, "job")).await, Ok(true));
+    assert!(runs(&hourly(&keeper, "job")).await.unwrap());
     let by_hand = "SELECT lockkeeper.fence('a', 1), lockkeeper.prune_fence('30 days'); TABLE lockkeeper.holders";
     database.server.sql(by_hand).await;
     let _reports = tokio::join!(keeper.close(), other.close());

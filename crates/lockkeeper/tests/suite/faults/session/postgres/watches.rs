@@ -46,7 +46,7 @@ async fn only_the_next_waiter_is_notified_and_never_in_a_flushed_commit() {
     let (first, _second) = (enqueue(&next, "a").await, enqueue(&last, "a").await);
     // This removal is flushed before anyone sees it.
     let holder = operator.inspect("a").await.unwrap().holders.remove(0).owner;
-    assert_eq!(last.force_unlock_holder("a", &holder).await, Ok(true));
+    assert!(last.force_unlock_holder("a", &holder).await.unwrap());
     let _granted = first.await.unwrap().unwrap();
     let sent = format!(
         "SELECT channel = 'lockkeeper_' || (session >> 32), flush FROM {spy}.sent, lockkeeper.exclusive_holder('a')"

@@ -59,7 +59,7 @@ async fn new_nodes_get_the_acl_of_the_root() {
         connect(&url_with(&site, "shop:sesame@")).await,
         connect(&url_with(&site, "office:sesame@")).await,
     );
-    assert_eq!(runs(&hourly(&shop, "a")).await, Ok(true));
+    assert!(runs(&hourly(&shop, "a")).await.unwrap());
 
     let reader = Keeper::connect(&site.url()).await.unwrap();
     assert!(reader.inspect("a").await.unwrap().mark.is_some());
@@ -78,7 +78,7 @@ async fn an_operator_inspects_and_unlocks_beyond_the_quota() {
     let (site, client) = eager_site().await;
     let keeper = connect(&site.url()).await;
     let _guard = keeper.mutex("a").lock().await.unwrap();
-    assert_eq!(runs(&hourly(&keeper, "b")).await, Ok(true));
+    assert!(runs(&hourly(&keeper, "b")).await.unwrap());
     // These are the nodes that `setquota -N 1` creates.
     let (quota, options) = (
         format!("/zookeeper/quota{}", site.root),
