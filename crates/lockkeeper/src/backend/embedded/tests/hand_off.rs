@@ -228,8 +228,24 @@ fn outside_subscribers_get_a_turn_however_long_the_holds_are() {
 
 #[test]
 fn waiters_that_leave_no_trace_get_a_turn() {
-    let free = turns_of_others(&Scene::new(), 12);
-    assert!(free.len() >= 4 && free.len() <= 6, "{free:?}");
+    assert_eq!(turns_of_others(&Scene::new(), 25), [8, 16, 24]);
+}
+
+#[test]
+fn tries_are_recorded_only_beside_a_queue_and_once_a_second() {
+    let scene = Scene::new();
+    let record_after = |milliseconds| {
+        scene.stage.pass(milliseconds);
+        scene.try_once();
+        scene.stage.text(scene.target.yield_key())
+    };
+    scene.wait(&scene.process());
+    assert_eq!(record_after(0), None);
+    scene.enqueue(&scene.process());
+    let first = record_after(0);
+    assert!(first.is_some());
+    assert_eq!(record_after(1_000), first);
+    assert_ne!(record_after(1), first);
 }
 
 #[test]
@@ -248,7 +264,10 @@ fn the_queue_yields_once_in_a_round() {
         scene.enqueue(&pair[0]);
     }
     scene.release(&processes[3], false);
-    assert_eq!(processes[0].messages().last(), Some(&retry_after(100)));
+    assert_eq!(
+        processes[0].messages().last(),
+        Some(&retry_after(2_003_u64.div_ceil(64)))
+    );
 }
 
 #[test]
@@ -382,7 +401,7 @@ fn turn_of_others(scene: &Scene) -> (WaitingProcess, WaitingProcess) {
     scene.enqueue(&released);
     scene.release(&first, false);
     assert!(released.has_the_lock());
-    scene.stage.pass(LONG_TURN);
+    scene.stage.pass(5 * 64);
     scene.enqueue(&first);
     let seen = first.ears[1].channel().seen(Audience::Queue);
     scene.release(&released, false);

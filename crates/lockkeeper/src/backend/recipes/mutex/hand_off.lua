@@ -30,18 +30,17 @@ local function serve(entry, ttl, size, owner, key_process)
   return true
 end
 
--- Whether a client outside the queue waits for a signal. The holder's process and each entry explain one subscriber.
-local function has_outside_listener()
-  local subscribers = pcall('PUBSUB', 'NUMSUB', KEYS.channel)[2] or 0
-  return subscribers > call('ZCARD', KEYS.queue) + 1 or pcall('EXISTS', KEYS.fair_queue) == 1
-end
-
 -- Hands the released lock off to the queue. Returns nothing if that succeeded. Otherwise the lock stays free, and the
 -- result is the message to publish on its channel.
 local function hand_off()
   -- After a release, the hash still exists only if another client has added a field. The lock is then not free.
   if call('EXISTS', KEYS.lock) == 1 then
     return '${RELEASED}'
+  end
+  local function has_outside_listener()
+    -- The holder's process and each entry explain one subscriber.
+    local subscribers = pcall('PUBSUB', 'NUMSUB', KEYS.channel)[2] or 0
+    return subscribers > call('ZCARD', KEYS.queue) + 1 or pcall('EXISTS', KEYS.fair_queue) == 1
   end
   for _ = 1, ${MAX_ENTRIES_PER_RELEASE} do
     local entry, since = unpack(pcall('ZRANGE', KEYS.queue, '0', '0', 'WITHSCORES'))

@@ -13,6 +13,7 @@ mod renewal_batches;
 mod stalled;
 mod unknown_waiters;
 mod wake_ups;
+mod yields;
 
 use std::time::Duration;
 
