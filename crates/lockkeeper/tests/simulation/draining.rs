@@ -297,3 +297,13 @@ async fn only_a_loop_that_is_called_after_close_fails_and_not_at_once() {
     }
     assert_eq!(log.count_info("closing"), 0);
 }
+
+#[test(paused, model = STORES)]
+async fn an_idle_loop_inside_carried_work_does_not_delay_the_drain(store: Store) {
+    let pair = Pair::on(store);
+    let (mutex, job) = (pair.closing.mutex("row"), job(&pair.closing));
+    let carrying: Task = spawn(async move { mutex.carry(|_| job.repeat(|_| succeeding(async {}))).await });
+    sleep(secs(5)).await;
+    assert!(timed(pair.closing.close()).await.1 < secs(1));
+    carrying.await.unwrap().unwrap();
+}

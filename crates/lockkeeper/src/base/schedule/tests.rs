@@ -33,11 +33,18 @@ fn a_call_belongs_to_the_latest_time_unless_it_is_slightly_early() {
 #[test]
 fn six_fields_need_weekdays_that_every_dialect_reads_alike() {
     for weekdays in [
-        "2-6", "1", "0", "6#3", "6L", "MON,3", "MON-5", "FRI#3,2", "2/2", "+2", "MON/2",
+        "2-6", "1", "0", "6#3", "6L", "MON,3", "MON-5", "FRI#3,2", "2/2", "+2", "MON/2", "*/2",
     ] {
         let error = Schedule::cron(&format!("0 0 13 ? * {weekdays}"), "UTC").expect_err(weekdays);
         assert!(error.to_string().contains("MON-FRI"), "{error}");
     }
+}
+
+/// In Spring this is the first Monday of a month. By the rule of a crontab, it would be ten or eleven days.
+#[test]
+fn six_fields_must_say_how_a_day_and_a_weekday_combine() {
+    let error = Schedule::cron("0 0 9 1-7 * MON", "UTC").unwrap_err();
+    assert!(error.to_string().contains("+MON"), "{error}");
 }
 
 #[test]
@@ -51,7 +58,8 @@ fn names_steps_and_the_numbers_of_a_crontab_are_accepted() {
         ("0 13 * * 0", "2027-01-03 13:00:00"),
         ("0 13 * * 7", "2027-01-03 13:00:00"),
         ("0 0/5 * * * ?", "2027-01-02 00:05:00"),
-        ("0 0 13 15 * MON", "2027-01-04 13:00:00"),
+        ("0 13 15 * MON", "2027-01-04 13:00:00"),
+        ("0 0 13 15 * +MON", "2027-02-15 13:00:00"),
         ("3/5 * * * *", "2027-01-02 00:03:00"),
     ] {
         let schedule = Schedule::cron(expression, "UTC").unwrap();

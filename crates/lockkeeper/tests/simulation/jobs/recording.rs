@@ -5,7 +5,7 @@ use lockkeeper::simulation::{CallKind, Flavour, Network, SessionModel};
 use lockkeeper::{Effect, Lease};
 
 use super::*;
-use crate::fixture::{hour, timed};
+use crate::fixture::{Warnings, hour, timed};
 
 /// How the caller leaves while the mark is being written.
 #[derive(Clone, Copy, Debug)]
@@ -148,6 +148,18 @@ async fn at_most_once_does_not_start_after_its_lock_was_lost(store: Store) {
     assert!(runs(&other.job.at_most_once()).await.unwrap());
     write.release();
     assert!(first.await.unwrap().is_err());
+}
+
+#[test(paused, model = STORES)]
+async fn at_most_once_warns_if_it_may_have_left_a_mark_without_a_run(store: Store) {
+    let (fleet, warnings) = (Fleet::on(store, 1), Warnings::collect());
+    let replica = fleet.replica();
+    let _write = replica.link.on(mark_writes()).hold_replies();
+    runs(&replica.job.at_most_once().lease(Lease::fixed(secs(1))))
+        .await
+        .unwrap_err();
+    assert!(!runs(&fleet.replica().job).await.unwrap());
+    assert_eq!(warnings.count("may count as run"), 1);
 }
 
 #[test(paused, model = STORES)]

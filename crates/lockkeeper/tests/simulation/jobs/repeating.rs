@@ -107,7 +107,9 @@ async fn a_time_is_tried_through_outages_until_the_next_arrives(store: Store) {
     assert_eq!(service.starts_within(200).await, "09:05");
     replica.link.partition_for(secs(400));
     assert_eq!(service.starts_within(500).await, "09:15");
-    assert_eq!(warnings.count("missed a scheduled time"), 1);
+    // The first outage has also kept the replica from learning whether the time before its start had a run.
+    assert_eq!(warnings.count("missed a scheduled time"), 2);
+    assert_eq!(warnings.count("due=2027-01-10T09:00:00Z"), 1);
     assert_eq!(warnings.count("due=2027-01-10T09:10:00Z"), 1);
 }
 

@@ -142,6 +142,21 @@ async fn a_repeated_job_exports_its_mark_and_its_runs() {
 }
 
 #[test]
+async fn the_gauge_follows_a_first_run_by_hand() {
+    let exporter = PrometheusBuilder::new().build_recorder();
+    let _installed = metrics::set_default_local_recorder(&exporter);
+    let (clock, minute) = (ManualClock::new(), Duration::from_secs(60));
+    let keeper = Keeper::builder().clock(clock.clone()).embedded();
+    let job = keeper.job("job").once_per(10 * minute);
+    clock.advance(10 * minute).await;
+    spawn(job.clone().repeat(|_| pending::<Result<(), Error>>()));
+    clock.advance(minute).await;
+    assert!(runs(&job).await.unwrap());
+    clock.advance(2 * minute).await;
+    assert_exported(&exporter, &["lockkeeper_job_mark_timestamp_seconds{name=\"job\"} 600"]);
+}
+
+#[test]
 fn stats_need_no_recorder() {
     in_a_runtime(async || {
         let keeper = Keeper::embedded();

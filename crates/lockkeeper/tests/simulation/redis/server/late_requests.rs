@@ -51,3 +51,13 @@ async fn late_requests_are_no_sign_of_life(nodes: usize) {
     assert_eq!(unreachable_after(mutex.clone().max_wait(secs(5)).lock()).await, secs(5));
     assert!(unreachable_after(mutex.lock()).await < secs(11));
 }
+
+/// The third node grants each attempt, and confirms its release.
+#[test(paused)]
+async fn the_replies_of_a_minority_are_no_sign_of_life() {
+    let bed = Bed::quorum(3, Layout::Redisson);
+    let client = bed.client();
+    let majority = Matcher::requests().when(|call| call.node < 2);
+    let _late = client.link.on(majority).inject(Fault::MissUseBy);
+    assert!(unreachable_after(client.mutex("late").lock()).await < secs(11));
+}

@@ -171,7 +171,7 @@ async fn a_shard_that_is_down_keeps_no_name_of_the_others() {
 
 async fn waits_for(keeper: &Keeper, name: &str, waiting: u32) {
     wait_until("a participant to wait", SOON, async || {
-        matches!(keeper.barrier(name, 2).waiting().await, Ok(waiting))
+        keeper.barrier(name, 2).waiting().await.ok() == Some(waiting)
     })
     .await;
 }
