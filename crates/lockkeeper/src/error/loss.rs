@@ -28,8 +28,8 @@ pub enum LossReason {
     /// The keeper was closed.
     #[error("the keeper was closed")]
     KeeperClosed,
-    /// The leader of an election has resigned, or a run of [`Job::repeat`](crate::Job::repeat) has failed or was
-    /// cancelled.
+    /// The leader of an election has resigned. Or a run of a job was cancelled, has panicked, or has failed under
+    /// [`Job::repeat`](crate::Job::repeat).
     #[error("its holder has resigned")]
     Resigned,
     /// The guard was unlocked or dropped. Only a [view](crate::HoldView) that outlives its guard reports this.

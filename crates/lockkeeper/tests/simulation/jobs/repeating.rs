@@ -158,6 +158,19 @@ async fn a_panic_is_a_failed_run_whose_tasks_get_time_to_stop(store: Store) {
     stop((replica, repeating)).await;
 }
 
+#[test(paused, model = STORES)]
+async fn the_tasks_of_a_cancelled_run_by_hand_get_the_margin_and_then_a_warning(store: Store) {
+    let (service, warnings) = (Service::on(store), Warnings::collect());
+    let [replica, standby] = [(); 2].map(|()| service.replica(EVERY_FIVE_MINUTES));
+    let call = replica.job.run(async |run| {
+        stop_slowly(run.hold().clone(), secs(60));
+        std::future::pending::<anyhow::Result<()>>().await
+    });
+    tokio::time::timeout(secs(1), call).await.unwrap_err();
+    assert_just_after(timed(standby.keeper.mutex("job").lock()).await.1, secs(1));
+    assert_eq!(warnings.count("has not stopped within the margin"), 1);
+}
+
 /// A new job has no mark that would supersede the earlier time.
 #[test(paused, model = STORES)]
 async fn a_clock_that_steps_back_starts_no_run(store: Store) {

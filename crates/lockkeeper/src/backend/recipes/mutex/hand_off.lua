@@ -40,7 +40,8 @@ local function hand_off()
   local function has_outside_listener()
     -- The holder's process and each entry explain one subscriber.
     local subscribers = pcall('PUBSUB', 'NUMSUB', KEYS.channel)[2] or 0
-    return subscribers > call('ZCARD', KEYS.queue) + 1 or pcall('EXISTS', KEYS.fair_queue) == 1
+    local entries = tonumber(pcall('ZCARD', KEYS.queue)) or 0
+    return subscribers > entries + 1 or pcall('EXISTS', KEYS.fair_queue) == 1
   end
   for _ = 1, ${MAX_ENTRIES_PER_RELEASE} do
     local entry, since = unpack(pcall('ZRANGE', KEYS.queue, '0', '0', 'WITHSCORES'))
