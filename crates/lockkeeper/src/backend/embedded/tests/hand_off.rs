@@ -231,6 +231,24 @@ fn waiters_that_leave_no_trace_get_a_turn() {
     assert_eq!(turns_of_others(&Scene::new(), 25), [8, 16, 24]);
 }
 
+/// A process that is about to join the queue looks like an outside subscriber for a moment.
+#[test]
+fn a_new_subscriber_does_not_make_up_for_the_yields_before_it() {
+    for (waited, expected) in [(1, 5), (40, 10), (200, 38)] {
+        let scene = Scene::new();
+        let [first, second] = [(); 2].map(|()| scene.process());
+        scene.wait(&first);
+        scene.enqueue(&second);
+        scene.release(&first, false);
+        scene.stage.pass(300 - waited);
+        scene.enqueue(&first);
+        scene.stage.pass(waited);
+        let _newcomer = scene.process();
+        scene.release(&second, false);
+        assert_eq!(first.messages(), [retry_after(expected)]);
+    }
+}
+
 #[test]
 fn tries_are_recorded_only_beside_a_queue_and_once_a_second() {
     let scene = Scene::new();

@@ -21,37 +21,33 @@ impl Calls for FairMutexSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        let target = &*step.target;
-        let (queue, timeouts) = (target.fair_queue_key(), target.timeout_key());
-        // The last two belong to an ordinary mutex of this name, whose hand-offs would starve a caller that only tries.
-        let keys = [
-            queue,
-            &timeouts,
-            target.channel(),
-            target.queue_key(),
-            target.yield_key(),
-        ];
+        let timeouts = step.target.timeout_key();
+        let keys = waiter_keys(&step.target, &timeouts);
         let grace = step.if_busy.entry.map_or(DOES_NOT_WAIT, |waiting| waiting.grace.max(1));
         Ok(grant_call(&ACQUIRE, step, window, &keys, &grace))
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
         let target = &*step.target;
-        let (queue, timeouts) = (target.fair_queue_key(), target.timeout_key());
-        // A release may hand the lock off, so it needs the two keys from which fencing tokens come. It also checks the
-        // queue and the yield key of an ordinary mutex of this name, whose waiters a hand-off would starve.
+        // A release may hand the lock off, so it needs the two keys from which fencing tokens come.
         let common = [target.key(), target.clock_key(), target.peer_token_key()];
-        let keys = [
-            queue,
-            &timeouts,
-            target.channel(),
-            target.queue_key(),
-            target.yield_key(),
-        ];
+        let timeouts = target.timeout_key();
+        let keys = waiter_keys(target, &timeouts);
         Ok(RELEASE.call_joined(&common, &keys, &[&step.owner]))
     }
 
     fn force_release(&self, target: &Target) -> Result<ScriptCall, StepError> {
         MutexSteps.force_release(target)
     }
+}
+
+/// The last two belong to an ordinary mutex of this name, because the hand-offs of either kind could starve the other.
+fn waiter_keys<'a>(target: &'a Target, timeouts: &'a str) -> [&'a str; 5] {
+    [
+        target.fair_queue_key(),
+        timeouts,
+        target.channel(),
+        target.queue_key(),
+        target.yield_key(),
+    ]
 }

@@ -5,8 +5,8 @@
 //! *outside waiters* would starve.
 //!
 //! So while the mutex has a queue or a client polls for it, a release occasionally *yields*: it leaves the lock free
-//! for a share of the time since the last yield. During the yield, Lockkeeper's own waiters get a busy reply. Those that
-//! poll are normally exempt, because they too depend on finding the lock free.
+//! for a share of the time since the last yield. During the yield, Lockkeeper's own waiters get a busy reply. Those
+//! that poll are normally exempt, because they too depend on finding the lock free.
 //!
 //! The share is an eighth while an outside waiter is *seen*, by one of these signs:
 //!
@@ -35,6 +35,13 @@ const SEEN_YIELD_RATIO: u64 = 8;
 /// The same while none is seen.
 const UNSEEN_YIELD_RATIO: u64 = 64;
 
+/// A subscriber lengthens a yield to at most the wait of the queue's head, divided by this number.
+///
+/// A process that is about to join the queue looks like an outside subscriber for a moment, and must not earn an eighth
+/// of all the rounds before it. A subscriber that stays gets a yield after each round. The head has waited for at least
+/// half of that round, so that yield keeps its length.
+const HEAD_DELAY_RATIO: u64 = SEEN_YIELD_RATIO / 2;
+
 /// For how many milliseconds an outside waiter counts as polling if it has not said when it will be back.
 const SEEN_FOR: u64 = 5_000;
 
@@ -51,6 +58,7 @@ pub(crate) const YIELD_LUA: LuaLibrary = library!(
     MIN_YIELD_US,
     SEEN_YIELD_RATIO,
     UNSEEN_YIELD_RATIO,
+    HEAD_DELAY_RATIO,
     SEEN_FOR,
     SEEN_RENEWED_BELOW,
     QUEUE_TTL
@@ -158,9 +166,17 @@ pub(crate) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u
     // only stores the current time as `ends`.
     let mut length = 0;
     if let Some(ends) = ends {
-        let is_seen = polled > now || has_outside_listener(store, target);
-        let ratio = if is_seen { SEEN_YIELD_RATIO } else { UNSEEN_YIELD_RATIO };
-        length = (now.saturating_sub(ends) / ratio).min(MAX_YIELD_US);
+        let elapsed = now.saturating_sub(ends);
+        let (short, long) = (elapsed / UNSEEN_YIELD_RATIO, elapsed / SEEN_YIELD_RATIO);
+        let earned = match head_since {
+            _ if polled > now => long,
+            Some(since) if has_outside_listener(store, target) => {
+                let bearable = now.saturating_sub(since) / HEAD_DELAY_RATIO;
+                long.min(short.max(MIN_YIELD_US).max(bearable))
+            }
+            _ => short,
+        };
+        length = earned.min(MAX_YIELD_US);
         // There is no yield in these cases:
         // - It would be too short to be of use.
         // - The first entry of the queue has already waited during the last yield.
