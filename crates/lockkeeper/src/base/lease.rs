@@ -45,6 +45,8 @@ pub(crate) const DEFAULT_LEASE: Duration = Duration::from_secs(30);
 /// drift and the [margin](crate::Mutex::margin), so with the default margin it must be at least 45 milliseconds.
 /// Otherwise the call fails with [`Error::Invalid`] before any request is sent. The key's expiry is rounded up to whole
 /// milliseconds, but the holder's deadline is not.
+///
+/// [`Error::Invalid`]: crate::Error::Invalid
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Lease {
     duration: Duration,
