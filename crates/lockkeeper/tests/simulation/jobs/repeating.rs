@@ -113,6 +113,19 @@ async fn a_time_is_tried_through_outages_until_the_next_arrives(store: Store) {
     assert_eq!(warnings.count("due=2027-01-10T09:10:00Z"), 1);
 }
 
+/// The first read of the mark is still unanswered when the gap ends.
+#[test(paused, model = STORES)]
+async fn a_start_just_before_a_scheduled_time_is_no_outage(store: Store) {
+    let (service, warnings) = (Service::on(store), Warnings::collect());
+    sleep(secs(60) - ms(10)).await;
+    let (replica, _loop) = service.deploy(EVERY_FIVE_MINUTES);
+    let slow = replica.link.on(Matcher::requests()).hold_requests();
+    sleep(ms(20)).await;
+    slow.release();
+    assert_eq!(service.starts_within(1).await, "09:05");
+    assert_eq!(warnings.count(""), 0);
+}
+
 /// The gap ends before any call has given up on the server.
 #[test(paused, model = STORES)]
 async fn an_outage_that_costs_a_frequent_job_a_time_is_logged(store: Store) {
@@ -222,6 +235,16 @@ async fn each_replica_tries_failing_or_overlong_work_once(store: Store) {
     assert_eq!(service.starts_within(60).await, "09:10 09:10 09:10");
 }
 
+/// The deadline passes as at the end of a fixed lease, but the work is not to blame.
+#[test(paused, model = STORES)]
+async fn a_run_that_loses_its_lock_in_a_pause_of_the_process_is_tried_again(store: Store) {
+    let service = Service::on(store);
+    let _replica = service.deploy(EVERY_FIVE_MINUTES);
+    assert_eq!(service.starts_within(65).await, "09:05");
+    service.clock.deadlines.put_forward(secs(60));
+    assert_eq!(service.starts_within(200).await, "09:05");
+}
+
 #[test(paused, model = STORES)]
 async fn a_missing_permission_ends_only_a_loop_that_was_never_served(store: Store) {
     let service = Service::on(store);
@@ -252,6 +275,20 @@ async fn the_loop_follows_a_clock_that_steps_a_year_ahead_and_back(store: Store)
     assert_eq!(warnings.count("is in the future"), 1);
     replica.keeper.clear_mark("job").await.unwrap();
     assert_eq!(service.starts_within(2).await, "02:00");
+}
+
+/// Such a mark does not show that the time before the start lacks a run.
+#[test(paused, model = STORES)]
+async fn a_replica_that_finds_a_mark_in_the_future_logs_it_and_does_not_catch_up(store: Store) {
+    let (service, warnings) = (Service::on(store), Warnings::collect());
+    let ahead = service.replica(EVERY_FIVE_MINUTES);
+    assert!(runs(&ahead.job).await.unwrap());
+    service.clock.step_to(utc("2027-01-09 09:04:00"));
+    let _replica = service.deploy(EVERY_FIVE_MINUTES);
+    assert_eq!(service.starts_within(1).await, "");
+    assert_eq!(warnings.count("is in the future"), 1);
+    ahead.keeper.clear_mark("job").await.unwrap();
+    assert_eq!(service.starts_within(70).await, "09:05");
 }
 
 #[test(paused, model = STORES)]
