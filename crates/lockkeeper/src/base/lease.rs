@@ -111,6 +111,15 @@ impl Lease {
     }
 }
 
+/// Rejects a maximum hold time that may pass before a grant arrives. The caller would then acquire again without end.
+pub(crate) fn checked_max_hold(max_hold: Duration) -> Result<Duration, InputError> {
+    if max_hold < MIN_LEASE {
+        let detail = format!("a maximum hold time of {max_hold:?} is too short; use at least {MIN_LEASE:?}");
+        return Err(InputError(InvalidInput::Lease, detail));
+    }
+    Ok(max_hold)
+}
+
 impl Default for Lease {
     fn default() -> Self {
         Self::renewed(DEFAULT_LEASE)

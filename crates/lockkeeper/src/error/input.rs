@@ -12,7 +12,7 @@ pub enum InvalidInput {
     Name,
     /// The prefix that the keeper puts before all names.
     Prefix,
-    /// A lease, or its margin: the time that the holder's work gets to stop after the deadline.
+    /// A lease, its [margin](crate::Mutex::margin), or a [maximum hold time](crate::Mutex::max_hold).
     Lease,
     /// The period, cron expression or time zone of a job, or the time at which it is due.
     Schedule,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use crate::base::kind::ObjectKind;
-use crate::base::lease::Lease;
+use crate::base::lease::{Lease, checked_max_hold};
 use crate::engine::{Action, Layout, ObjectSpec, Outcome, mutex_in};
 use crate::error::{Error, InvalidInput};
 use crate::keeper::Keeper;
@@ -62,12 +62,12 @@ impl Options {
         }
     }
 
-    /// Builds the request for the wait queue. Fails if the lease or its margin is invalid.
+    /// Builds the request for the wait queue. Fails if the lease, its margin or `max_hold` is invalid.
     pub(super) fn request(&self, wait_timeout: WaitTimeout) -> Result<Request, Error> {
         Ok(Request {
             spec: HoldSpec {
                 terms: self.lease.unwrap_or_default().terms(self.margin)?,
-                max_hold: self.max_hold,
+                max_hold: self.max_hold.map(checked_max_hold).transpose()?,
                 candidate: self.candidate.clone(),
                 // A semaphore changes this afterwards, with `Request::with_permits`.
                 permits: 1,
@@ -101,7 +101,8 @@ macro_rules! lease_options {
 
         /// Sets the maximum total time of a renewed hold.
         ///
-        /// This stops hung work from keeping the lock forever. By default there is no limit.
+        /// This stops hung work from keeping the lock forever. By default there is no limit. The time must be well
+        /// above a round trip to the server. Below 10 ms, acquiring fails with [`Invalid`](crate::Error::Invalid).
         #[doc(alias("lockAtMostFor"))]
         pub const fn max_hold(mut self, max_hold: std::time::Duration) -> Self {
             self.options.max_hold = Some(max_hold);

@@ -184,6 +184,17 @@ async fn max_hold_ends_a_renewed_lease(stage: Stage) {
     drop(soon("the lock after the hung work", second.lock()).await.unwrap());
 }
 
+/// Each grant would be over when it arrives, so the call would acquire again without end.
+#[test(on = STAGES.in_virtual_time())]
+async fn a_max_hold_that_leaves_no_time_is_invalid(stage: Stage) {
+    let keeper = stage.keeper().await;
+    for max_hold in [Duration::ZERO, ms(9)] {
+        let mutex = stage.mutex(&keeper, "brief").max_hold(max_hold);
+        assert_invalid(mutex.try_lock().await, "use at least 10ms");
+        assert_invalid(soon("the error", mutex.lock()).await, "a maximum hold time of");
+    }
+}
+
 #[test(on = STAGES.core())]
 async fn inspection_reports_the_holder(stage: Stage) {
     let keeper = stage.keeper().await;
