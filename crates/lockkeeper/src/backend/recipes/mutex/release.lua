@@ -18,11 +18,12 @@
 --          {${NOT_THERE}, server time}         not held by this owner
 --          {${WRONG_KIND}, server time, kind}  a key holds another kind of object
 --
--- Cost     4 commands without waiters, O(1) and O(subscribers); about 15 for a hand-off, O(log(waiters)). Works when
---          the server is out of memory.
+-- Cost     4 commands without waiters, O(1) and O(subscribers); about 15 for a hand-off, O(log(waiters)); up to 5
+--          more to remove an entry. Works when the server is out of memory.
 local has_entry = ARGV.entry ~= ''
-if has_entry then
-  pcall('ZREM', KEYS.queue, ARGV.entry)
+if has_entry and pcall('ZREM', KEYS.queue, ARGV.entry) == 1 then
+  -- The waiter leaves before its turn. If it always does, as with short waits, the queue never serves it.
+  note_outside_waiter(KEYS.yield_record, KEYS.queue)
 end
 local was_held, removed = end_hold(KEYS.lock, ARGV.owner)
 if was_held or ARGV.has_ended == '1' and call('EXISTS', KEYS.lock) == 0 then

@@ -13,6 +13,8 @@
 //! - A recent acquire said that its caller *polls*, that is, retries on a timer because it cannot rely on signals.
 //! - Beside the queue, a try or the acquire of a fenced mutex has recently found the lock held. Or a queued waiter has
 //!   found it held by another library. Both are recorded like a poll.
+//! - A waiter has recently left the queue before its turn, which is recorded in the same way. Such short waits succeed
+//!   only at the end of a yield, when any waiter may take the free lock.
 //! - The lock's channel has more subscribers than the holder and the queue explain, or a fair mutex has waiters.
 //!
 //! Otherwise the share is a 64th. It cannot be zero, because another library's spin lock leaves no trace on the server

@@ -56,10 +56,17 @@ enum Visit {
     Try,
     FairTry,
     FencedTry,
+    ShortWait,
     ForeignHold,
 }
 
-const VISITS: [Visit; 4] = [Visit::Try, Visit::FairTry, Visit::FencedTry, Visit::ForeignHold];
+const VISITS: [Visit; 5] = [
+    Visit::Try,
+    Visit::FairTry,
+    Visit::FencedTry,
+    Visit::ShortWait,
+    Visit::ForeignHold,
+];
 
 #[test(paused, model = VISITS)]
 async fn an_outside_waiter_gets_long_yields_for_five_seconds(visit: Visit) {
@@ -74,6 +81,10 @@ async fn an_outside_waiter_gets_long_yields_for_five_seconds(visit: Visit) {
         Visit::Try => fail(client.mutex(NAME)).await,
         Visit::FairTry => fail(client.fair_mutex(NAME)).await,
         Visit::FencedTry => fail(client.redisson_fenced_mutex(NAME)).await,
+        Visit::ShortWait => {
+            until_held_is(&bed, true).await;
+            assert!(client.mutex(NAME).max_wait(ms(15)).lock().await.unwrap_err().is_busy());
+        }
         Visit::ForeignHold => bed.server().occupy(NAME, Layout::Redisson, Some(ms(20))),
     }
     assert_free(&bed, FREE_FOR_OUTSIDER).await;
