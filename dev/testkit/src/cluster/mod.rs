@@ -180,6 +180,29 @@ impl RedisCluster {
         }
     }
 
+    /// Takes a master out as `redis-cli --cluster del-node` does: it keeps running, and knows no slots.
+    ///
+    /// Its slots and keys go to the master `heir`.
+    pub async fn remove_master(&self, index: usize, heir: usize) {
+        let removed = self.master(index);
+        let heir = self.master(heir);
+
+        let mut empty_slots: Vec<_> = self.range(index).collect();
+        while let Some(key) = removed.query::<Option<String>>(&cmd("RANDOMKEY")).await {
+            let slot = self.slot(&key).await;
+            self.begin_move(slot, removed, heir).await;
+            self.end_move(slot, removed, heir).await;
+            empty_slots.retain(|empty| *empty != slot);
+        }
+
+        let removed_id = id(removed).await;
+        for node in self.nodes().filter(|node| node.address() != removed.address()) {
+            let () = node.query(cmd("CLUSTER").arg("FORGET").arg(&removed_id)).await;
+        }
+        let () = removed.query(cmd("CLUSTER").arg("RESET")).await;
+        let () = heir.query(cmd("CLUSTER").arg("ADDSLOTS").arg(empty_slots)).await;
+    }
+
     fn living(&self) -> &RedisServer {
         self.nodes().find(|node| node.is_running()).expect("a living node")
     }

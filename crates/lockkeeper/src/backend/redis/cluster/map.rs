@@ -6,6 +6,7 @@
 
 use redis::{Value, cmd};
 
+use super::not_ready;
 use crate::backend::redis::connection::admin::AdminConnection;
 use crate::backend::redis::reply::{HostAndPort, number, text};
 use crate::backend::redis::{RedisConfig, connecting_error};
@@ -47,6 +48,15 @@ impl SlotMap {
         let parse = |ranges: &[Value]| ranges.iter().map(|range| parse_range(range, source)).collect();
         let invalid = || StepError::none(Cause::Unreachable("unexpected reply to CLUSTER SLOTS".to_owned()));
         let mut ranges: Vec<_> = reply.as_sequence().and_then(parse).ok_or_else(invalid)?;
+
+        // A node that was removed, or has not joined yet, would make the client forget all masters.
+        if ranges.is_empty() {
+            let node = source.server();
+            return Err(not_ready(format!(
+                "{node} knows no slots; list nodes that are members of the cluster"
+            )));
+        }
+
         ranges.sort_unstable();
         Ok(Self(ranges))
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, MutexGuard};
 use lockkeeper_testkit::{Ensemble, Store, wait_until};
 use tokio::time::timeout;
-use zookeeper_client::{Acls, Client, CreateMode};
+use zookeeper_client::{Acls, Client, CreateMode, EnsembleUpdate};
 
 use super::{LONG_TIMEOUT, enqueue_for};
 
@@ -182,4 +182,55 @@ async fn a_lost_majority_is_an_outage_and_forgets_no_grant(store: Store) {
     assert!(other.mutex("a").max_wait(LONG_TIMEOUT).lock().await.unwrap().token() > token);
     // The attempts without an answer have left nothing.
     drop(holder.mutex("free").max_wait(LONG_TIMEOUT).lock().await.unwrap());
+}
+
+/// Takes a member out of the ensemble's configuration. On etcd it then exits, and on ZooKeeper it keeps running.
+async fn remove_member(ensemble: &Ensemble, member: usize) {
+    if ensemble.store() == Store::ZooKeeper {
+        let other = ensemble.address((member + 1) % 3).to_string();
+        let admin = Client::connector().with_session_timeout(LONG_TIMEOUT);
+        let admin = admin.connect(&other).await.unwrap();
+        let id = (member + 1).to_string();
+        let update = EnsembleUpdate::Incremental {
+            joinings: Vec::new().into_iter(),
+            leavings: vec![id.as_str()].into_iter(),
+        };
+        admin.update_ensemble(update, None).await.unwrap();
+        return;
+    }
+
+    // etcd refuses a removal until its members have been connected for five seconds.
+    wait_until("the removal", LONG_TIMEOUT, async || {
+        let list = ensemble.etcdctl().args(["member", "list"]).output().unwrap();
+        let members = String::from_utf8(list.stdout).unwrap();
+        let Some(line) = members.lines().find(|line| line.contains(&format!("member{member}"))) else {
+            return list.status.success();
+        };
+
+        let (id, _) = line.split_once(',').unwrap();
+        let removal = ensemble.etcdctl().args(["member", "remove", id]).output().unwrap();
+        removal.status.success()
+    })
+    .await;
+}
+
+#[test(multi_thread, long = Store::ALL)]
+async fn a_hold_survives_the_removal_of_its_member(store: Store) {
+    let mut builder = Ensemble::builder(store).members(3);
+    if store == Store::ZooKeeper {
+        builder = builder.option("reconfigEnabled", true).option("skipACL", "yes");
+    }
+    let ensemble = builder.start().await;
+    let member = (ensemble.leader().await + 1) % 3;
+    let holder = connect(&url_from(&ensemble, member, 3)).await;
+    let session_timeout = Duration::from_secs(15);
+    let mutex = holder.mutex("a").lease(Lease::renewed(session_timeout));
+    let guard = mutex.max_wait(LONG_TIMEOUT).lock().await.unwrap();
+
+    remove_member(&ensemble, member).await;
+
+    let lost = timeout(session_timeout + Duration::from_secs(1), guard.lost()).await;
+    assert!(lost.is_err(), "{lost:?}");
+    guard.unlock().await.unwrap();
+    drop(holder.mutex("b").max_wait(LONG_TIMEOUT).lock().await.unwrap());
 }

@@ -2,6 +2,7 @@
 
 mod failover;
 mod multi;
+mod removal;
 
 use std::collections::HashSet;
 use std::time::Duration;

@@ -5,8 +5,8 @@ use lockkeeper_testkit::replicated::MASTER_NAME;
 use lockkeeper_testkit::{RedisServer, ReplicatedGroup, wait_until};
 use redis::cmd;
 
-use crate::fixture::ms;
 use crate::fixture::sentinel::{SOON, keeper, soon};
+use crate::fixture::{HOUR, ms};
 
 /// Master and sentinels have separate credentials. The master's password may also come from the builder.
 #[test(stores, multi_thread)]
@@ -171,4 +171,24 @@ async fn a_failover_that_only_one_sentinel_knows_is_ignored() {
         other => Err(other),
     })
     .await;
+}
+
+/// `RESET` makes a sentinel forget its peers and the replicas, and `REMOVE` the master too.
+#[test(stores, multi_thread)]
+async fn sentinels_that_were_reset_cost_no_hold() {
+    let group = ReplicatedGroup::builder().replicas(0).down_after(SOON).start().await;
+    let holder = Keeper::connect(&group.url()).await.unwrap();
+    let guard = holder.mutex("kept").lease(Lease::fixed(HOUR)).lock().await.unwrap();
+
+    for (sentinel, change) in group.sentinels().iter().zip(["REMOVE", "RESET", "RESET"]) {
+        let () = sentinel.query(cmd("SENTINEL").arg(change).arg(MASTER_NAME)).await;
+    }
+    // The keeper asks the sentinels before each new connection.
+    let () = group.nodes()[0]
+        .query(cmd("CLIENT").arg(&["KILL", "TYPE", "normal"]))
+        .await;
+
+    guard.extend(HOUR * 2).await.unwrap();
+    assert_eq!(guard.state(), HoldState::Held);
+    drop(soon("a new lock", holder.mutex("new").lock()).await.unwrap());
 }
