@@ -117,19 +117,18 @@ impl InFlightRequests {
         }
     }
 
-    /// Resets [`first_sent`](Self::first_sent) if all requests have ended.
+    /// Resets [`first_sent`](Self::first_sent), before a waiter asks again under the same owner id.
     ///
-    /// A hold's deadline counts from `first_sent`, because any request may be the one that was granted. But suppose
-    /// that a waiter has got only busy replies for 20 seconds, and is then granted a lease of 30. Without this reset,
-    /// its hold would have only 10 seconds left. Call this only if none of the requests so far was granted.
-    pub(crate) fn forget_answered(&self) {
-        let mut summary = lock(&self.summary);
-        if !summary.has_unanswered() {
-            summary.first_sent = None;
-        }
+    /// A hold's deadline counts from `first_sent`. Without this reset, a waiter that is granted a lease of 30 seconds
+    /// after waiting for 20 would have only 10 left.
+    ///
+    /// An earlier request may have been granted without a reply. That does no harm, because the next one then restarts
+    /// the lease on the server, as a renewal does.
+    pub(crate) fn reset_first_sent(&self) {
+        lock(&self.summary).first_sent = None;
     }
 
-    /// When the oldest request was sent.
+    /// When the oldest request since the last reset was sent.
     pub(crate) fn first_sent(&self) -> Option<Moment> {
         lock(&self.summary).first_sent
     }

@@ -92,8 +92,8 @@ impl Attempt {
         }
         // To convert the expiry to the local clock, assume the earliest possible expiry: the server ran the request the
         // moment it was sent, and its clock is 1% fast. `first_sent` is normally that moment, because the dispatcher
-        // resets it before each run (`forget_answered`). After a retry or an unanswered request it is earlier, which
-        // only makes `expires` earlier too.
+        // resets it before each run (`reset_first_sent`). After a retry it is earlier, which only makes `expires`
+        // earlier too.
         let after_reply = (remote.outlasts)(&remote, self.replied_at()?)?;
         let expires = self.step.requests.first_sent()?.plus(after_reply - after_reply / 100);
         // A jump of the server's clock between that request and the hand-off can make `expires` too late. In any case,

@@ -10,6 +10,7 @@ mod rwlock;
 mod semaphores;
 mod set_orders;
 mod sets;
+mod stalled_waits;
 
 use lockkeeper::Layout;
 use lockkeeper::simulation::{CallKind, Matcher};
