@@ -49,7 +49,7 @@ macro_rules! run_and_carry {
             ///
             /// # Errors
             #[doc = concat!("The errors of [`Self::", stringify!($run), "`].")]
-            /// If the keeper is [closing](crate::Keeper::close), the error is [`Error::Closed`], and no work starts.
+            /// If a [closing](crate::Keeper::close) keeper admits no more work, the error is [`Error::Closed`].
             ///
             /// # Panics
             /// If the work panics, the hold is released and the panic continues in the caller.

@@ -1,7 +1,12 @@
 //! The *drain*: the first phase of closing, in which running jobs and carried work may finish.
 //!
-//! Such work registers here before it starts. Once `close` has been called, new work is rejected, or consumers that
-//! carry in a loop would never let the drain end. Only work that is itself draining may start more.
+//! Such work registers here before it starts. Once `close` has been called, new work starts only in two cases:
+//!
+//! - Work that is itself draining starts it.
+//! - It is carried, and work from before `close` still runs. That work may have spawned the caller and be waiting for
+//!   it, which the keeper cannot see.
+//!
+//! Other work is rejected, or consumers that carry in a loop would never let the drain end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -35,11 +40,12 @@ pub(crate) struct Drain {
 #[derive(Debug, Default)]
 struct DrainState {
     last_serial: u64,
+    last_serial_before_close: u64,
     running: BTreeMap<u64, (WorkKind, Arc<Hold>)>,
 }
 
 impl Drain {
-    /// Rejects new work from now on. Returns true the first time.
+    /// Restricts new work from now on. Returns true the first time.
     pub(crate) fn begin(&self) -> bool {
         self.begun.set(()).is_ok()
     }
@@ -76,11 +82,15 @@ impl Drain {
     fn admit(self: &Arc<Self>, kind: WorkKind, hold: &Arc<Hold>) -> Result<DrainEntry, Error> {
         // The check is made under the lock, so a closing keeper either finds this work or keeps it from starting.
         let mut state = lock(&self.state);
-        if !self.waits_for_caller() {
-            self.check_not_begun()?;
+        let serial = state.last_serial + 1;
+        match self.check_not_begun() {
+            Ok(()) => state.last_serial_before_close = serial,
+            Err(_) if self.waits_for_caller() => {}
+            Err(_) if kind == WorkKind::Carried && state.has_work_from_before_close() => {}
+            Err(closed) => return Err(closed),
         }
-        state.last_serial += 1;
-        let serial = state.last_serial;
+
+        state.last_serial = serial;
         state.running.insert(serial, (kind, Arc::clone(hold)));
         Ok(DrainEntry {
             drain: Arc::clone(self),
@@ -90,6 +100,11 @@ impl Drain {
 }
 
 impl DrainState {
+    fn has_work_from_before_close(&self) -> bool {
+        let mut earlier = self.running.range(..=self.last_serial_before_close);
+        earlier.any(|(_, (_, hold))| hold.is_live())
+    }
+
     fn live_holds(&self) -> impl Iterator<Item = &Arc<Hold>> {
         self.running
             .values()

@@ -1,4 +1,4 @@
-//! A closing keeper lets running jobs and carried work finish, and starts no more of them.
+//! A closing keeper lets running jobs and carried work finish, and starts only the work that they may need.
 
 use std::future::pending;
 use std::pin::pin;
@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use lockkeeper::simulation::{Fault, Link, Matcher};
-use lockkeeper::{CloseReport, Error, Job, Keeper, LossReason, MultiLock};
-use tokio::task::JoinHandle;
+use lockkeeper::{CloseReport, Error, Job, Keeper, Lease, LossReason, MultiLock};
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
@@ -134,7 +134,7 @@ async fn running_work_finishes_once_whichever_reply_is_lost(store: Store) {
 }
 
 #[test(paused, model = STORES)]
-async fn terms_end_at_once_and_no_work_starts_but_other_calls_are_served(store: Store) {
+async fn terms_end_at_once_and_no_job_starts_but_other_calls_are_served(store: Store) {
     let pair = Pair::on(store);
     let keeper = &pair.closing;
     let (_leading, candidacy) = (lead(keeper), keeper.election("standing").stand().unwrap());
@@ -147,7 +147,7 @@ async fn terms_end_at_once_and_no_work_starts_but_other_calls_are_served(store: 
     assert!(matches!(candidacy.next_error().await, Error::Closed));
     assert!(matches!(keeper.election("new").stand(), Err(Error::Closed)));
     assert!(matches!(keeper.election("new").campaign().await, Err(Error::Closed)));
-    assert!(matches!(carry_nothing(keeper).await, Err(Error::Closed)));
+    carry_nothing(keeper).await.unwrap();
     assert!(matches!(runs(&job(keeper).at_most_once()).await, Err(Error::Closed)));
 
     let (endless, took) = timed(keeper.mutex("row").run(|_| pending::<Result<(), Error>>())).await;
@@ -306,4 +306,76 @@ async fn an_idle_loop_inside_carried_work_does_not_delay_the_drain(store: Store)
     sleep(secs(5)).await;
     assert!(timed(pair.closing.close()).await.1 < secs(1));
     carrying.await.unwrap().unwrap();
+}
+
+#[test(paused, model = STORES)]
+async fn the_tasks_of_a_draining_job_may_carry(store: Store) {
+    let pair = Pair::on(store);
+    let keeper = pair.closing.clone();
+    let events = Arc::clone(&pair.events);
+    spawn(job(&pair.closing).repeat(async move |_| {
+        let mut charges = JoinSet::new();
+        for order in 0..40 {
+            let mutex = keeper.mutex(format!("order:{order}"));
+            let events = Arc::clone(&events);
+            charges.spawn(async move { mutex.carry(|_| work(events, "charge")).await });
+            sleep(secs(1)).await;
+        }
+        charges.join_all().await.into_iter().collect::<Result<(), Error>>()
+    }));
+    sleep(secs(17)).await;
+
+    timed(pair.closing.close()).await;
+
+    assert_eq!(pair.events().matches("charge ends").count(), 40);
+    assert!(pair.is_marked().await);
+}
+
+#[test(paused, model = STORES)]
+async fn consumers_whose_work_overlaps_do_not_keep_the_drain_going(store: Store) {
+    let pair = Pair::on(store);
+    let mut consumers: Vec<Task> = Vec::new();
+    for name in ["a", "b", "c"] {
+        let mutex = pair.closing.mutex(name);
+        consumers.push(spawn(async move {
+            loop {
+                mutex.carry(|_| succeeding(sleep(WORK))).await?;
+            }
+        }));
+        sleep(secs(10)).await;
+    }
+
+    let took = timed(pair.closing.close()).await.1;
+
+    assert!(took < WORK * 2, "{took:?}");
+    for consumer in consumers {
+        assert!(matches!(consumer.await.unwrap(), Err(Error::Closed)));
+    }
+}
+
+/// No renewal task watches a fixed lease, so only the drain can notice its end.
+#[test(paused, model = STORES)]
+async fn a_fixed_lease_bounds_the_drain_of_work_that_never_yields(store: Store) {
+    let pair = Pair::on(store);
+    let job = job(&pair.closing).lease(Lease::fixed(secs(60)));
+    let mut repeating = pin!(job.repeat(|_| pending::<Result<(), Error>>()));
+    timeout(secs(2), &mut repeating).await.unwrap_err();
+
+    let took = timed(pair.closing.close()).await.1;
+
+    assert!(secs(55) < took && took < secs(60), "{took:?}");
+}
+
+#[test(paused)]
+async fn work_under_another_keepers_lock_is_still_part_of_the_outer_work() {
+    let [outer, inner] = [(); 2].map(|()| Keeper::embedded());
+    let mutex = outer.mutex("a");
+    let closing = async move |_| {
+        outer.close().await;
+        runs(&hourly(&outer, "job")).await
+    };
+
+    let working = mutex.carry(async move |_| inner.mutex("b").carry(closing).await);
+
+    assert!(soon("the work", working).await.unwrap());
 }
