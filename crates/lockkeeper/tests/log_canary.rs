@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lockkeeper::{Credentials, Keeper};
-use lockkeeper_testkit::{RedisServer, wait_until};
+use lockkeeper_testkit::{RedisServer, free_address, wait_until};
 use tracing_subscriber::fmt::MakeWriter;
 
 #[derive(Clone, Default)]
@@ -84,6 +84,25 @@ async fn connecting_lazily(lines: &Lines) {
     }
 }
 
+/// A keeper warns of a replica once, however many calls meet it.
+async fn meeting_a_replica(lines: &Lines) {
+    let replica = RedisServer::start();
+    let () = replica
+        .query(redis::cmd("REPLICAOF").arg("127.0.0.1").arg(free_address().port()))
+        .await;
+    let keeper = Keeper::connect(&replica.url()).await.unwrap();
+
+    for _ in 0..3 {
+        keeper.force_unlock("a").await.unwrap_err();
+    }
+
+    let text = lines.text();
+    let warnings = text
+        .lines()
+        .filter(|line| line.contains("WARN") && line.contains("redis+sentinel://"));
+    assert_eq!(warnings.count(), 1, "{text}");
+}
+
 fn in_a_runtime<T>(work: impl AsyncFnOnce() -> T) -> T {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -106,6 +125,7 @@ fn owner_ids_and_control_characters_never_reach_a_log() {
         events::exercise_the_library(&Keeper::embedded(), &mut owners).await;
         a_refused_subscription(&lines, &mut owners).await;
         connecting_lazily(&lines).await;
+        meeting_a_replica(&lines).await;
     });
     let text = lines.text();
     for word in [

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use super::Keeper;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
-use crate::engine::{Holder, Inspect, Inspection};
+use crate::engine::{Freshness, Holder, Inspect, Inspection};
 use crate::error::Error;
 use crate::service::operation::ask_once;
 
@@ -17,7 +17,7 @@ impl Keeper {
     ///
     /// The result has the process of each [`Holder`] and each waiter, and the age of each hold, as far as these are
     /// [known](crate::guide::observing#who-holds-it). The call makes a single attempt, and does not retry a failed
-    /// request.
+    /// request. Unlike other calls, it accepts the reply of a Redis replica, which may be out of date.
     ///
     /// # Errors
     /// [`Error::Invalid`], [`Error::Unreachable`], [`Error::Refused`].
@@ -73,7 +73,7 @@ impl Keeper {
     #[inline]
     pub(super) fn inspect_name(&self, name: Name) -> BoxFuture<'_, Result<Inspection, Error>> {
         Box::pin(async move {
-            let mut found = self.read_name(&name).await?;
+            let mut found = self.read_name(&name, Freshness::MayLag).await?;
             self.core.describe(&mut found.holders).await;
             self.core.describe(&mut found.waiting).await;
             let name = name.as_str().to_owned();
@@ -82,8 +82,11 @@ impl Keeper {
     }
 
     /// Inspects `name` without looking up the processes of its holders and waiters.
-    pub(super) async fn read_name(&self, name: &Name) -> Result<Inspection, Error> {
-        let step = Inspect(name.clone());
+    pub(super) async fn read_name(&self, name: &Name, freshness: Freshness) -> Result<Inspection, Error> {
+        let step = Inspect {
+            name: name.clone(),
+            freshness,
+        };
         // `ask_once` needs the wanted kind for the message of `Error::WrongKind`. An inspection accepts every kind, so
         // this is only a placeholder.
         let wanted = ObjectKind::Other("name");

@@ -58,7 +58,7 @@ impl Core {
             held_by: Arc::clone(&held_by),
         });
         drop(lookups);
-        let (core, step) = (Arc::clone(self), Inspect(name.clone()));
+        let (core, step) = (Arc::clone(self), Inspect::of(name.clone()));
         self.executor.spawn(async move {
             let timeout = core.settings.response_timeout;
             if let Ok(mut answer) = core.engine.ask(StepOrigin::Background, step, timeout).await {

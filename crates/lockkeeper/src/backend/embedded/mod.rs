@@ -231,7 +231,7 @@ pub(crate) fn dispatch(step: Step, store: &mut Store<'_>) -> Result<Reply, StepE
             note_answered_request(&step.requests, store.now.at);
             Reply::Operated(operate(store, &step)?)
         }
-        Step::Inspect(Inspect(name)) => Reply::Inspected(Box::new(inspect::inspect(store, &name))),
+        Step::Inspect(Inspect { name, .. }) => Reply::Inspected(Box::new(inspect::inspect(store, &name))),
     })
 }
 

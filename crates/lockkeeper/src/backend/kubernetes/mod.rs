@@ -211,7 +211,9 @@ impl LeaseClient {
             Step::ForceRelease(ForceRelease(target)) => {
                 Reply::ForceReleased(self.force_release(target.name.as_str(), options).await?)
             }
-            Step::Inspect(Inspect(name)) => Reply::Inspected(Box::new(self.inspect(name.as_str(), options).await?)),
+            Step::Inspect(Inspect { name, .. }) => {
+                Reply::Inspected(Box::new(self.inspect(name.as_str(), options).await?))
+            }
             Step::Operate(operation) => return Err(StepError::not_offered(&operation.target)),
         })
     }
@@ -220,7 +222,7 @@ impl LeaseClient {
 fn validate_step(step: &Step) -> Result<(), InputError> {
     match step {
         Step::Acquire(acquire) => validate(&acquire.target.name, Duration::from_millis(acquire.lease)),
-        Step::Inspect(Inspect(name)) => lease::check_name(name),
+        Step::Inspect(Inspect { name, .. }) => lease::check_name(name),
         _ => Ok(()),
     }
 }

@@ -106,7 +106,7 @@ pub(crate) fn operations(spec: &ObjectSpec) -> Vec<Action> {
 pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
     let calls = calls_of(target.spec);
     let asking = Acquire::new(target, owner, LEASE);
-    let mut steps = vec![Step::Inspect(Inspect(target.name.clone()))];
+    let mut steps = vec![Step::Inspect(Inspect::of(target.name.clone()))];
     // Building the call fails for an object that cannot be acquired, such as a latch.
     if calls.acquire(&asking, WINDOW).is_ok() {
         let waiting = |waited| EntryRequest { waited, grace: 2_000 };

@@ -31,7 +31,8 @@ use super::{inspect, renewal, steps};
 use crate::base::timeouts::{NO_REPLY_AFTER, hedge_delay};
 use crate::connect::Race;
 use crate::engine::{
-    Action, Answer, BarrierAction, Cause, ForceRelease, Inspect, ReleaseReply, Released, Reply, Step, StepError,
+    Action, Answer, BarrierAction, Cause, ForceRelease, Freshness, Inspect, ReleaseReply, Released, Reply, Step,
+    StepError,
 };
 
 type HedgeResult = Result<Answer, StepError>;
@@ -241,13 +242,18 @@ pub(super) fn after_unanswered(result: HedgeResult) -> HedgeResult {
 ///
 /// The rarer steps are boxed. Otherwise the future of every request would be as large as the largest of them.
 async fn send(connection: &Connection, step: &Step, until: Instant) -> HedgeResult {
+    let may_lag = matches!(step, Step::Inspect(inspect) if inspect.freshness == Freshness::MayLag);
+    if !may_lag {
+        connection.require_master()?;
+    }
+
     match step {
         Step::Acquire(acquire) => steps::acquire(connection, acquire, until).await,
         Step::Renew(entries) => renewal::renew(connection, entries, until).boxed().await,
         Step::Release(release) => steps::release(connection, release).await,
         Step::ForceRelease(ForceRelease(target)) => steps::force_release(connection, target).boxed().await,
         Step::Operate(operation) => steps::operate(connection, operation, until).boxed().await,
-        Step::Inspect(Inspect(name)) => inspect::inspect(connection, name).boxed().await,
+        Step::Inspect(Inspect { name, .. }) => inspect::inspect(connection, name).boxed().await,
     }
 }
 

@@ -3,8 +3,8 @@
 //! A [`Server`] has the configuration, finds the current address, and collects what the connections learn about the
 //! server. [`ServerOffset`] estimates the server's clock, which the client needs to give each request a use-by.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Once};
 
 use tokio::sync::{Notify, watch};
 
@@ -32,13 +32,14 @@ pub(super) struct Server {
     /// The server may have restarted without its data. So the keeper then renews its holds at once, to learn early of a
     /// lost lock. The masters of a cluster share this one `Notify`.
     pub(super) disconnections: Arc<Notify>,
+    pub(super) replica_warning: Once,
     sentinels: Option<Arc<Sentinels>>,
     /// Whether the address is known to be a sharding proxy, which spreads the keys over several servers.
     ///
     /// One script cannot reach keys on different servers, so the holds of different names are then renewed separately.
     is_spread: AtomicBool,
     round_trips: AtomicU64,
-    /// Counts the error replies that have shown the server to be a replica, as an old master is after a failover.
+    /// How often a master has turned out to have become a replica, as after a failover.
     demotions: AtomicU64,
 }
 
@@ -52,6 +53,7 @@ impl Server {
             contention: Contention::new(),
             connect_pace: ReplyPace::new(),
             disconnections: Arc::default(),
+            replica_warning: Once::new(),
             sentinels,
             is_spread: AtomicBool::new(false),
             round_trips: AtomicU64::new(0),
@@ -87,11 +89,11 @@ impl Server {
         Moment::of(&*self.clock)
     }
 
-    /// Notes that the server has replied as a replica.
+    /// Notes a demotion, which closes the connections that were opened before it.
     ///
-    /// The signal connection reconnects when this count rises.
-    pub(super) fn note_demotion(&self) {
-        self.demotions.fetch_add(1, Ordering::Release);
+    /// Many requests can meet the same demotion. It counts once, because they all know the same `earlier` count.
+    pub(super) fn note_demotion_after(&self, earlier: u64) {
+        self.demotions.fetch_max(earlier + 1, Ordering::Release);
     }
 
     pub(super) fn demotions(&self) -> u64 {

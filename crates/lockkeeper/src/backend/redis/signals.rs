@@ -100,10 +100,14 @@ impl Subscriber {
             let handler = Arc::clone(&pushes);
             let table = table.clone();
             let on_push = Box::new(move |push| handler.handle(&push, &table));
-            let demotions = self.server.demotions();
-            if let Ok(connection) = Connection::open_with_pushes(&self.server, on_push).await {
+
+            // A replica relays most messages, but the master does not see its subscribers. The master would take this
+            // process for crashed, and skip it in remote hand-offs.
+            if let Ok(connection) = Connection::open_with_pushes(&self.server, on_push).await
+                && connection.require_master().is_ok()
+            {
                 tokio::select! {
-                    _ = self.serve(&connection, &pushes, demotions) => {}
+                    _ = self.serve(&connection, &pushes) => {}
                     () = pushes.broken.notified() => {}
                     () = connection.endpoint.retired.wait() => {}
                 }
@@ -136,9 +140,7 @@ impl Subscriber {
 
     /// Keeps the subscriptions of one connection up to date. It returns only when the connection must be replaced, or
     /// when the table is dropped.
-    ///
-    /// `demotions` is the value of `Server::demotions` from before this connection was opened.
-    async fn serve(&mut self, connection: &Connection, pushes: &PushState, demotions: u64) -> Option<Infallible> {
+    async fn serve(&mut self, connection: &Connection, pushes: &PushState) -> Option<Infallible> {
         let mut next_heartbeat = Instant::now() + PING_INTERVAL;
         self.subscribed.clear();
         self.refused.clear();
@@ -156,11 +158,8 @@ impl Subscriber {
                 change = self.changes.recv() => self.apply(change?),
                 () = sleep_until(next_heartbeat), if !self.wanted.is_empty() => {
                     next_heartbeat = Instant::now() + PING_INTERVAL;
-                    // If the counter has risen, this connection may lead to a former master that has become a replica.
-                    // The replica still relays most messages, but the new master does not see a replica's subscribers.
-                    // The new master would take this process for crashed, and skip it in remote hand-offs. So
-                    // reconnect.
-                    if demotions != self.server.demotions() {
+                    // Another connection may have found that the server was demoted.
+                    if connection.is_closed() {
                         return None;
                     }
                     if !pushes.had_traffic.swap(false, Ordering::AcqRel) {

@@ -67,7 +67,7 @@ pub(super) fn slot_of_step(step: &Step) -> u16 {
         Step::ForceRelease(ForceRelease(target)) => &target.name,
         Step::Operate(step) => &step.target.name,
         Step::Renew(entries) => &entries[0].target.name,
-        Step::Inspect(Inspect(name)) => name,
+        Step::Inspect(Inspect { name, .. }) => name,
     };
     slot_of(name.stored())
 }

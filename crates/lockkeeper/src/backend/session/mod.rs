@@ -299,7 +299,7 @@ impl SessionEngine {
                 self.start(async move |engine| engine.force_release(&step.0, None).await.map(Reply::ForceReleased))
             }
             Step::Inspect(step) => {
-                self.start(async move |engine| Ok(Reply::Inspected(engine.inspect(&step.0).await?.into())))
+                self.start(async move |engine| Ok(Reply::Inspected(engine.inspect(&step.name).await?.into())))
             }
             Step::Operate(step) if step.target.spec == &JOB => {
                 self.start(async move |engine| engine.operate_on_mark(&step).await.map(Reply::Operated))

@@ -111,7 +111,7 @@ impl FairQueueStage {
     }
 
     async fn inspect(&self) -> Inspection {
-        let step = Inspect(self.target.name.clone());
+        let step = Inspect::of(self.target.name.clone());
         *self.perform(step).await
     }
 

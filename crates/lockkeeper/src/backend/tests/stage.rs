@@ -264,7 +264,7 @@ impl Stage {
     }
 
     pub(crate) fn inspect(&self, target: &Target) -> Inspection {
-        let step = Inspect(target.name.clone());
+        let step = Inspect::of(target.name.clone());
         *self.reply(step).unwrap()
     }
 }

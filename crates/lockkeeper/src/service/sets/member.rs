@@ -47,7 +47,7 @@ impl SetMember {
 
     /// The owner ids that hold the object now. The list is empty if they cannot be read.
     pub(super) async fn holders(&self, timeout: &SetTimeout<'_>) -> Vec<String> {
-        let (core, step) = (&self.queue.core, Inspect(self.queue.target.name.clone()));
+        let (core, step) = (&self.queue.core, Inspect::of(self.queue.target.name.clone()));
         let inspection = core
             .engine
             .ask(StepOrigin::Caller, step, core.settings.response_timeout);

@@ -65,7 +65,7 @@ impl ModelServer {
     /// # Panics
     /// If the name is invalid.
     pub fn inspect(&self, name: &str) -> Inspection {
-        let step = Inspect(Name::new(name).expect("a valid name"));
+        let step = Inspect::of(Name::new(name).expect("a valid name"));
         let reply = self.with_store(|store| dispatch(step.into(), store));
         *reply.and_then(Inspect::reply).expect("an inspection cannot fail")
     }

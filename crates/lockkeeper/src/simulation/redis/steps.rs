@@ -75,7 +75,7 @@ pub(super) fn describe(step: &Step, node: usize) -> Call {
                 ..call
             }
         }
-        Step::Inspect(Inspect(name)) => Call {
+        Step::Inspect(Inspect { name, .. }) => Call {
             names: vec![name.as_str().to_owned()],
             ..Call::new(CallKind::Inspect, node)
         },

@@ -23,7 +23,7 @@ async fn try_acquire(engine: &EmbeddedEngine, target: &Arc<Target>, owner: &Owne
 
 async fn is_free(engine: &EmbeddedEngine, target: &Arc<Target>) -> bool {
     let name = target.name.clone();
-    engine.perform_now(Inspect(name)).unwrap().reply.holders.is_empty()
+    engine.perform_now(Inspect::of(name)).unwrap().reply.holders.is_empty()
 }
 
 /// A hold that is renewed every period. It records the time and result of each renewal.
@@ -333,7 +333,7 @@ async fn a_step_never_overtakes_due_work_on_another_thread() {
     tokio::time::advance(60 * SECOND).await;
     let inspect = |engine: &EmbeddedEngine| {
         let name = target.name.clone();
-        let answer = engine.perform_now(Inspect(name)).unwrap();
+        let answer = engine.perform_now(Inspect::of(name)).unwrap();
         (answer.sent.since(renewing.began), answer.reply.holders.len())
     };
 

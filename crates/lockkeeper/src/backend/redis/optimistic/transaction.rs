@@ -53,6 +53,10 @@ impl Transaction {
     }
 
     async fn read(connection: Connection, keys: &[&[u8]]) -> Result<Self, Error> {
+        connection
+            .require_master()
+            .map_err(|error| failed(error.cause, error.effect))?;
+
         let values = Vec::with_capacity(keys.len());
         let mut this = Self { connection, values };
         if keys.is_empty() {

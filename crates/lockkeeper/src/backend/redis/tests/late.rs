@@ -112,7 +112,7 @@ async fn every_answer_brings_its_times() {
     let steps = [
         Step::Acquire(acquire.clone()),
         Step::Renew(vec![renewing(&target, &owner)]),
-        Step::Inspect(Inspect(target.name.clone())),
+        Step::Inspect(Inspect::of(target.name.clone())),
         Step::Release(Release::new(&target, &owner)),
         Step::ForceRelease(ForceRelease(Arc::clone(&target))),
     ];

@@ -161,7 +161,7 @@ impl Stage {
     }
 
     async fn inspect(&self, target: &Target) -> Inspection {
-        let step = Inspect(target.name.clone());
+        let step = Inspect::of(target.name.clone());
         *self.perform(step).await.unwrap().reply
     }
 

@@ -181,7 +181,7 @@ const PLANTED: &[(&str, Alteration)] = &[
             && target.spec == &READER
         {
             let name = target.name.clone();
-            *step = Step::Inspect(Inspect(name));
+            *step = Step::Inspect(Inspect::of(name));
         }
     }),
     ("a permit that expires later", |step| {
@@ -203,7 +203,7 @@ const PLANTED: &[(&str, Alteration)] = &[
             && target.spec == &SEMAPHORE
         {
             let name = target.name.clone();
-            *step = Step::Inspect(Inspect(name));
+            *step = Step::Inspect(Inspect::of(name));
         }
     }),
     ("a forced release of both sides", |step| {
@@ -314,7 +314,7 @@ const PLANTED: &[(&str, Alteration)] = &[
     ("a forced release that frees nothing", |step| {
         if let Step::ForceRelease(ForceRelease(target)) = step {
             let name = target.name.clone();
-            *step = Step::Inspect(Inspect(name));
+            *step = Step::Inspect(Inspect::of(name));
         }
     }),
 ];

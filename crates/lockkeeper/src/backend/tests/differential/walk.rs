@@ -155,7 +155,8 @@ impl<'a> Walk<'a> {
         let reported = self.sides.on_redis.scores(CLOCK_KEY).await;
         self.compare(CLOCK_KEY, &reported, &self.sides.embedded.scores(CLOCK_KEY))?;
         for target in moves.targets().to_vec() {
-            self.step(&Step::Inspect(Inspect(target.name.clone())), moves).await?;
+            self.step(&Step::Inspect(Inspect::of(target.name.clone())), moves)
+                .await?;
             for key in [target.grant_key(), target.peer_token_key(), target.yield_key()] {
                 let reported = self.sides.on_redis.text(key).await;
                 self.compare(key, &reported, &self.sides.embedded.text(key))?;

@@ -465,9 +465,9 @@ impl Trial {
             self.admin(&command).await;
             self.admin(&["ZADD", &target.permits_key(), "1", "id"]).await;
             self.admin(&["ZADD", target.queue_key(), "1", "1000 1 u:3"]).await;
-            self.step(Step::Inspect(Inspect(name.clone()))).await;
+            self.step(Step::Inspect(Inspect::of(name.clone()))).await;
             self.admin(&["RPUSH", target.fair_queue_key(), "u:2"]).await;
-            self.step(Step::Inspect(Inspect(name.clone()))).await;
+            self.step(Step::Inspect(Inspect::of(name.clone()))).await;
             self.admin(&["DEL", target.fair_queue_key()]).await;
         }
     }

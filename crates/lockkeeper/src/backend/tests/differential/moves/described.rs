@@ -49,6 +49,6 @@ fn describe(step: &Step, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Step::Release(step) => write!(f, "release {} {:?}", of(&step.target, &step.owner), step.queue_entry),
         Step::ForceRelease(ForceRelease(target)) => write!(f, "force {:?} {}", target.spec, target.name),
         Step::Operate(step) => write!(f, "{:?} of {}", step.action, of(&step.target, &step.idempotency_key)),
-        Step::Inspect(Inspect(name)) => write!(f, "inspect {name}"),
+        Step::Inspect(Inspect { name, .. }) => write!(f, "inspect {name}"),
     }
 }

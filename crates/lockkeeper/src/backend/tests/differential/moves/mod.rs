@@ -168,7 +168,7 @@ impl Moves {
             630..760 => Move::Step(Step::Renew(self.renewals())),
             760..775 => Move::Step(Step::ForceRelease(ForceRelease(self.lock().1))),
             775..830 => Move::Step(self.operate()),
-            830..860 => Move::Step(Step::Inspect(Inspect(self.target().1.name.clone()))),
+            830..860 => Move::Step(Step::Inspect(Inspect::of(self.target().1.name.clone()))),
             860..910 => Move::Lapse(self.lapse()),
             910..935 => self.write_name(),
             935..940 => self.write_fair_queue(now / 1_000),

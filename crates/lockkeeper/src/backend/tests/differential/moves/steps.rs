@@ -239,7 +239,7 @@ impl Moves {
             1 => return Move::Remove(target.barrier_parties_key()),
             2 | 3 => {
                 let name = target.name.clone();
-                return Move::Step(Step::Inspect(Inspect(name)));
+                return Move::Step(Step::Inspect(Inspect::of(name)));
             }
             _ => {}
         }

@@ -7,6 +7,7 @@ mod dropped_calls;
 mod input;
 mod outages;
 mod refusals;
+mod replicas;
 mod scripts;
 mod second_connections;
 mod signal_connection;

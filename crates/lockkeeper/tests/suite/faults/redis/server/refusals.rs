@@ -87,7 +87,7 @@ async fn out_of_memory_refuses_acquires_and_nothing_else(layout: Layout) {
 enum Condition {
     /// READONLY. A demotion may be about to be undone.
     Replica,
-    /// MASTERDOWN.
+    /// MASTERDOWN. The next connection then finds a replica.
     WithoutMaster,
     /// BUSY. Another client runs an endless script, which the keeper must not kill.
     Busy,
@@ -112,8 +112,8 @@ impl Condition {
 
     const fn refusal(self) -> Refusal {
         match self {
-            Self::Replica => Refusal::ReadOnly,
-            Self::WithoutMaster | Self::Busy => Refusal::NotReady,
+            Self::Replica | Self::WithoutMaster => Refusal::ReadOnly,
+            Self::Busy => Refusal::NotReady,
             Self::TooFewReplicas | Self::CannotPersist => Refusal::Durability,
         }
     }
@@ -180,10 +180,15 @@ async fn a_transient_refusal_is_waited_for((layout, condition): (Layout, Conditi
     load_scripts(&bed).await;
     let admin = condition.begin(&bed).await;
     bed.proxy().clear_log();
+    let connections = bed.proxy().connections();
     let waiting = locking(&mutex("awaited").max_wait(HOUR));
     let extending = spawn(async move { held.extend(HOUR * 2).await.map(|()| held) });
     let unlocking = spawn(unlocked.unlock());
     wait_until("two refusals of each", SOON, async || {
+        // A known replica gets no requests. Each retry opens a connection instead.
+        if condition.refusal() == Refusal::ReadOnly {
+            return bed.proxy().connections() >= connections + 9;
+        }
         let [awaited, held, unlocked] = ["awaited", "held", "unlocked"].map(|name| traffic(bed.proxy(), name));
         awaited.acquires.min(held.renewals).min(unlocked.releases) >= 2
     })

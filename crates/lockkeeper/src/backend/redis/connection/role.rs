@@ -1,0 +1,69 @@
+//! Keeps decisions from resting on a replica's data.
+//!
+//! A replica runs any script that writes nothing, and answers it from data that may be old. A job could then miss its
+//! mark, and run twice. An address leads to a replica if it is a load balancer's, or that of a former master.
+
+use super::Connection;
+use crate::engine::StepError;
+use crate::error::Refusal;
+
+/// What a server was when a connection to it was opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    Master,
+    Replica,
+}
+
+impl Role {
+    /// Interprets the field `role` of the reply to `HELLO`. A proxy may leave it out, and then counts as a master.
+    pub(super) fn reported(role: Option<&str>) -> Self {
+        match role {
+            Some("replica" | "slave") => Self::Replica,
+            _ => Self::Master,
+        }
+    }
+}
+
+impl Connection {
+    /// Fails on a replica, and closes the connection. The next one may reach the master, or find this server promoted.
+    pub(in crate::backend::redis) fn require_master(&self) -> Result<(), StepError> {
+        // A replica in a cluster redirects to its master by itself.
+        if self.role == Role::Master || self.server.config.of_cluster {
+            return Ok(());
+        }
+
+        self.close();
+
+        let server = self.server.config.server();
+        self.server.replica_warning.call_once(|| {
+            tracing::warn!(%server, "the address has led to a replica; use the master's address, or redis+sentinel://");
+        });
+        let detail = format!("{server} has led to a replica; use the master's address, or redis+sentinel://");
+        Err(StepError::refused(Refusal::ReadOnly, detail))
+    }
+
+    /// Handles an error that only a replica returns.
+    ///
+    /// If the server was a master, the keeper's other connections still take it for one, so they are closed too.
+    pub(super) fn note_replica_error(&self) {
+        if self.role == Role::Master {
+            self.server.note_demotion_after(self.earlier_demotions);
+        }
+        self.close();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_server_that_calls_itself_a_replica_is_one() {
+        for role in [Some("replica"), Some("slave")] {
+            assert_eq!(Role::reported(role), Role::Replica);
+        }
+        for role in [Some("master"), Some("active-replica"), None] {
+            assert_eq!(Role::reported(role), Role::Master);
+        }
+    }
+}

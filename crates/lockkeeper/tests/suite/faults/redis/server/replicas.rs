@@ -1,0 +1,126 @@
+//! One address that leads now to the master and now to a replica, as a load balancer's does.
+
+use std::fmt::Debug;
+
+use lockkeeper::{Effect, Error, Keeper, Layout, Lease, Refusal};
+use lockkeeper_testkit::{RedisServer, free_address, wait_until};
+use redis::cmd;
+
+use crate::fixture::bed::locking;
+use crate::fixture::{Bed, HOUR, SOON, hourly, runs, soon};
+
+/// Makes a server a replica that keeps its data, and never catches up.
+async fn demote(server: &RedisServer) {
+    let () = server
+        .query(cmd("REPLICAOF").arg("127.0.0.1").arg(free_address().port()))
+        .await;
+}
+
+/// Starts an empty replica, and leads the bed's new connections there.
+async fn divert(bed: &Bed) -> RedisServer {
+    let replica = RedisServer::start();
+    demote(&replica).await;
+    bed.proxy().set_upstream(replica.address());
+    replica
+}
+
+/// A keeper whose connections lead to a replica. Those that it opens later reach the master.
+async fn keeper_on_replica(bed: &Bed) -> (Keeper, RedisServer) {
+    let replica = divert(bed).await;
+    let keeper = Keeper::connect(&bed.proxy().url()).await.unwrap();
+    assert!(!keeper.inspect("any").await.unwrap().is_held());
+
+    bed.proxy().set_upstream(bed.server().address());
+    (keeper, replica)
+}
+
+fn assert_refused<T: Debug>(result: Result<T, Error>) {
+    let error = result.unwrap_err();
+    assert!(
+        matches!(
+            error,
+            Error::Refused {
+                refusal: Refusal::ReadOnly,
+                ..
+            }
+        ),
+        "{error:?}"
+    );
+    assert!(error.is_retryable() && error.effect() == Effect::None);
+    assert!(error.to_string().contains("redis+sentinel://"), "{error}");
+}
+
+#[test(wire, multi_thread)]
+async fn calls_that_only_read_get_the_masters_data() {
+    let bed = Bed::new(Layout::Redisson);
+    let direct = Keeper::connect(&bed.server().url()).await.unwrap();
+    let _term = direct.election("leader").campaign().await.unwrap();
+    assert!(runs(&hourly(&direct, "job")).await.unwrap());
+
+    let (keeper, _replica) = keeper_on_replica(&bed).await;
+    assert!(keeper.election("leader").leader().await.unwrap().is_some());
+
+    let (keeper, replica) = keeper_on_replica(&bed).await;
+    let scripts = replica.calls("evalsha").await;
+    assert!(!runs(&hourly(&keeper, "job")).await.unwrap());
+    assert_eq!(replica.calls("evalsha").await, scripts);
+}
+
+#[test(wire, multi_thread)]
+async fn a_replica_serves_only_inspections_until_it_is_promoted() {
+    let bed = Bed::new(Layout::Redisson);
+    let replica = divert(&bed).await;
+    let keeper = Keeper::connect(&bed.proxy().url()).await.unwrap();
+
+    assert_refused(keeper.optimistic().unwrap().update(&["stock"], |_, _| ()).await);
+    assert_refused(keeper.force_unlock("a").await);
+    assert!(!keeper.inspect("a").await.unwrap().is_held());
+
+    let () = replica.query(cmd("REPLICAOF").arg("NO").arg("ONE")).await;
+    drop(keeper.mutex("a").try_lock().await.unwrap());
+}
+
+/// The master does not see a replica's subscribers, and would skip the waiter in each hand-off.
+#[test(wire, multi_thread)]
+async fn a_waiter_subscribes_on_the_master() {
+    let bed = Bed::new(Layout::Redisson);
+    let direct = Keeper::connect(&bed.server().url()).await.unwrap();
+    let guard = direct.mutex("a").lock().await.unwrap();
+    let keeper = bed.behind_proxy().await;
+    assert!(keeper.inspect("a").await.unwrap().is_held());
+
+    let replica = divert(&bed).await;
+    let waiting = locking(&keeper.mutex("a"));
+    wait_until("a handshake", SOON, async || replica.calls("time").await > 0).await;
+    bed.proxy().set_upstream(bed.server().address());
+
+    wait_until("a subscription", SOON, async || {
+        !bed.server().pubsub_channels().await.is_empty()
+    })
+    .await;
+    drop(guard);
+    drop(soon("the lock", waiting).await.unwrap().unwrap());
+}
+
+/// Otherwise a job could get its lock from the new master, and read its mark from the old one.
+#[test(wire, multi_thread)]
+async fn a_demotion_that_one_connection_meets_replaces_the_others() {
+    let bed = Bed::new(Layout::Redisson);
+    let keeper = bed.behind_proxy().await;
+    let guard = keeper.mutex("a").lease(Lease::fixed(HOUR)).lock().await.unwrap();
+    let promoted = RedisServer::start();
+    let direct = Keeper::connect(&promoted.url()).await.unwrap();
+    let _term = direct.election("leader").campaign().await.unwrap();
+
+    demote(bed.server()).await;
+    bed.proxy().set_upstream(promoted.address());
+    let connections = bed.proxy().connections();
+    // The release of a dropped guard takes the background connection.
+    drop(guard);
+    wait_until("a new connection", SOON, async || {
+        bed.proxy().connections() > connections
+    })
+    .await;
+
+    assert!(keeper.election("leader").leader().await.unwrap().is_some());
+}
