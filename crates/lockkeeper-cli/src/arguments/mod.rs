@@ -80,7 +80,7 @@ pub enum Command {
     ///
     /// On Redis, the holder notices only at its next renewal, and may work beside the next holder until then.
     ///
-    /// If nobody holds the lock of a job, this clears the record of its last run instead, so that the job runs again.
+    /// This ends all holds that it finds at its start, and none that begins later.
     Unlock(UnlockArguments),
     /// Try a lock on this server, and report what weakens its guarantees
     Doctor(DoctorArguments),

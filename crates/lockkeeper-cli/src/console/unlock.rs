@@ -10,7 +10,7 @@ use super::throttle::Throttle;
 use crate::output::{with_abbreviated_owners, write_json};
 use crate::report::{LockReport, ProcessReport, report};
 use axum::http::StatusCode;
-use lockkeeper::{Error, Inspection, Keeper, ObjectKind};
+use lockkeeper::ObjectKind;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};
@@ -167,8 +167,11 @@ impl Unlocker {
                 format!("a {kind} cannot be force-unlocked; nothing was changed"),
             ));
         }
-        let freed = unlock_inspected_holder(&state.keeper, &found).await?;
-        let freed = freed.ok_or_else(holder_changed)?;
+
+        let freed = state.keeper.force_unlock_inspected(&found).await?;
+        if !freed && found.is_held() {
+            return Err(holder_changed());
+        }
         Ok(UnlockResponse { lock, freed })
     }
 
@@ -202,17 +205,6 @@ fn check(request: &UnlockRequest) -> Result<(), Problem> {
         ));
     }
     Ok(())
-}
-
-/// Force-unlocks the inspected object. For a mutex, returns `None` and changes nothing if its holder has changed.
-async fn unlock_inspected_holder(keeper: &Keeper, found: &Inspection) -> Result<Option<bool>, Error> {
-    match (found.kind, &*found.holders) {
-        (Some(ObjectKind::Mutex | ObjectKind::FairMutex), [holder]) => {
-            let was_held = keeper.force_unlock_holder(&found.name, &holder.owner).await?;
-            Ok(was_held.then_some(true))
-        }
-        _ => keeper.force_unlock(&found.name).await.map(Some),
-    }
 }
 
 fn holder_changed() -> Problem {

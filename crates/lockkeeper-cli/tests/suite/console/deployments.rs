@@ -1,7 +1,7 @@
 //! `ls`, `watch` and the console on Sentinel, on a cluster and on a quorum.
 
 use super::listing::listed;
-use super::stage::{Console, JAVA, TIMEOUT, execute, exists};
+use super::stage::{Console, JAVA, TIMEOUT, execute, exists, run};
 use super::unlock::{send, unlock_request};
 use super::watching::{next, watching};
 use lockkeeper::{Error, Keeper, Lease, MutexGuard};
@@ -190,4 +190,16 @@ async fn an_object_unsupported_on_a_quorum_is_rejected_with_the_reason() {
     for master in &masters {
         assert!(exists(master, "prices").await);
     }
+}
+
+#[test(stores, multi_thread)]
+async fn unlock_removes_a_key_that_only_a_minority_of_a_quorum_has() {
+    let (servers, url) = independent_masters(3);
+    execute(&servers[0], &["HSET", "job", JAVA, "1"]).await;
+    // The key now blocks every majority.
+    servers[2].kill();
+
+    let output = run(&url, &["unlock", "--force", "--foreign", "job"]);
+    assert!(output.status.success(), "{output:?}");
+    assert!(!exists(&servers[0], "job").await);
 }

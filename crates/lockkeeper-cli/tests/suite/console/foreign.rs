@@ -66,3 +66,13 @@ async fn unlock_removes_only_what_show_calls_a_lock() {
         assert_eq!(exists(&server, name).await, !is_lock, "{name}");
     }
 }
+
+#[test(wire, multi_thread)]
+async fn a_hash_of_several_numbers_is_never_unlocked() {
+    let server = RedisServer::start();
+    execute(&server, &["HSET", "cart", "apples", "3", "pears", "1"]).await;
+    execute(&server, &["PEXPIRE", "cart", "600000"]).await;
+
+    let output = run(&server.url(), &["unlock", "--force", "--foreign", "cart"]);
+    assert!(!output.status.success() && exists(&server, "cart").await, "{output:?}");
+}

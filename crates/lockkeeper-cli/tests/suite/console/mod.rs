@@ -10,5 +10,6 @@ mod page;
 mod prefix;
 mod scene;
 pub(crate) mod stage;
+mod takeover;
 pub(crate) mod unlock;
 pub(crate) mod watching;

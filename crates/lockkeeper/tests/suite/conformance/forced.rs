@@ -1,6 +1,6 @@
-//! An operator releases semaphore permits by force.
+//! An operator releases locks and permits by force.
 
-use lockkeeper::{HoldState, Lease, LossReason};
+use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason};
 use lockkeeper_testkit::assert_invalid;
 
 use super::capability::Capability;
@@ -91,4 +91,35 @@ async fn an_unknown_holder_changes_nothing(stage: Stage) {
     assert_eq!(semaphore.available_permits().await.unwrap(), 1);
     guard.unlock().await.unwrap();
     assert_invalid(keeper.force_unlock("").await, "name: it is empty");
+}
+
+/// Checks that an inspection ends its own hold, and not the one that follows.
+async fn spares_the_next<G>(operator: &Keeper, name: &str, acquire: impl AsyncFn() -> Result<G, Error>) {
+    let first = acquire().await.unwrap();
+    let seen = operator.inspect(name).await.unwrap();
+    assert!(operator.force_unlock_inspected(&seen).await.unwrap(), "{name}");
+
+    let next = acquire().await.unwrap();
+    assert!(!operator.force_unlock_inspected(&seen).await.unwrap(), "{name}");
+    assert!(operator.inspect(name).await.unwrap().is_held(), "{name}");
+    drop((first, next));
+}
+
+#[test(on = Stages::ONE_LAYOUT.needing(&[Capability::Election]).core().and_kubernetes())]
+async fn a_late_release_spares_the_next_leader(stage: Stage) {
+    let campaign = async || stage.keeper().await.election("leader").campaign().await;
+    spares_the_next(&stage.keeper().await, "leader", campaign).await;
+}
+
+#[test(on = STAGES.core())]
+async fn a_late_release_spares_the_next_holder(stage: Stage) {
+    let operator = stage.keeper().await;
+    let new = async || stage.keeper().await;
+    spares_the_next(&operator, "mutex", async || new().await.mutex("mutex").lock().await).await;
+    spares_the_next(&operator, "fair", async || new().await.fair_mutex("fair").lock().await).await;
+    spares_the_next(&operator, "write", async || new().await.rwlock("write").write().await).await;
+    spares_the_next(&operator, "read", async || new().await.rwlock("read").read().await).await;
+
+    let permits = async || new().await.semaphore("permits").permits(3).acquire_many(3).await;
+    spares_the_next(&operator, "permits", permits).await;
 }

@@ -1,0 +1,113 @@
+//! A forced unlock whose lock passes to another holder between the inspection and the release.
+
+use std::any::Any;
+
+use lockkeeper::Keeper;
+use lockkeeper_testkit::{Matcher, Proxy, RedisServer};
+use tokio::task::spawn_blocking;
+
+use super::stage::{Console, run, text};
+use super::unlock::{send, unlock_request};
+
+const NAME: &str = "contested";
+
+/// The holds that the operator sees, and the one that follows them.
+type Takeover = (&'static [&'static str], &'static str);
+
+const TAKEOVERS: [Takeover; 6] = [
+    (&["leader"], "leader"),
+    (&["writer"], "writer"),
+    (&["reader", "reader"], "writer"),
+    (&["permit", "permit"], "permit"),
+    (&["mutex"], "mutex"),
+    (&[], "mutex"),
+];
+
+async fn hold(keeper: &Keeper, role: &str) -> Box<dyn Any + Send> {
+    match role {
+        "leader" => Box::new(keeper.election(NAME).campaign().await.unwrap()),
+        "writer" => Box::new(keeper.rwlock(NAME).write().await.unwrap()),
+        "reader" => Box::new(keeper.rwlock(NAME).read().await.unwrap()),
+        "permit" => Box::new(keeper.semaphore(NAME).permits(2).acquire().await.unwrap()),
+        _ => Box::new(keeper.mutex(NAME).lock().await.unwrap()),
+    }
+}
+
+/// A server with the first holds, which the operator reaches through a proxy.
+struct Scene {
+    server: RedisServer,
+    proxy: Proxy,
+    keeper: Keeper,
+    _holds: Vec<Box<dyn Any + Send>>,
+}
+
+impl Scene {
+    async fn held_by(roles: &[&str]) -> Self {
+        let server = RedisServer::start();
+        let keeper = Keeper::connect(&server.url()).await.unwrap();
+        let mut holds = Vec::new();
+        for role in roles {
+            holds.push(hold(&keeper, role).await);
+        }
+
+        // Load the script, so that the operator's first reply is the inspection.
+        keeper.inspect(NAME).await.unwrap();
+        Self {
+            proxy: Proxy::start(server.address()),
+            server,
+            keeper,
+            _holds: holds,
+        }
+    }
+
+    /// Runs `unlock`, lets `next` take over before any release arrives, and checks that it keeps its hold.
+    async fn spares<T: Send + 'static>(&self, next: &str, unlock: impl FnOnce() -> T + Send + 'static) -> T {
+        let successor = Keeper::connect(&self.server.url()).await.unwrap();
+        let inspections = Matcher::scripts().containing("lockkeeper_mark");
+        let inspection = self.proxy.on(inspections).hold_replies();
+        let unlocking = spawn_blocking(unlock);
+        inspection.fired().await;
+
+        // The client repeats a slow request on a new connection, where it would see the successor.
+        self.proxy.refuse_connections();
+        self.keeper.force_unlock(NAME).await.unwrap();
+        let _next = hold(&successor, next).await;
+        inspection.release();
+        self.proxy.accept_connections();
+
+        let outcome = unlocking.await.unwrap();
+        assert!(
+            successor.inspect(NAME).await.unwrap().is_held(),
+            "the next {next} has lost its hold"
+        );
+        outcome
+    }
+}
+
+#[test(multi_thread, wire = TAKEOVERS)]
+async fn the_cli_spares_the_next_holder(takeover: Takeover) {
+    let (seen, next) = takeover;
+    let scene = Scene::held_by(seen).await;
+    let url = scene.proxy.url();
+
+    let output = scene
+        .spares(next, move || run(&url, &["unlock", "--force", NAME]))
+        .await;
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(text(&output.stderr).contains("has changed"), "{output:?}");
+}
+
+#[test(multi_thread, wire = TAKEOVERS.into_iter().filter(|(seen, _)| !seen.is_empty()))]
+async fn the_console_spares_the_next_holder(takeover: Takeover) {
+    let (seen, next) = takeover;
+    let scene = Scene::held_by(seen).await;
+    // Another console lists the lock, so that no poll crosses the proxy.
+    let mut request = unlock_request(&Console::start(&scene.server, &[]).await, NAME).await;
+    let console = Console::at(&scene.proxy.url(), &[], &[]).await;
+    request["token"] = console.token.clone().into();
+
+    let response = scene
+        .spares(next, move || send(&console, &console.open(), &request, |_| {}))
+        .await;
+    assert_eq!(response.status, 409, "{response:?}");
+}
