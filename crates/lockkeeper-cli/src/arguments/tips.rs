@@ -30,11 +30,32 @@ pub(super) fn with_tips(mut error: Error, words: &[OsString]) -> Error {
         }
         _ => {}
     }
+
+    if hide_quoted_url(&mut error) {
+        tips.push("to name the server, set LOCKKEEPER_URL, or put '--url URL' after the subcommand".to_owned());
+    }
+
     if !tips.is_empty() {
         let tips = tips.into_iter().map(Into::into).collect();
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
     }
     error
+}
+
+/// Hides a URL or connection string that the error quotes, since it may have a password. Returns whether it did.
+fn hide_quoted_url(error: &mut Error) -> bool {
+    for kind in [
+        ContextKind::InvalidArg,
+        ContextKind::InvalidSubcommand,
+        ContextKind::InvalidValue,
+    ] {
+        let word = error.get(kind).map(ToString::to_string).unwrap_or_default();
+        if word.contains("://") || word.to_ascii_lowercase().contains("password=") {
+            error.insert(kind, ContextValue::String("<URL>".to_owned()));
+            return true;
+        }
+    }
+    false
 }
 
 /// What to use with `lockkeeper run` instead of an option of `flock`.

@@ -88,6 +88,46 @@ fn neither_colour_nor_password_is_printed_into_a_pipe() {
 }
 
 #[test]
+fn a_misplaced_url_is_not_quoted() {
+    for url in ["redis://:canary@host", "host:6380,Password=canary"] {
+        for line in [
+            "doctor URL",
+            "URL doctor",
+            "show name URL",
+            "show --urlURL",
+            "doctor --json=URL",
+            "completions URL",
+            "ls --limit URL",
+            "run --wait URL name -- true",
+            "run --once-per URL name -- true",
+        ] {
+            let line = line.replace("URL", url);
+            let output = lockkeeper(&line.split(' ').collect::<Vec<_>>());
+            let message = text(&output.stderr);
+            assert_eq!(output.status.code(), Some(64), "{line}: {message}");
+            assert!(!message.contains("canary"), "{line}: {message}");
+        }
+    }
+}
+
+#[test(model = [
+    ("redis+cluster://127.0.0.1:1,password=canary,ssl=True", "PASSWORD@"),
+    ("redis+sentinel://127.0.0.1:1,Password=canary/master", "PASSWORD@"),
+    ("etcd://127.0.0.1:1,password=a?canary=b", "unknown parameter"),
+    ("postgres://u:canary@127.0.0.1:1?sslmode=", "sslmode is empty"),
+    ("postgres://u:canary@127.0.0.1:1/db?sslmode", "sslmode is empty"),
+    ("postgres://u:canary@127.0.0.1:1?ssl-mode=", "sslmode is empty"),
+    ("postgres://u:canary@127.0.0.1:1?channel_binding=", "channel_binding is empty"),
+])]
+fn a_url_that_would_expose_its_password_is_rejected(case: (&'static str, &'static str)) {
+    let (url, advice) = case;
+    let output = lockkeeper(&["ls", "--url", url]);
+    let message = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(64), "{message}");
+    assert!(message.contains(advice) && !message.contains("canary"), "{message}");
+}
+
+#[test]
 fn completions_know_the_commands() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let output = lockkeeper(&["completions", shell]);

@@ -120,6 +120,13 @@ impl<'a> ServerUrl<'a> {
             return Err(invalid("a server is host:port, without http:// or https://"));
         }
         self.check_path()?;
+        // A connection string of .NET has its settings among the hosts, as in `host:6380,password=KEY,ssl=True`.
+        if hosts.contains('=') {
+            return Err(invalid(
+                "a setting is among the hosts; write a .NET connection string as rediss://:PASSWORD@host:port",
+            ));
+        }
+
         let hosts: Option<_> = hosts.split(',').map(|host| host_and_port(host, default_port)).collect();
         hosts.ok_or_else(|| invalid("a server address has the form host, host:port or [::1]:port"))
     }
@@ -385,7 +392,7 @@ fn host_and_port(address: &str, default_port: u16) -> Option<(String, u16)> {
         },
         None => address.split_once(':').unwrap_or((address, "")),
     };
-    let is_host = !host.is_empty() && !host.contains(char::is_whitespace);
+    let is_host = !host.is_empty() && !host.contains(char::is_whitespace) && !host.contains('=');
     let port = if port.is_empty() {
         default_port
     } else {

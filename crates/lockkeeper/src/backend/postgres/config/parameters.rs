@@ -178,6 +178,13 @@ pub(super) fn parse(url: &str) -> Result<ServerUrl<'_>, Error> {
         &[&OWN_PARAMETERS[..], &libpq].concat(),
         &[&rejected[..], &IGNORED_PARAMETERS].concat(),
     )?;
+
+    // An empty value would override a strict variable, such as `PGSSLMODE=verify-full`, with the weak default.
+    for name in ["sslmode", "channel_binding"] {
+        if url.parameters.get(name) == Some("") {
+            return Err(invalid(format!("{name} is empty; give it a value, or leave it out")));
+        }
+    }
     check_supported(&url.parameters).map(|()| url)
 }
 
