@@ -1,6 +1,6 @@
 //! Glob patterns for listing names, with the same rules as Redis' `SCAN MATCH`.
 //!
-//! The other stores cannot match such patterns, so the client does it. A pattern thus means the same on every store.
+//! The client matches them, and a store sees only their literal start. A pattern thus means the same on every store.
 
 use crate::error::{Error, InvalidInput};
 
@@ -35,8 +35,9 @@ impl Pattern {
         }
     }
 
-    pub(crate) fn as_str(&self) -> &str {
-        &self.glob
+    /// The part before the first special character. Every match starts with it.
+    pub(crate) fn literal_start(&self) -> &str {
+        self.glob.split(['*', '?', '[', '\\']).next().unwrap_or_default()
     }
 
     /// Whether the pattern matches every string.

@@ -2,7 +2,7 @@
 
 use super::stage::{JAVA, JAVA_SHOWN, MARKUP, TIMEOUT, execute, holder, run, text, write_redisson_objects};
 use lockkeeper::Keeper;
-use lockkeeper_testkit::{RedisCluster, RedisServer, wait_until};
+use lockkeeper_testkit::{Matcher, Proxy, RedisCluster, RedisServer, wait_until};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -172,4 +172,18 @@ async fn watch_fits_80_columns() {
         let line = start.to_owned() + &watch.line_starting_with(start, TIMEOUT).await.expect("a line");
         assert!(line.chars().count() <= 80 && line.contains(part), "{line}");
     }
+}
+
+/// Older servers need exponential time for a pattern with many stars.
+#[test(wire, multi_thread)]
+async fn the_server_never_matches_the_wildcards_of_a_search() {
+    let server = RedisServer::start();
+    for name in ["order:123!", "order:1234", "other:123!"] {
+        execute(&server, &["HSET", name, JAVA, "1"]).await;
+    }
+    let proxy = Proxy::start(server.address());
+    let _wildcards = proxy.on(Matcher::command("SCAN").containing("?")).hold_replies();
+
+    let found = listed(&proxy.url(), &["order:*?*?*?!"]);
+    assert_eq!(found.keys().collect::<Vec<_>>(), ["order:123!"]);
 }

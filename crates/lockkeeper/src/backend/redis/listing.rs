@@ -85,16 +85,23 @@ pub(super) fn list<'a>(
         if at.failovers.is_some() && at.failovers != failovers {
             return Err(master_replaced());
         }
+
+        // The server never gets the caller's wildcards. Older versions need exponential time for many stars
+        // (CVE-2022-36021), and serve no other client meanwhile.
         let mut scan = cmd("SCAN");
         let glob = match at.pass {
-            ScanPass::MainKeys => pattern.as_str(),
-            ScanPass::HelperKeys => HELPER_KEYS,
+            ScanPass::MainKeys => format!("{}*", pattern.literal_start()),
+            ScanPass::HelperKeys => HELPER_KEYS.to_owned(),
         };
         scan.arg((at.cursor, "MATCH", glob, "COUNT", KEYS_PER_STEP));
         let reply = connection.request(&scan, until).await?;
         let (cursor, mut keys) = parse_page(&reply).ok_or_else(not_understood)?;
-        keys.retain(|key| at.pass == ScanPass::MainKeys || name_revealed_by(key).is_some());
+        keys.retain(|key| match at.pass {
+            ScanPass::MainKeys => pattern.matches(key),
+            ScanPass::HelperKeys => name_revealed_by(key).is_some(),
+        });
         let keys = possible_objects(&connection, keys, pattern.includes_foreign, until).await?;
+
         let has_pass_ended = cursor == 0;
         // A pattern that matches everything has already found the helper keys, so it needs no second pass.
         let is_last = has_pass_ended && (at.pass == ScanPass::HelperKeys || pattern.is_everything());

@@ -372,9 +372,7 @@ impl Engine for SessionEngine {
     }
 
     fn list<'a>(&'a self, cursor: Cursor, pattern: &'a Pattern, timeout: Duration) -> Listing<'a> {
-        // The stores can list only by prefix, so use the part of the pattern before its first special character.
-        let literal_start = pattern.as_str().split(['*', '?', '[', '\\']).next();
-        let prefix = literal_start.unwrap_or_default().to_owned();
+        let prefix = pattern.literal_start().to_owned();
         let page = self.start(async move |engine| {
             let (mut names, next) = engine.access().await?.list(&prefix, cursor).await?;
             // A job's mark is stored as a name of its own: the job's name plus a suffix. List it under the job's name.
