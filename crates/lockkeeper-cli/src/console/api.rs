@@ -12,7 +12,7 @@ use axum::http::{Method, StatusCode, Uri, header};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -61,7 +61,7 @@ async fn route(state: Arc<ConsoleState>, request: Request) -> Result<Response, P
         "/api/unlock" => Ok(method_not_allowed("POST")),
         _ if !matches!(*request.method(), Method::GET | Method::HEAD) => Ok(method_not_allowed("GET,HEAD")),
         "/metrics" => Ok(state.metrics.respond().await),
-        "/api/session" => session(&state),
+        "/api/session" => json_response(&session(&state)),
         "/api/locks" => locks(&state, &uri).await,
         "/api/locks/events" => events(&state, &uri),
         path => assets::file(path).ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, "Not found", "the page is at /")),
@@ -91,14 +91,14 @@ struct Session<'a> {
     read_only: bool,
 }
 
-/// `GET /api/session`: the page's settings.
-fn session(state: &ConsoleState) -> Result<Response, Problem> {
-    json_response(&Session {
+/// The page's settings, for `GET /api/session` and for the start of each event stream.
+fn session(state: &ConsoleState) -> Session<'_> {
+    Session {
         page: state.csrf_token.reveal(),
         server: &state.url,
         pattern: &state.pattern,
         read_only: state.unlocker.is_none(),
-    })
+    }
 }
 
 /// Parses the query string, and subscribes to its pattern or else to the console's default pattern.
@@ -134,6 +134,8 @@ async fn locks(state: &ConsoleState, uri: &Uri) -> Result<Response, Problem> {
 }
 
 /// `GET /api/locks/events`: sends a page of the locks again after each change, as server-sent events named `locks`.
+///
+/// An event `session` comes first, because a page may reconnect to a console that was restarted for another server.
 fn events(state: &ConsoleState, uri: &Uri) -> Result<Response, Problem> {
     let (query, mut latest) = subscribe(state, uri)?;
     latest.mark_changed();
@@ -156,7 +158,10 @@ fn events(state: &ConsoleState, uri: &Uri) -> Result<Response, Problem> {
             }
         },
     );
-    Ok(Sse::new(events)
+
+    let settings = to_json(&session(state)).map_err(|error| Problem::internal(error.to_string()))?;
+    let first = Event::default().event("session").data(settings);
+    Ok(Sse::new(stream::iter([Ok(first)]).chain(events))
         .keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL))
         .into_response())
 }

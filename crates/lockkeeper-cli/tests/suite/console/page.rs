@@ -196,6 +196,48 @@ async fn an_unreachable_server_is_not_shown_as_empty() {
 }
 
 #[test(long, multi_thread)]
+async fn a_frozen_server_is_not_shown_as_live() {
+    let server = RedisServer::start();
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = opened(DESK, &console.url).await else {
+        return;
+    };
+
+    server.freeze();
+    shows(&browser, "#count", "when they were last seen").await;
+    assert_eq!(browser.text("#link").await, "stale");
+    server.thaw();
+    shows(&browser, "#link", "live").await;
+}
+
+#[test(long, multi_thread)]
+async fn an_open_page_follows_a_restart_with_another_server() {
+    let [old, new] = [(); 2].map(|()| RedisServer::start());
+    execute(&old, &["HSET", "old", JAVA, "1"]).await;
+    execute(&new, &["HSET", "new", JAVA, "1"]).await;
+    let mut console = Console::start(&old, &[]).await;
+    let Some(browser) = opened(DESK, &console.url).await else {
+        return;
+    };
+    browser.click(&format!("{} .unlock", row("old"))).await;
+
+    console.process.kill().expect("it runs");
+    shows(&browser, "#link", "not connected").await;
+    let stale = browser.run("return document.body.dataset.stale").await;
+
+    let _restarted = Console::start(&new, &["--listen", console.authority(), "--read-only"]).await;
+    shows(&browser, &row("new"), JAVA_SHOWN).await;
+    let shown = browser.text("#server").await;
+    assert!(shown.contains(&new.address().to_string()), "{shown}");
+    assert_eq!(browser.text("#mode").await, "read only");
+    assert_eq!(
+        browser.run("return document.querySelector('#dialog').open").await,
+        false
+    );
+    assert_eq!(stale, "yes");
+}
+
+#[test(long, multi_thread)]
 async fn ten_thousand_locks_are_sorted_filtered_and_paged() {
     let server = RedisServer::start();
     let fill = "for n = 10000, 19999 do redis.call('HSET', 'order:' .. n, ARGV[1], 1) end";

@@ -136,7 +136,8 @@ impl Console {
         let errors = std::fs::File::create(folder.path().join("errors")).expect("a file");
         let mut command = lockkeeper(url);
         command
-            .args(["console", "--listen", "127.0.0.1:0"])
+            .arg("console")
+            .args((!options.contains(&"--listen")).then_some("--listen=127.0.0.1:0"))
             .args((!options.contains(&"--every")).then_some("--every=100ms"))
             .args(options)
             .envs(variables.iter().copied())
