@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use humantime::format_rfc3339;
 use lockkeeper::Keeper;
-use lockkeeper_testkit::{Process, Relay, wait_until};
+use lockkeeper_testkit::{Process, RedisServer, Relay, wait_until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -219,4 +219,44 @@ fn check_order(log: &str) {
 #[test(timed)]
 async fn three_replicas_survive_a_deployment_a_crash_and_an_outage_on_each_store() {
     on_each_store(async |url, server| Deployment::on(&url, server).survives_faults().await).await;
+}
+
+/// Starts a replica with a client that never finishes its request.
+async fn with_stalled_client(deployment: &Deployment) -> (Replica, TcpStream) {
+    let replica = deployment.start().await;
+    let mut stalled = TcpStream::connect(replica.address).await.unwrap();
+    stalled
+        .write_all(b"POST /orders/1/pay HTTP/1.1\r\nHost:")
+        .await
+        .unwrap();
+    // The server accepts in order, so it has the stalled connection once it has served this one.
+    status_of(&mut replica.pay(2).await).await;
+    (replica, stalled)
+}
+
+#[test(timed)]
+async fn a_stalled_client_does_not_prevent_the_shutdown() {
+    let server = RedisServer::start();
+    let deployment = Deployment::on(&server.url(), server.address());
+    let (mut replica, _stalled) = with_stalled_client(&deployment).await;
+
+    replica.process.terminate();
+    assert!(replica.process.wait(TIMEOUT).await.unwrap().success());
+    assert!(!deployment.observer.inspect("lock:janitor").await.unwrap().is_held());
+}
+
+#[test(timed)]
+async fn another_ctrl_c_ends_the_shutdown() {
+    let server = RedisServer::start();
+    let deployment = Deployment::on(&server.url(), server.address());
+    let (mut replica, _stalled) = with_stalled_client(&deployment).await;
+
+    let ctrl_c = format!("kill -INT {}", replica.process.pid());
+    wait_until("the exit", TIMEOUT, async || {
+        Command::new("sh").args(["-c", &ctrl_c]).status().unwrap();
+        !replica.process.is_running()
+    })
+    .await;
+    let ended = replica.process.wait(TIMEOUT).await.unwrap();
+    assert_in_time!(ended.code() == Some(130), "{ended}");
 }
