@@ -184,6 +184,8 @@ impl Mutex {
 
     /// Makes one attempt to acquire the lock, without waiting for its holder.
     ///
+    /// Keep the guard in a variable. `if mutex.try_lock().await.is_ok() { .. }` drops it, so the body runs unlocked.
+    ///
     /// # Errors
     /// [`Error::Busy`] if the lock is held, and the other errors of [`lock`](Self::lock). An unreachable server is
     /// never reported as busy.

@@ -102,6 +102,8 @@ impl Semaphore {
     /// the first acquire creates the semaphore, applies a changed number, or restores it after a data loss. A lower
     /// total takes no permit from its holder. Callers then wait until fewer than `total` are held.
     ///
+    /// This overwrites any number that is stored under the name, such as a counter of your application.
+    ///
     /// The declaration overrides [`set_permits`](Self::set_permits) and all other changes of the total. The
     /// [guide](crate::guide::semaphores#the-number-of-permits) covers clients that disagree, as in a rolling deploy.
     ///

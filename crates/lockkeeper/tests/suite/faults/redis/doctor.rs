@@ -1,5 +1,7 @@
 //! The doctor's trials, on healthy deployments and on servers that lack something.
 
+use std::time::{Duration, SystemTime};
+
 use lockkeeper::Keeper;
 use lockkeeper::doctor::{Diagnosis, Severity, Verdict};
 use lockkeeper_testkit::managed::WITHHELD_COMMANDS;
@@ -7,6 +9,7 @@ use lockkeeper_testkit::{ManagedRedis, RedisFeature, RedisServer, Restriction, i
 
 use super::cluster::tolerant_cluster;
 use crate::fixture::bed::CLOCK_KEY;
+use crate::fixture::runs;
 
 /// The doctor takes its timeouts from this one, and no stall of the machine outlasts it.
 pub(crate) const LONG_CONNECT: &str = "connect-timeout=20s";
@@ -122,6 +125,44 @@ async fn the_guides_user_is_not_warned_of_other_objects() {
     let url = with_parameters(&url, LONG_CONNECT);
     let foreign = Keeper::builder().diagnose(&url, Some("store:order")).await.unwrap();
     assert_eq!(severity(&foreign[0], "permissions"), Some(Severity::Serious));
+}
+
+/// The permissions in the rows of the guide's tables whose labels start with one of `labels`.
+fn rules_in_guide(labels: &[&str]) -> String {
+    let guide = include_str!("../../../../src/guide/security.md");
+    let rows = guide
+        .lines()
+        .filter(|row| labels.iter().any(|label| row.starts_with(&format!("| {label}"))));
+    let rules: Vec<_> = rows.flat_map(|row| row.split('`').skip(1).step_by(2)).collect();
+    rules.join(" ").replace("\\|", "|")
+}
+
+#[test(stores = [true, false])]
+async fn observers_and_repeated_jobs_need_the_guides_row_for_inspecting(may_inspect: bool) {
+    let mut labels = vec!["connecting", "loading", "being woken", "mutex", "election", "job"];
+    labels.extend(may_inspect.then_some("inspecting a name"));
+    let (_server, url) = user(&rules_in_guide(&labels));
+    let keeper = Keeper::connect(&with_parameters(&url, "prefix=shop:")).await.unwrap();
+
+    let election = keeper.election("leader");
+    let _term = election.campaign().await.unwrap();
+    assert_eq!(election.leader().await.is_ok(), may_inspect);
+    assert_eq!(election.observe().changed().await.is_ok(), may_inspect);
+
+    // An older mark makes the loop catch up at once.
+    let hour = Duration::from_secs(3600);
+    let job = keeper.job("job").once_per(hour);
+    let an_hour_ago = SystemTime::now() - hour;
+    runs(&job.clone().due(an_hour_ago)).await.unwrap();
+    let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
+    let repeating = job.repeat(async move |_run| {
+        let _ = started.send(());
+        Ok::<_, lockkeeper::Error>(())
+    });
+    tokio::select! {
+        ended = repeating => assert!(ended.is_err() && !may_inspect, "{ended:?}"),
+        Some(()) = starts.recv() => assert!(may_inspect),
+    }
 }
 
 #[test(wire = ["-pexpire"], stores = ["-subscribe", "-ping", "-publish", "-hdel -unlink", "-scan", "-wait", "-lpos"], long = ["-evalsha"])]
