@@ -6,7 +6,7 @@ use lockkeeper::Keeper;
 use std::path::Path;
 
 /// The environment variable for the password. Unlike an argument, it is not shown by `ps`.
-const PASSWORD_VARIABLE: &str = "LOCKKEEPER_PASSWORD";
+pub(crate) const PASSWORD_VARIABLE: &str = "LOCKKEEPER_PASSWORD";
 /// The environment variable that gives a worker the URL.
 const URL_VARIABLE: &str = "TICKET_SALE_WORKER_URL";
 

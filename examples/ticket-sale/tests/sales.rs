@@ -176,6 +176,13 @@ fn a_server_that_is_not_there_is_69_and_nothing_is_printed() {
     assert!(output.stdout.is_empty() && !output.stderr.is_empty());
 }
 
+#[test(wire)]
+fn a_missing_password_names_its_variable() {
+    let server = RedisServer::builder().password("canary").start();
+    let message = text(&sell(&["--redis", &format!("redis://{}", server.address())]).stderr);
+    assert!(message.contains("LOCKKEEPER_PASSWORD"), "{message}");
+}
+
 #[test(wire, multi_thread)]
 async fn on_a_server_all_strategies_sell_and_leave_nothing_behind() {
     let server = RedisServer::start();

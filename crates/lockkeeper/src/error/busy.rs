@@ -13,14 +13,17 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum BusyCause {
-    /// A lock was held, too few permits were free, a latch was closed, or a barrier lacked participants.
+    /// A lock was held, a semaphore had too few free permits, or a latch was closed.
     InUse,
     /// The lock is held through the caller's own keeper: by another task, or by the caller itself, which needs a
     /// [`Scope`](crate::Scope) to lock it again. A semaphore reports `InUse` instead.
     HeldByThisProcess,
-    /// The object is a semaphore whose [number of permits](crate::Semaphore::permits) is not set. A counting
-    /// semaphore is only a number, and reports `InUse` in that case.
+    /// The object is a semaphore whose [number of permits](crate::Semaphore::permits) is not set.
     PermitsNotSet,
+    /// A counting semaphore had too few permits. It is only a number, so they may be taken or never have been set.
+    PermitsTakenOrNotSet,
+    /// A barrier lacked participants.
+    ParticipantsMissing,
 }
 
 /// What has kept a call waiting until its timeout.

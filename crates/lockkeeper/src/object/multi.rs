@@ -272,7 +272,7 @@ impl Holds for Vec<Arc<GuardInner>> {
 /// assert_eq!(both.unlock().await?, Unlocked::Freed);
 /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
 /// ```
-#[must_use = "the locks are released at once if the guard is unused"]
+#[must_use = "the locks are released at once if the guard is unused; write `let _guard = ..`, not `let _ = ..`"]
 pub struct MultiLockGuard(Vec<Arc<GuardInner>>);
 
 hold_methods!(set MultiLockGuard);

@@ -26,7 +26,7 @@ use crate::base::timeouts::{NO_REPLY_AFTER, RetryDeadline};
 use crate::engine::{
     Action, BarrierAction, BarrierSeat, Busy, Cause, Operation, ParticipantState, StepError, StepOrigin,
 };
-use crate::error::{Error, InvalidInput, TimeoutCause};
+use crate::error::{BusyCause, Error, InvalidInput, TimeoutCause};
 
 /// A caller's handle on its participation in one round. Dropping it leaves the barrier.
 pub(crate) struct BarrierParticipant {
@@ -122,7 +122,10 @@ impl BarrierParticipant {
         let progress = core.timeout_at(core.clock_now().plus(NO_REPLY_AFTER), left).await;
         match progress {
             Some(Ended(result)) => result.map(BarrierEvent::Opened),
-            Some(_) => Err(core.deadline_error(target, "waiting", self.started, None, TimeoutCause::IN_USE)),
+            Some(_) => {
+                let cause = TimeoutCause::Busy(BusyCause::ParticipantsMissing);
+                Err(core.deadline_error(target, "waiting", self.started, None, cause))
+            }
             // The server has not replied, so the round may or may not have opened.
             None => {
                 let cause = Cause::no_reply("reply", &core.settings.servers, core.clock_now().since(self.started));
@@ -294,7 +297,8 @@ impl BarrierHeartbeat {
             // The retries have lasted for the whole lease, so the participant has expired on the server.
             Err(FailureStreak { error, .. }) if error.is_transient() => None,
             Err(FailureStreak { error, .. }) => {
-                tracing::warn!(name = %target.name, ?error, "cannot leave the barrier before the lease expires");
+                let error = error.into_error("leaving", target);
+                tracing::warn!(name = %target.name, %error, "cannot leave the barrier before the lease expires");
                 None
             }
         }

@@ -2,7 +2,7 @@
 
 use crate::backoff::Backoff;
 use crate::error::SaleError;
-use crate::server::Server;
+use crate::server::{PASSWORD_VARIABLE, Server};
 use futures_util::future::BoxFuture;
 use redis::aio::MultiplexedConnection;
 use redis::io::tcp::TcpSettings;
@@ -177,6 +177,8 @@ fn sale_error(error: &RedisError) -> SaleError {
         );
     if is_transient {
         SaleError::Unreachable(text)
+    } else if text.contains("NOAUTH") {
+        SaleError::Refused(format!("{text} (set {PASSWORD_VARIABLE}, or use --password-file)"))
     } else {
         SaleError::Refused(text)
     }

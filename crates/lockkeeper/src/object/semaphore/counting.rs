@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::operations::{self, checked};
 use crate::base::lease::Lease;
 use crate::engine::{Action, COUNTING_SEMAPHORE, IDEMPOTENCY_TTL};
-use crate::error::Error;
+use crate::error::{BusyCause, Error};
 use crate::keeper::Keeper;
 use crate::object::options::{Options, QueueRef};
 use crate::service::attempt::Request;
@@ -156,7 +156,10 @@ impl CountingSemaphore {
         if permits == 0 {
             return Ok(());
         }
-        let inner = queue.acquire(&request.with_permits(permits)).await?;
+
+        let request = request.with_permits(permits);
+        let inner = queue.acquire(&request).await.map_err(note_missing_permits)?;
+
         // The wait queue has returned a guard, which would give the permits back when dropped. `forget` ends it without
         // a release, so from here on the caller is responsible for the permits.
         inner.forget().map_err(|_| Error::Closed)
@@ -277,4 +280,12 @@ impl CountingSemaphore {
     pub async fn remove(&self) -> Result<bool, Error> {
         operations::remove(&self.queue).await
     }
+}
+
+/// Makes a busy error say that the permits may never have been set, because the server's reply does not show that.
+const fn note_missing_permits(mut error: Error) -> Error {
+    if let Some(cause) = error.busy_cause_mut() {
+        *cause = BusyCause::PermitsTakenOrNotSet;
+    }
+    error
 }

@@ -347,7 +347,7 @@ impl Semaphore {
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```
-#[must_use = "the permit is released at once if it is unused"]
+#[must_use = "the permit is released at once if it is unused; write `let _permit = ..`, not `let _ = ..`"]
 pub struct SemaphorePermit(pub(crate) Arc<GuardInner>);
 
 hold_methods!(shared SemaphorePermit);

@@ -255,7 +255,8 @@ impl Revocation {
                 // Give up on an error that a retry will not fix. Being out of memory does not count as transient, but
                 // is worth retrying here, because the server may recover before the lease expires.
                 if !error.is_transient() && !matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _)) {
-                    tracing::warn!(%name, %owner, ?error, "release refused; the hold ends when its lease expires");
+                    let error = error.into_error("releasing", &self.release.target);
+                    tracing::warn!(%name, %owner, %error, "release refused; the hold ends when its lease expires");
                     return None;
                 }
                 backoff.next()

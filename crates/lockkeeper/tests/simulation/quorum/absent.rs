@@ -8,7 +8,7 @@ use lockkeeper::{Error, Keeper, Lease, Mutex, MutexGuard, Unlocked};
 use tokio::time::sleep;
 
 use super::{Nodes, QUORUMS, THREE, TWO_ROUNDS, assert_outage, held_on, on};
-use crate::fixture::{Bed, Client, ROUND_TRIP, acquires, ms, releases, secs, timed};
+use crate::fixture::{Bed, Client, ROUND_TRIP, Warnings, acquires, ms, releases, secs, timed};
 
 const LONG: Lease = Lease::fixed(secs(60));
 
@@ -133,4 +133,20 @@ async fn a_failed_attempt_is_undone_on_a_node_that_was_away(nodes: Nodes) {
     sleep(secs(1) + ROUND_TRIP).await;
     assert!(!bed.node(0).exists("a"));
     assert_eq!(bed.count("a"), nodes.majority().len());
+}
+
+#[test(paused)]
+async fn the_warning_for_an_unreachable_node_is_plain_text() {
+    let warnings = Warnings::collect();
+    let bed = THREE.bed();
+    let link = bed.network.link();
+    link.partition_from(0);
+    let keeper = bed.model.connect(&link, Keeper::builder(), ModelOptions::default());
+    let _keeper = keeper.await.unwrap();
+    sleep(secs(10)).await;
+    assert_eq!(warnings.count("a quorum node is unreachable"), 1);
+    assert_eq!(
+        warnings.count("error=the server could not be reached while connecting"),
+        1
+    );
 }

@@ -8,6 +8,7 @@ mod ignored_results;
 mod leases;
 mod loops;
 mod manual_clock;
+mod messages;
 mod observing;
 mod outages;
 mod polling;

@@ -22,7 +22,7 @@ use tokio::time;
 
 use super::config::{RedisConfig, SentinelConfig};
 use super::endpoint::{Endpoint, connect};
-use super::refusal::{not_connected, server_refused};
+use super::refusal::{not_connected, note_sentinel_login, server_refused};
 use super::reply::{HostAndPort, host_and_port};
 use crate::base::lock;
 use crate::engine::{Cause, StepError};
@@ -168,7 +168,10 @@ impl Sentinels {
         let timeout = self.query_timeout();
         let timed_out =
             move |_| StepError::not_sent(format!("timed out after {timeout:?} waiting for a sentinel of {group}"));
-        Box::pin(async move { time::timeout(timeout, reply).await.map_err(timed_out)? })
+        Box::pin(async move {
+            let reply = time::timeout(timeout, reply).await.map_err(timed_out)?;
+            reply.map_err(note_sentinel_login)
+        })
     }
 
     /// The timeout for connecting to one sentinel and getting its reply.

@@ -102,6 +102,24 @@ async fn everything_works_on_a_quorum() {
 }
 
 #[test(stores)]
+async fn the_advice_for_a_user_without_the_helper_keys_works() {
+    let (_server, url) = user("resetkeys ~app:* +@all");
+    let prefixed = with_parameters(&url, "prefix=app:");
+    for url in [&url, &prefixed] {
+        let keeper = Keeper::connect(url).await.unwrap();
+        let error = keeper.mutex("app:order").try_lock().await.unwrap_err().to_string();
+        assert!(
+            error.contains("helper keys") && error.contains("lockkeeper doctor"),
+            "{error}"
+        );
+    }
+
+    let (_server, url) = user(&diagnose(&prefixed).await.acl_rule.unwrap());
+    let keeper = Keeper::connect(&with_parameters(&url, "prefix=app:")).await.unwrap();
+    keeper.mutex("order").try_lock().await.unwrap().unlock().await.unwrap();
+}
+
+#[test(stores)]
 async fn the_guides_user_is_not_warned_of_other_objects() {
     let guide = include_str!("../../../../src/guide/security.md");
     let (_, rules) = guide.split_once("ACL SETUSER shop on >PASSWORD ").unwrap();

@@ -51,6 +51,8 @@ async fn the_master_is_found_by_url_and_by_builder() {
         assert!(matches!(error, Error::Refused { .. }), "{error:?}");
         let shown = format!("{error} {error:?}");
         assert!(!shown.contains("canary") && !shown.contains("outside"), "{shown}");
+        let is_from_sentinel = !wrong.ends_with(":outside");
+        assert_eq!(shown.contains("sentinel-login="), is_from_sentinel, "{shown}");
     }
 }
 
