@@ -9,6 +9,7 @@ use std::ops::Deref;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use super::expiring::LeaveToExpireError;
 use super::guard::extend;
 use super::mutex::{Mutex, MutexGuard};
 use super::options::Options;
@@ -34,7 +35,7 @@ thread_local! {
 /// let guard = lockkeeper::Keeper::embedded().mutex("lock:a").blocking_lock().unwrap();
 /// std::thread::spawn(move || drop(guard));
 /// ```
-#[must_use = "the lock is released at once if the guard is unused"]
+#[must_use = "the lock is released at once if the guard is unused; write `let _guard = ..`, not `let _ = ..`"]
 pub struct BlockingGuard<G = MutexGuard> {
     guard: G,
     /// The hold of `guard`, for the methods that work with any guard type `G`. It stays alive as long as `guard` does.
@@ -179,6 +180,29 @@ impl<G> BlockingGuard<G> {
     pub fn into_async(self) -> G {
         THREAD_SCOPE.with(|scope| scope.forget(&self.inner));
         self.guard
+    }
+}
+
+impl BlockingGuard<MutexGuard> {
+    /// Leaves the mutex locked until its fixed lease expires, like [`MutexGuard::leave_to_expire`].
+    ///
+    /// This thread can then no longer re-enter the lock.
+    ///
+    /// # Errors
+    /// The errors of that method.
+    ///
+    /// ```
+    /// let lease = lockkeeper::Lease::fixed(std::time::Duration::from_secs(60));
+    /// let form = lockkeeper::Keeper::embedded().mutex("lock:form:1").lease(lease);
+    /// form.blocking_try_lock()?.leave_to_expire()?;
+    /// assert!(form.blocking_try_lock().unwrap_err().is_busy());
+    /// # Ok::<(), lockkeeper::Error>(())
+    /// ```
+    pub fn leave_to_expire(self) -> Result<(), LeaveToExpireError<Self>> {
+        self.guard.leave_to_expire().map_err(|failed| LeaveToExpireError {
+            guard: Self::new(failed.guard.0, MutexGuard),
+            error: failed.error,
+        })
     }
 }
 

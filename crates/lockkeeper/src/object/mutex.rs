@@ -156,6 +156,7 @@ impl Mutex {
     ///
     /// **The lock is not re-entrant.** A task that calls this while it has a guard of the same lock waits for itself,
     /// and without a [wait timeout](Self::max_wait) forever. To lock again, use a [`Scope`](crate::Scope).
+    /// The keeper logs a warning when a caller has waited for a whole lease behind one of its own holds.
     ///
     /// Take care if your own future can be cancelled while it has the guard. Cancelling drops the guard, and so
     /// releases the lock even if a database is still committing your write. In an HTTP handler, use
@@ -245,7 +246,7 @@ impl Mutex {
 /// # Ok(()) }
 /// # tokio::runtime::Runtime::new().unwrap().block_on(example()).unwrap();
 /// ```
-#[must_use = "the lock is released at once if the guard is unused"]
+#[must_use = "the lock is released at once if the guard is unused; write `let _guard = ..`, not `let _ = ..`"]
 pub struct MutexGuard(pub(crate) Arc<GuardInner>);
 
 hold_methods!(exclusive MutexGuard);

@@ -72,6 +72,7 @@ impl Options {
                 // A semaphore changes this afterwards, with `Request::with_permits`.
                 permits: 1,
                 total_permits: self.total_permits,
+                is_for_job: false,
             },
             polling: self.polling,
             attempt_limit: self.polling.and_then(|polling| polling.limit()),

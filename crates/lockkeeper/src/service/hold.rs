@@ -65,6 +65,8 @@ pub(crate) struct Hold {
     ///
     /// The upgrade replaces the read hold on the server. A renewal may then find it gone, which is not a loss.
     pub(super) is_converting: AtomicBool,
+    /// Whether the keeper has logged a caller's long wait behind this hold (`wait_queue/own_hold.rs`).
+    pub(super) has_warned_of_waiter: AtomicBool,
     /// When the next renewal is due. The renewal schedule is sorted by this time, and uses it to find the hold.
     pub(super) renewal_due: AtomicMoment,
     pub(super) renewals: RenewalStatus,
@@ -105,6 +107,7 @@ impl Hold {
             is_provisional,
             is_picked_up: AtomicBool::new(true),
             is_converting: AtomicBool::new(false),
+            has_warned_of_waiter: AtomicBool::new(false),
             renewal_due: AtomicMoment::default(),
             renewals: RenewalStatus::default(),
             meters,

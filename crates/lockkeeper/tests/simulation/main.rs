@@ -7,6 +7,7 @@ mod attempts;
 mod bursts;
 mod candidacies;
 mod draining;
+mod expiring;
 mod fixture;
 mod jobs;
 mod kubernetes;

@@ -1,12 +1,14 @@
-//! Tests that a busy error says when the caller's own process holds the lock, as after a mistaken re-entry.
+//! Tests that errors and the log say when the caller's own process holds the lock, as after a mistaken re-entry.
 
 use std::time::Duration;
 
 use lockkeeper::{Error, Keeper, Layout, Lease, Polling};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{Bed, ms, secs, timed};
+use crate::fixture::{Bed, Warnings, hourly, locking, ms, runs, secs, spawn, succeeding, timed};
+
+const ADVICE: &str = "if this caller already holds it, use a `Scope`";
 
 async fn blames_own_process<T>(call: impl Future<Output = Result<T, Error>>) -> bool {
     let error = timed(call).await.0.err().expect("the lock is held");
@@ -58,4 +60,75 @@ async fn an_expired_hold_or_one_of_several_names_is_not_blamed() {
     for _ in 0..8 {
         assert!(!blames_own_process(client.any_mutex(["a", "b"]).max_wait(ms(50)).lock()).await);
     }
+}
+
+/// Asserts that a call which hangs causes one warning, within a second after the default lease.
+async fn assert_warns_once<T>(call: impl Future<Output = T>) {
+    let warnings = Warnings::collect();
+    let mut call = Box::pin(call);
+    for (wait, expected) in [(ms(29_990), 0), (ms(1_020), 1), (secs(100), 1)] {
+        assert!(timeout(wait, &mut call).await.is_err());
+        assert_eq!(warnings.count(ADVICE), expected, "after another {wait:?}");
+    }
+}
+
+#[test(paused, model = STORES)]
+async fn a_lease_of_waiting_behind_an_own_hold_is_logged_once_for_that_hold(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let [keeper, other] = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
+    for mutex in [keeper.mutex("a"), keeper.mutex("a"), keeper.fair_mutex("b")] {
+        let _guard = mutex.lock().await.unwrap();
+        sleep(secs(20)).await;
+        assert_warns_once(async { tokio::join!(mutex.lock(), mutex.lock()) }).await;
+    }
+
+    let [written, read, reread] = ["written", "read", "reread"].map(|name| keeper.rwlock(name));
+    let _writer = written.write().await.unwrap();
+    assert_warns_once(written.read()).await;
+    let _reader = read.read().await.unwrap();
+    assert_warns_once(read.write()).await;
+
+    // The second read waits for a writer, which waits for the first read.
+    let _first = reread.read().await.unwrap();
+    spawn(async move { other.rwlock("reread").write().await });
+    sleep(secs(5)).await;
+    assert_warns_once(reread.read()).await;
+}
+
+#[test(paused, model = STORES)]
+async fn a_long_wait_behind_several_holds_is_not_logged(store: Store) {
+    let warnings = Warnings::collect();
+    let fleet = Fleet::on(store, 1);
+    let (_, keeper) = fleet.process(Keeper::builder());
+    for mutex in [keeper.mutex("a"), keeper.fair_mutex("b")] {
+        let turn = || mutex.run(|_| succeeding(sleep(secs(28))));
+        tokio::try_join!(turn(), turn(), turn(), turn()).unwrap();
+    }
+    assert_eq!(warnings.count(ADVICE), 0);
+}
+
+#[test(paused)]
+async fn waits_that_no_scope_would_end_are_not_logged() {
+    let warnings = Warnings::collect();
+    let fleet = Fleet::on(None, 1);
+    let [keeper, other] = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
+    let election = keeper.election("election");
+    let semaphore = keeper.semaphore("semaphore").permits(1);
+    let [running, blocked] = ["running", "blocked"].map(|name| hourly(&keeper, name));
+    let _held = (
+        other.mutex("foreign").lock().await.unwrap(),
+        keeper.mutex("blocked").lock().await.unwrap(),
+        election.campaign().await.unwrap(),
+        semaphore.acquire().await.unwrap(),
+    );
+    spawn(async move { running.run(|_| succeeding(sleep(secs(200)))).await });
+    sleep(secs(1)).await;
+
+    locking(&keeper.mutex("foreign"));
+    locking(&keeper.mutex("running"));
+    spawn(async move { runs(&blocked).await });
+    spawn(async move { election.campaign().await });
+    spawn(async move { semaphore.acquire().await });
+    sleep(secs(100)).await;
+    assert_eq!((keeper.stats().waiting, warnings.count(ADVICE)), (5, 0));
 }

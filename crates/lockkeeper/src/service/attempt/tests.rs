@@ -17,6 +17,7 @@ pub(crate) fn request(wait_timeout: WaitTimeout) -> Request {
         candidate: None,
         permits: 1,
         total_permits: None,
+        is_for_job: false,
     };
     Request {
         spec,

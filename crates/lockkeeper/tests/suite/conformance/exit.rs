@@ -3,13 +3,13 @@
 use std::future::pending;
 use std::sync::OnceLock;
 
-use lockkeeper::Keeper;
+use lockkeeper::{Keeper, Lease};
 use lockkeeper_testkit::Process;
 use lockkeeper_testkit::lanes::{self, Runtime};
 
 use super::capability::Capability;
 use super::{Stage, Stages};
-use crate::fixture::{SOON, spawn, succeeding, until};
+use crate::fixture::{SOON, ms, spawn, succeeding, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
@@ -41,6 +41,10 @@ fn program() {
                 _guard = mutex.lock().await.unwrap();
             }
             "task" => drop(spawn(mutex.lock().await.unwrap().run(|_| succeeding(pending::<()>())))),
+            "left to expire" => {
+                let guard = mutex.lease(Lease::fixed(ms(60_000))).lock().await.unwrap();
+                guard.leave_to_expire().unwrap();
+            }
             "waiter" => drop(spawn(async move { mutex.lock().await })),
             "candidate" => {
                 let candidacy = keeper.election(&shape).stand().unwrap();
@@ -86,6 +90,14 @@ async fn returning_from_main_frees_the_lock(stage: Stage) {
         still_held.extend(is_held().await.then_some(shape));
     }
     assert_eq!(still_held, [""; 0]);
+}
+
+#[test(on = STAGES.timed())]
+async fn returning_from_main_keeps_a_lock_that_is_left_to_expire(stage: Stage) {
+    let Some(url) = stage.url() else { return };
+    let mutex = stage.keeper().await.mutex("left to expire");
+    let_return(start(url, "left to expire")).await;
+    assert!(mutex.is_locked().await.unwrap());
 }
 
 #[test(on = STAGES.timed())]

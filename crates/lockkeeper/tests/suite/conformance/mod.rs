@@ -18,6 +18,7 @@ mod declared_permits;
 mod dropped;
 mod election;
 mod exit;
+mod expiring;
 mod extending;
 mod extremes;
 mod fair;

@@ -35,6 +35,16 @@ async fn a_fixed_lease_expires(stage: Stage) {
 }
 
 #[test(on = STAGES.timed())]
+async fn a_lock_that_is_left_to_expire_lasts_for_its_lease(stage: Stage) {
+    let (first, second) = stage.two("left").await;
+    let began = Instant::now();
+    let guard = first.lease(Lease::fixed(SHORT)).lock().await.unwrap();
+    guard.leave_to_expire().map_err(Error::from).unwrap();
+    drop(soon("the lock after its lease", second.lock()).await.unwrap());
+    assert!(began.elapsed() >= SHORT, "released early");
+}
+
+#[test(on = STAGES.timed())]
 async fn a_renewed_lease_outlasts_a_wait(stage: Stage) {
     let (first, second) = stage.two("renewed").await;
     let guard = first.lease(Lease::renewed(RENEWED)).lock().await.unwrap();

@@ -1,0 +1,80 @@
+//! Leaves a mutex to expire: its guard ends without a release, as when Java code locks with a lease and never unlocks.
+
+use super::mutex::MutexGuard;
+use crate::error::Error;
+
+impl MutexGuard {
+    /// Ends the guard, and leaves the mutex locked until its fixed lease expires.
+    ///
+    /// Use it to allow something once per lease, such as submitting a form. The lease counts from the grant, or from
+    /// an [extension](Self::extend). The call sends no request and never blocks.
+    ///
+    /// The lock is then busy for every caller, including this one and its [`Scope`](crate::Scope). The keeper no longer
+    /// counts it as held, and reports no loss. Its [views](crate::HoldView) report it as released.
+    ///
+    /// On **Redis**, the lock outlasts [`Keeper::close`](crate::Keeper::close) and the process. On **PostgreSQL, etcd
+    /// and ZooKeeper**, it ends with its lease or at `close`. If the process exits without `close`, it ends when its
+    /// [session](crate::guide::consensus#sessions) expires, which can be before or after the end of the lease.
+    ///
+    /// # Errors
+    /// A [`LeaveToExpireError`] gives the guard back. Its `error` is:
+    ///
+    /// - [`Error::Invalid`] if the lease is renewed, if re-entrant guards share the hold, or if this is a leader's
+    ///   guard. The lock is still held.
+    /// - [`Error::Lost`] if the hold is lost.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// use lockkeeper::{Keeper, Lease};
+    /// use std::time::Duration;
+    ///
+    /// let form = Keeper::embedded().mutex("lock:form:1").lease(Lease::fixed(Duration::from_secs(60)));
+    /// form.try_lock().await?.leave_to_expire()?;
+    /// assert!(form.try_lock().await.unwrap_err().is_busy());
+    /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
+    /// ```
+    #[doc(alias("forget", "leak"))]
+    pub fn leave_to_expire(self) -> Result<(), LeaveToExpireError> {
+        self.0.leave_to_expire().map_err(|(inner, error)| LeaveToExpireError {
+            guard: Self(inner),
+            error,
+        })
+    }
+}
+
+/// The error of [`MutexGuard::leave_to_expire`], which gives the guard back.
+///
+/// Converting it into an [`Error`], as `?` does, drops the guard. A boxed error such as `anyhow::Error` keeps the
+/// guard until that error is dropped, and cannot hold a blocking guard. So convert it first, with
+/// `map_err(lockkeeper::Error::from)`.
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+/// let renewed = lockkeeper::Keeper::embedded().mutex("lock:form:1").lock().await?;
+/// let failed = renewed.leave_to_expire().unwrap_err();
+/// failed.guard.unlock().await?;
+/// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
+/// ```
+#[derive(Debug, thiserror::Error)]
+#[error("the lock was not left to expire")]
+#[non_exhaustive]
+pub struct LeaveToExpireError<G = MutexGuard> {
+    /// The guard, which has not ended.
+    pub guard: G,
+    /// Why the call has failed.
+    #[source]
+    pub error: Error,
+}
+
+impl<G> LeaveToExpireError<G> {
+    /// Returns the guard and the error.
+    pub fn into_parts(self) -> (G, Error) {
+        (self.guard, self.error)
+    }
+}
+
+impl<G> From<LeaveToExpireError<G>> for Error {
+    fn from(failed: LeaveToExpireError<G>) -> Self {
+        failed.error
+    }
+}

@@ -1,0 +1,113 @@
+//! Tests when a lock ends whose guard was left to expire, and that this end is silent.
+
+use std::time::Duration;
+
+use lockkeeper::{Keeper, Layout, Lease, Mutex, Unlocked};
+use tokio::runtime::Handle;
+use tokio::time::sleep;
+
+use crate::fixture::fleet::{Fleet, STORES, Store};
+use crate::fixture::{Bed, Warnings, locking, ms, secs, timed};
+
+const LEASE: Duration = secs(10);
+const FIXED: Lease = Lease::fixed(LEASE);
+
+/// Asserts that a wait lasts for `expected`, apart from a few round trips.
+async fn takes<T>(expected: Duration, wait: impl Future<Output = T>) -> T {
+    let (output, waited) = timed(wait).await;
+    assert!(waited.abs_diff(expected) <= ms(20), "{waited:?}");
+    output
+}
+
+async fn assert_local_waiters_get_one_lease_each(mutex: Mutex) {
+    let mutex = mutex.lease(FIXED);
+    let mut guard = mutex.lock().await.unwrap();
+    let mut waiters = Vec::new();
+    for _ in 0..3 {
+        waiters.push(locking(&mutex));
+        sleep(ms(1)).await;
+    }
+
+    for waiter in waiters {
+        let token = guard.token();
+        guard.leave_to_expire().unwrap();
+        guard = takes(LEASE, waiter).await.unwrap().unwrap().0;
+        assert!(guard.token() > token);
+    }
+    guard.unlock().await.unwrap();
+}
+
+#[test(paused, model = STORES)]
+async fn local_waiters_wait_for_the_expiry_and_nothing_is_logged(store: Store) {
+    let warnings = Warnings::collect();
+    let fleet = Fleet::on(store, 1);
+    let (_, keeper) = fleet.process(Keeper::builder());
+    assert_local_waiters_get_one_lease_each(keeper.mutex("a")).await;
+    assert_local_waiters_get_one_lease_each(keeper.fair_mutex("b")).await;
+    assert_eq!((warnings.count(""), keeper.stats().lost), (0, 0));
+}
+
+#[test(paused)]
+async fn a_quorum_keeps_the_lock_for_its_lease() {
+    let bed = Bed::quorum(3, Layout::Redisson);
+    assert_local_waiters_get_one_lease_each(bed.client().mutex("a")).await;
+}
+
+#[test(paused, model = STORES)]
+async fn a_lock_that_was_handed_off_lasts_a_whole_lease(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let builder = || Keeper::builder().handoff_budget(ms(10), 10);
+    let [own, other] = [(); 2].map(|()| fleet.process(builder()).1.mutex("a").lease(FIXED));
+    let guard = own.lock().await.unwrap();
+    let [second, third] = [(); 2].map(|()| locking(&own));
+    sleep(secs(1)).await;
+    guard.unlock().await.unwrap();
+    let (guard, _) = second.await.unwrap().unwrap();
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::HandedOff);
+    third.await.unwrap().unwrap().0.leave_to_expire().unwrap();
+    let guard = takes(LEASE, other.lock()).await.unwrap();
+
+    // On Redis, a remote hand-off starts with a third of the lease.
+    let remote = locking(&own);
+    sleep(secs(1)).await;
+    guard.unlock().await.unwrap();
+    remote.await.unwrap().unwrap().0.leave_to_expire().unwrap();
+    drop(takes(LEASE, other.lock()).await.unwrap());
+}
+
+#[test(paused, model = STORES)]
+async fn an_extended_lock_outlasts_its_dropped_keeper(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let [own, other] = [(); 2].map(|()| fleet.process(Keeper::builder()).1.mutex("a").lease(FIXED));
+    let guard = own.lock().await.unwrap();
+    guard.extend(3 * LEASE).await.unwrap();
+    guard.leave_to_expire().unwrap();
+    drop(own);
+    drop(takes(3 * LEASE, other.lock()).await.unwrap());
+}
+
+#[test(paused, model = STORES)]
+async fn expired_locks_leave_no_task(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let (_, keeper) = fleet.process(Keeper::builder());
+    let mut tasks = Vec::new();
+    for count in [1, 20] {
+        for number in 0..count {
+            let mutex = keeper.mutex(format!("form:{number}")).lease(FIXED);
+            mutex.try_lock().await.unwrap().leave_to_expire().unwrap();
+        }
+        sleep(6 * LEASE).await;
+        tasks.push(Handle::current().metrics().num_alive_tasks());
+    }
+    assert_eq!(tasks[0], tasks[1]);
+}
+
+#[test(paused)]
+async fn a_lost_guard_comes_back() {
+    let bed = Bed::new(Layout::Redisson);
+    let guard = bed.client().mutex("a").lease(FIXED).lock().await.unwrap();
+    sleep(LEASE).await;
+    let (guard, error) = guard.leave_to_expire().unwrap_err().into_parts();
+    assert!(error.is_lost(), "{error:?}");
+    assert!(guard.unlock().await.unwrap_err().is_lost());
+}
