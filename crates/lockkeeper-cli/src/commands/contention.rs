@@ -200,7 +200,7 @@ fn obstacle(request: &LockRequest, found: &Inspection) -> Option<String> {
         LockType::Leadership { .. } => return holders.map(|leader| format!("the leader is {leader}")),
         LockType::Read => {
             let excludes = |holder: &Holder| holder.writes || found.kind != Some(ObjectKind::RwLock);
-            let has_writer = found.holders.iter().any(excludes) || !found.waiting.is_empty();
+            let has_writer = found.holders.iter().chain(&found.waiting).any(excludes);
             (has_writer, "a writer holds it or is waiting for it")
         }
         LockType::Write => (found.is_held(), "readers or another writer hold it"),

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{InFlightRequests, RemovalNotice, SessionProof, Target, UseBy};
+use super::{InFlightRequests, Rank, RemovalNotice, SessionProof, Target, TicketRole, UseBy};
 use crate::base::clock::Moment;
 use crate::base::owner::Owner;
 use crate::error::BusyCause;
@@ -41,6 +41,7 @@ pub(crate) struct Acquire {
     /// The step sets this total first, even if the semaphore then turns out to be busy.
     pub(crate) total_permits: Option<u32>,
     pub(crate) if_busy: IfBusy,
+    pub(crate) ticket_role: TicketRole,
     /// The candidate's description, which observers of an election see.
     pub(crate) candidate: Option<Arc<str>>,
     /// Tracks the requests that were sent for this owner id, so that a clean-up knows what may still reach the server.
@@ -61,6 +62,7 @@ impl Acquire {
             permits: 1,
             total_permits: None,
             if_busy: IfBusy::GIVE_UP,
+            ticket_role: TicketRole::Ignores,
             candidate: None,
             requests: Arc::new(InFlightRequests::new()),
         }
@@ -68,13 +70,8 @@ impl Acquire {
 
     /// Whether the step shows no sign of contention. Redis may then use a cheaper script.
     pub(crate) const fn is_uncontended(&self) -> bool {
-        let IfBusy {
-            entry,
-            polls_for,
-            starving,
-            ..
-        } = self.if_busy;
-        self.block <= 1 && entry.is_none() && polls_for.is_none() && starving.is_none()
+        let IfBusy { entry, polls_for, .. } = self.if_busy;
+        self.block <= 1 && entry.is_none() && polls_for.is_none() && self.ticket_role.ticket().is_none()
     }
 
     /// The entry that this step adds to the server's queue if the mutex is busy. `None` without remote hand-offs.
@@ -89,16 +86,14 @@ impl Acquire {
 
 /// How a caller goes on if the object is busy, so that the server can give it a turn.
 ///
-/// The parts combine. For example, a waiter for a plain mutex can yield, poll and starve at once.
+/// The parts combine. For example, a waiter for a plain mutex can yield and poll at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct IfBusy {
     pub(crate) entry: Option<EntryRequest>,
-    /// Whether the caller accepts a busy reply while a yield or a priority keeps the free object for others.
+    /// Whether the caller accepts a busy reply while a yield keeps the free lock for others.
     pub(crate) yields: bool,
     /// For how many milliseconds the server should assume that this caller polls, and so needs yields.
     pub(crate) polls_for: Option<u64>,
-    /// Asks for the priority. Only objects without a queue on the server have one.
-    pub(crate) starving: Option<Starving>,
 }
 
 impl IfBusy {
@@ -106,29 +101,17 @@ impl IfBusy {
         entry: None,
         yields: false,
         polls_for: None,
-        starving: None,
     };
 }
 
 /// Asks the server to store a waiter, if the object has a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EntryRequest {
-    /// How long the caller has waited so far, in milliseconds.
-    pub(crate) waited: u64,
     /// How long the server waits for this waiter if it stops sending requests, in milliseconds.
     ///
     /// - With remote hand-offs, this is the provisional lease of a lock that is handed off to the waiter.
     /// - Otherwise it is how long the server keeps the waiter's entry, as in the queue of a fair mutex.
     pub(crate) grace: u64,
-}
-
-/// A process that asks for priority, because others keep acquiring the object before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Starving {
-    /// A random number that identifies the process. It is the same in all attempts of one wait.
-    pub(crate) id: u32,
-    /// How long the process claims to have found the object busy, in milliseconds. The longest wait gets the priority.
-    pub(crate) waited: u64,
 }
 
 /// An entry in the server's queue for a mutex. It tells the release script how to grant the lock to this waiter.
@@ -282,6 +265,8 @@ pub(crate) struct Busy {
     pub(crate) cause: BusyCause,
     /// On a store with sessions: the position of the waiter's entry, if a watch will announce its turn.
     pub(crate) position: Option<u64>,
+    /// Set if the waiter's ticket was stored.
+    pub(crate) rank: Option<Rank>,
 }
 
 impl Busy {
@@ -298,6 +283,7 @@ impl Busy {
             retry_after: None,
             cause: BusyCause::InUse,
             position: None,
+            rank: None,
         }
     }
 }

@@ -21,10 +21,10 @@ pub(crate) static MUTEX: ObjectSpec = ObjectSpec {
     server_queue: ServerQueue::HandOff,
     ..ObjectSpec::new(ObjectKind::Mutex)
 };
-/// The ordinary mutex in the plain layout, which has no queue on the server.
+/// The ordinary mutex in the plain layout, which has no remote hand-off.
 pub(crate) static PLAIN_MUTEX: ObjectSpec = ObjectSpec {
     layout: Layout::Plain,
-    server_queue: ServerQueue::None,
+    server_queue: ServerQueue::Tickets,
     ..MUTEX
 };
 /// The mutex that shares its fencing tokens with Redisson's `RFencedLock`.
@@ -50,7 +50,6 @@ pub(crate) static READER: ObjectSpec = ObjectSpec {
 /// The write side of a read-write lock.
 pub(crate) static WRITER: ObjectSpec = ObjectSpec {
     owner_ids: OwnerIds::Writer,
-    server_queue: ServerQueue::Intents,
     ..ObjectSpec::new(ObjectKind::RwLock)
 };
 pub(crate) static SEMAPHORE: ObjectSpec = ObjectSpec {
@@ -142,13 +141,17 @@ pub(crate) enum LocalCallers {
 /// How the server stores waiting callers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ServerQueue {
+    #[cfg_attr(
+        not(feature = "kubernetes"),
+        allow(dead_code, reason = "all other engines store their waiters")
+    )]
     None,
-    /// Each waiting writer of a read-write lock stores an *intent*. While there is one, new readers get a busy reply,
-    /// so that they cannot starve the writers.
-    Intents,
+    /// Each wait queue has a ticket, and acquires with a request of its own when its turn comes.
+    Tickets,
     /// Each waiter has a queue entry and a channel of its own. The server serves the entries in order.
     InOrder,
-    /// Each waiting process has one queue entry. A release hands the lock off to the first entry.
+    /// Each waiting process has one queue entry. A release hands the lock off to the first entry. An engine that
+    /// cannot do that uses tickets instead.
     HandOff,
     /// For stores with sessions: the first waiter of each wait queue has an entry in the store, which ends with the
     /// keeper's session. The engine watches the store, and wakes that waiter when its turn comes.
@@ -169,7 +172,7 @@ impl ObjectSpec {
             layout: Layout::Redisson,
             owner_ids: OwnerIds::Ordinary,
             local_callers: LocalCallers::Queued,
-            server_queue: ServerQueue::None,
+            server_queue: ServerQueue::Tickets,
         }
     }
 
@@ -286,7 +289,22 @@ impl Target {
         self.support.server_queue == ServerQueue::HandOff && self.support.hands_off_remotely
     }
 
-    /// Whether the server wakes one waiter at a time, each on a channel of its own.
+    /// Whether the callers that want this many permits take turns in the ticket queue.
+    ///
+    /// A counting semaphore has no total, so a call for several permits may never be satisfied. In the queue, it would
+    /// block all other processes.
+    pub(crate) fn has_tickets_for(&self, permits: u32) -> bool {
+        match self.support.server_queue {
+            ServerQueue::Tickets => permits == 1 || self.spec.is_leased(),
+            ServerQueue::HandOff => !self.support.hands_off_remotely,
+            ServerQueue::None | ServerQueue::InOrder | ServerQueue::Session => false,
+        }
+    }
+
+    /// Whether the server stores an entry for each single waiter, and wakes each on a channel of its own.
+    ///
+    /// That is so for the fair mutex, and on stores with sessions. It is not so for the ordinary mutex on Redis, whose
+    /// queue entry stands for a whole process.
     pub(crate) fn wakes_each_waiter(&self) -> bool {
         matches!(self.support.server_queue, ServerQueue::InOrder | ServerQueue::Session)
     }
@@ -302,14 +320,6 @@ impl Target {
     /// Whether holds and waiters end with a session of the engine.
     pub(crate) fn is_in_session(&self) -> bool {
         self.support.server_queue == ServerQueue::Session
-    }
-
-    /// Whether the server stores an entry for each single waiter, which that waiter must remove if it gives up.
-    ///
-    /// That is so for a writer's intent, for the fair mutex, and on stores with sessions. It is not so for the ordinary
-    /// mutex on Redis, whose queue entry stands for a whole process.
-    pub(crate) fn keeps_entries(&self) -> bool {
-        self.support.server_queue == ServerQueue::Intents || self.wakes_each_waiter()
     }
 
     /// Returns data that the engine derives from the name, such as its keys. The first call builds it with `derive`.

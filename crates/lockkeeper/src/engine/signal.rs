@@ -187,6 +187,12 @@ impl Channel {
         notified_until(&self.changed, || !self.is_unchanged(seen)).await;
     }
 
+    /// Brings a snapshot up to date, and returns the number of signals that it had missed.
+    pub(crate) fn catch_up(&self, seen: &mut Seen) -> u64 {
+        let old = std::mem::replace(seen, self.seen(seen.audience));
+        seen.count.saturating_sub(old.count)
+    }
+
     pub(crate) fn is_unchanged(&self, seen: Seen) -> bool {
         self.seen(seen.audience) == seen
     }

@@ -106,7 +106,7 @@ impl Keeper {
             // Turn off the short internal pauses. A manual clock moves only when the test advances it. The test does
             // not know of these pauses, so a waiter would stay in one forever. The two settings are the pause after the
             // hand-off budget is used up, and a waiter's extra wait after a key's expiry. The engine's *timed turns*
-            // are the yield and the priority.
+            // are the yield and those of the ticket queue.
             (settings.fairness_pause, settings.expiry_delay_ms) = (Duration::ZERO, 0);
             engine.disable_timed_turns();
         }

@@ -132,7 +132,12 @@ async fn open_shop(server: &RedisServer) -> impl Sized + use<> {
     execute(server, &["EXPIRE", "prices", later]).await;
     execute(
         server,
-        &["ZADD", "lockkeeper_writer:{prices}", &expiry, &importer.owner],
+        &[
+            "ZADD",
+            "lockkeeper_tickets:{prices}",
+            "1",
+            &format!("1 {}", importer.owner),
+        ],
     )
     .await;
     execute(server, &["SET", "payment-gateway", "8"]).await;

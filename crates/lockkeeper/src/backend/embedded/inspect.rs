@@ -29,12 +29,21 @@ pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
         read_holds: recipes::read_hold_ttls(store, &target),
         queue: recipes::queued(store, &target),
         fair_queue: recipes::fair_queue(store, &target),
-        writers: recipes::waiting_writers(store, &target),
+        tickets: members(store, target.tickets_key()),
+        reader_tickets: members(store, &target.readers_key()),
         parties: participants(store, &target),
         mark: store.text(&target.mark_key()).and_then(|text| parse_mark(text)),
         content,
     };
     recipes::inspect(stored)
+}
+
+fn members(store: &mut Store<'_>, key: &str) -> Vec<String> {
+    store
+        .sorted(key)
+        .into_iter()
+        .map(|(_, member)| member.clone())
+        .collect()
 }
 
 /// The participants that wait at a barrier, each with the time left of its lease.

@@ -25,9 +25,9 @@ use std::time::Duration;
 use self::clock::RuntimeClock;
 use self::timeline::Timeline;
 use crate::backend::recipes::keys::name_of;
-use crate::backend::recipes::steps_of;
 use crate::backend::recipes::store::Store;
 use crate::backend::recipes::store::keyspace::{Keyspace, Now};
+use crate::backend::recipes::{return_ticket, steps_of};
 use crate::base::clock::{Clock, Moment, unix_time};
 use crate::base::lock;
 use crate::base::pattern::Pattern;
@@ -63,7 +63,7 @@ struct EmbeddedState {
     /// The time at which the latest step or scheduled work has run. A step that was due earlier runs at this time
     /// instead, so that the modelled server's clock never goes back.
     reached: Moment,
-    /// Whether yields and priorities are on. See [`EmbeddedEngine::disable_timed_turns`].
+    /// Whether a free object may be kept for certain waiters. See [`EmbeddedEngine::disable_timed_turns`].
     has_timed_turns: bool,
 }
 
@@ -109,7 +109,7 @@ impl EmbeddedEngine {
         self.signals.subscribe(channel)
     }
 
-    /// Turns off yields and priorities, which reserve a free lock for certain waiters for some milliseconds.
+    /// Turns off yields and the ticket queue's turns, which briefly reserve a free lock for certain waiters.
     ///
     /// Call this if the engine has a manual clock, which moves only when a test advances it. Such a reservation would
     /// never end there by itself, and other waiters would keep finding the free lock busy.
@@ -226,6 +226,10 @@ pub(crate) fn dispatch(step: Step, store: &mut Store<'_>) -> Result<Reply, StepE
         Step::Release(step) => Reply::released(steps_of(step.target.spec).release(store, &step)?),
         Step::ForceRelease(ForceRelease(target)) => {
             Reply::ForceReleased(steps_of(target.spec).force_release(store, &target)?)
+        }
+        Step::ReturnTicket(step) => {
+            return_ticket(store, &step);
+            Reply::TicketReturned
         }
         Step::Operate(step) => {
             note_answered_request(&step.requests, store.now.at);

@@ -47,6 +47,7 @@ use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::process::Process;
 use crate::base::task::join_all;
+use crate::engine::object::ServerQueue;
 use crate::engine::{
     Answer, Cause, Channel, Cursor, ELECTION, Engine, ForceRelease, Inspect, Listing, Renew, Reply, SignalTable, Step,
     StepError, StepFuture, StepOrigin, Subscription, Support, Target, Topic,
@@ -176,6 +177,7 @@ impl Engine for KubernetesEngine {
             // Renewals are not batched. Each Lease needs its own request, so a batch would only make them wait for each
             // other.
             renewal_group: self.next_renewal_group.fetch_add(1, Ordering::Relaxed),
+            server_queue: ServerQueue::None,
             ..Support::of(target.spec)
         }
     }
@@ -214,6 +216,7 @@ impl LeaseClient {
             Step::Inspect(Inspect { name, .. }) => {
                 Reply::Inspected(Box::new(self.inspect(name.as_str(), options).await?))
             }
+            Step::ReturnTicket(step) => return Err(StepError::not_offered(&step.target)),
             Step::Operate(operation) => return Err(StepError::not_offered(&operation.target)),
         })
     }

@@ -13,12 +13,17 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 
+use super::backoff::MAX_PAUSE_MS;
 use super::broadcast::Broadcast;
 use super::grants::NodeGrants;
 use super::owner_state::OwnerState;
 use super::tally::NodeTally;
+use super::tickets::merged_rank;
 use super::{DUPLICATE_NODE, QuorumCall};
-use crate::engine::{Acquire, Acquired, Action, Busy, Cause, Operation, Reply, StepError, TypedStep, UseBy};
+use crate::base::clock::Moment;
+use crate::engine::{
+    Acquire, Acquired, Action, Busy, Cause, Operation, Reply, StepError, TicketRole, TypedStep, UseBy,
+};
 use crate::error::{NodeOutcome, Refusal};
 
 /// How long the first round waits for slow nodes, if their grants could still complete a majority.
@@ -40,8 +45,13 @@ struct FirstRound {
 }
 
 /// Performs both rounds, and returns the grant or a busy reply.
-pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquired, StepError> {
+pub(super) async fn acquire(call: &QuorumCall, mut step: Acquire) -> Result<Acquired, StepError> {
     let quorum = &call.quorum;
+    if let TicketRole::Joins(ticket) = &mut step.ticket_role {
+        quorum.node_clocks.number(ticket, call.sent);
+    }
+    let step = &step;
+
     // `step.requests` tells the service layer whether this owner id may have left something on the servers. The whole
     // step counts there as one request, which stays unanswered until all nodes are clean.
     //
@@ -71,11 +81,18 @@ pub(super) async fn acquire(call: &QuorumCall, step: &Acquire) -> Result<Acquire
             // ones follow in the order in which their holds expire. With five nodes and one grant, two more nodes are
             // needed, so the second busy reply gives that time.
             let mut busy = busy_replies[quorum.majority - grants.count() - 1];
-            busy.retry_after = Some(
-                quorum
+            busy.rank = merged_rank(&busy_replies, grants.count());
+
+            // A collision leaves the lock free without a signal, which concerns only a waiter that may be next.
+            let pause_ms = match busy.rank {
+                Some(rank) if rank.signals > 1 => MAX_PAUSE_MS,
+                _ => quorum
                     .backoff
                     .next_pause_ms(&step.target.name, grants.count(), call.sent),
-            );
+            };
+            let asked_by_nodes = busy_replies.iter().filter_map(|busy| busy.retry_after);
+            busy.retry_after = Some(asked_by_nodes.fold(pause_ms, u64::min));
+
             Ok(Acquired::Busy(busy))
         }
         Err(error) => Err(error),
@@ -185,6 +202,11 @@ pub(super) async fn acquire_on_node(
     step.if_busy.polls_for = None;
     step.requests = state.requests_to(node);
     let answer = call.on_node(node, step.into()).await?.of::<Acquire>()?;
+
+    if let Some(server_time) = answer.server_time {
+        let quorum = &call.quorum;
+        quorum.node_clocks.note(node, server_time, Moment::of(&*quorum.clock));
+    }
     if matches!(answer.reply, Acquired::Busy(_)) {
         state.lock().nodes[node].has_replied_busy = true;
     } else {
@@ -213,7 +235,10 @@ async fn write_back_token(
             tally.set(node, NodeOutcome::Done);
             continue;
         }
-        let raise = Operation::new(&step.target, Action::RaiseToken { token, granted_at }, &step.owner);
+        let raise = Operation {
+            served_ticket: step.ticket_role.ticket().cloned(),
+            ..Operation::new(&step.target, Action::RaiseToken { token, granted_at }, &step.owner)
+        };
         let call = call.clone();
         broadcast.send(node, async move { call.on_node(node, raise.into()).await.map(drop) });
     }

@@ -20,7 +20,7 @@ use crate::base::random::HashMap;
 /// The upper bound of the first pause.
 const FIRST_PAUSE_MS: u64 = 4;
 
-const MAX_PAUSE_MS: u64 = 1_000;
+pub(super) const MAX_PAUSE_MS: u64 = 1_000;
 
 /// If a name was not found busy for this long, its pauses start small again.
 const RESET_AFTER: Duration = Duration::from_secs(10);

@@ -32,6 +32,10 @@ pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspecti
     let tokens: Vec<_> = views.iter().filter_map(|view| view.token).collect();
     merged.token = reached_by(majority, &tokens, |token| *token).copied();
 
+    // A node lacks the tickets that it has missed, so the longest queue is the most complete one.
+    let queues = views.iter().map(|view| &view.waiting);
+    merged.waiting = queues.max_by_key(|queue| queue.len()).cloned().unwrap_or_default();
+
     // An owner holds the lock for as long as a majority has its key. So report the longest TTL that a majority reaches.
     let mut holders: Vec<Holder> = views.into_iter().flat_map(|view| view.holders).collect();
     holders.sort_unstable_by(|one, next| one.owner.cmp(&next.owner));

@@ -34,8 +34,8 @@ struct NodeSubscription {
     /// The count of signals that this node's channel had at the last `update`.
     signals_seen: u64,
     is_live: bool,
-    /// Whether the node has sent a signal that is not relayed yet.
-    has_signal: bool,
+    /// How many of the node's signals are not relayed yet.
+    unrelayed: u64,
     /// Until this time, the node's next signal is ignored, because it belongs to a release that was already relayed.
     duplicate_until: Option<Instant>,
 }
@@ -47,9 +47,12 @@ impl NodeSubscription {
         let (count, is_live) = (channel.count(), channel.is_live());
         // The count rises with each message, but also by one when the subscription becomes live or stops being live.
         // Only a rise beyond that one shows a release.
-        if count - self.signals_seen > u64::from(is_live != self.is_live) {
-            self.has_signal |= self.duplicate_until.take().is_none_or(|until| Instant::now() >= until);
+        let releases = (count - self.signals_seen).saturating_sub(u64::from(is_live != self.is_live));
+        if releases > 0 {
+            let has_duplicate = self.duplicate_until.take().is_some_and(|until| Instant::now() < until);
+            self.unrelayed += releases - u64::from(has_duplicate);
         }
+
         (self.signals_seen, self.is_live) = (count, is_live);
     }
 }
@@ -61,7 +64,7 @@ pub(super) async fn relay(quorum: Weak<Quorum>, channel: Arc<Channel>) {
         subscription: node.engine.listen(channel.name()),
         signals_seen: 0,
         is_live: false,
-        has_signal: false,
+        unrelayed: 0,
         duplicate_until: None,
     });
     let (mut nodes, majority): (Vec<_>, _) = (nodes.collect(), quorum.majority);
@@ -71,7 +74,7 @@ pub(super) async fn relay(quorum: Weak<Quorum>, channel: Arc<Channel>) {
     let count_signals = |nodes: &mut [NodeSubscription]| {
         nodes.iter_mut().for_each(NodeSubscription::update);
         channel.set_live(nodes.iter().filter(|node| node.is_live).count() >= majority);
-        nodes.iter().filter(|node| node.has_signal).count()
+        nodes.iter().filter(|node| node.unrelayed > 0).count()
     };
     loop {
         while count_signals(&mut nodes) == 0 {
@@ -83,11 +86,17 @@ pub(super) async fn relay(quorum: Weak<Quorum>, channel: Arc<Channel>) {
                 break;
             }
         }
-        channel.released();
+
+        // Waiters with a ticket count the signals, so releases that have arrived together are not merged.
+        let releases = nodes.iter().map(|node| node.unrelayed).fold(0, u64::max);
+        for _ in 0..releases {
+            channel.released();
+        }
+
         // The nodes that have not signalled this release yet may still do so.
         for node in &mut nodes {
-            node.duplicate_until = (!node.has_signal).then(|| Instant::now() + SIGNAL_DEDUP_WINDOW);
-            node.has_signal = false;
+            node.duplicate_until = (node.unrelayed == 0).then(|| Instant::now() + SIGNAL_DEDUP_WINDOW);
+            node.unrelayed = 0;
         }
     }
 }

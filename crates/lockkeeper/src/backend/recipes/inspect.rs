@@ -12,7 +12,8 @@ use crate::backend::recipes::stored::{
     grant_field, is_data, parse_counter,
 };
 use crate::base::kind::ObjectKind;
-use crate::base::owner::{has_owner_shape, may_be_plain, process_of};
+use crate::base::owner::{has_owner_shape, is_writing, may_be_plain, process_of};
+use crate::base::random::HashSet;
 use crate::base::token::Token;
 use crate::engine::{Holder, Inspection, Layout, all_specs};
 
@@ -22,6 +23,8 @@ pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
     let token = grant.map(GrantRecord::last).max(stored.peer_token).map(Token::new);
     let age = grant.and_then(|grant| stored.server_time.checked_sub(grant.since));
     let mark = stored.mark;
+    let ticket_holders = ticket_holders(&stored);
+
     let mut found = match &stored.content {
         KeyContent::Nothing => waited_for(stored),
         KeyContent::Other(kind) => Inspection::of_kind(ObjectKind::Other(kind)),
@@ -41,6 +44,8 @@ pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
             found.unwrap_or_else(|| Inspection::of_kind(ObjectKind::Other("hash")))
         }
     };
+    found.waiting.extend(ticket_holders);
+
     // `age` comes from the grant record, which only Lockkeeper's exclusive holds write. If the lock is held by a
     // reader, as a semaphore's permit, or by a client of another library, any grant record is left over from an earlier
     // hold. Those holders therefore get no age.
@@ -92,16 +97,40 @@ fn take_grant(content: &mut KeyContent) -> Option<GrantRecord> {
 
 /// Inspects a name whose main key does not exist. A free fair mutex or read-write lock may still have waiters.
 fn waited_for(stored: StoredKeys) -> Inspection {
-    let (kind, waiting) = match (stored.fair_queue, stored.writers) {
-        (waiting, _) if !waiting.is_empty() => (Some(ObjectKind::FairMutex), waiting),
-        (_, writers) if !writers.is_empty() => (Some(ObjectKind::RwLock), writers),
-        _ => (None, Vec::new()),
+    let kind = if !stored.fair_queue.is_empty() {
+        Some(ObjectKind::FairMutex)
+    } else if stored.tickets.iter().any(|ticket| is_writing(ticket)) {
+        Some(ObjectKind::RwLock)
+    } else {
+        None
     };
+
     Inspection {
         kind,
-        waiting,
+        waiting: stored.fair_queue,
         ..Inspection::default()
     }
+}
+
+/// The waiters that have a ticket. Each waiting reader has its own, but a process is listed only once for them.
+fn ticket_holders(stored: &StoredKeys) -> Vec<Holder> {
+    let mut waiters: Vec<_> = stored.tickets.iter().filter_map(|ticket| waiter_of(ticket)).collect();
+
+    let mut reading = HashSet::default();
+    for reader in stored.reader_tickets.iter().filter_map(|ticket| waiter_of(ticket)) {
+        if reading.insert(process_of(&reader.owner)) {
+            waiters.push(reader);
+        }
+    }
+    waiters
+}
+
+fn waiter_of(ticket: &str) -> Option<Holder> {
+    let (_permits, id) = ticket.split_once(' ')?;
+    Some(Holder {
+        writes: is_writing(id),
+        ..Holder::new(id.to_owned(), None)
+    })
 }
 
 /// Reads each field of a hash as an owner id, and its value as how often that re-entrant owner has locked it.

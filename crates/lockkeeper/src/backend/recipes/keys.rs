@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 use crate::base::kind::ObjectKind;
 use crate::base::name::{Name, check_unreserved};
 use crate::base::owner::Owner;
-use crate::engine::{Layout, ObjectSpec, Target, Topic};
+use crate::engine::{Layout, ObjectSpec, READER, Target, Topic};
 
 /// The prefixes of the helper keys that can exist without their main key: a fair mutex's queue, and a job's mark.
 ///
@@ -36,6 +36,8 @@ struct ObjectKeys {
     clock: String,
     /// The key of the grant record. Only some objects need it, so it is formatted on first use.
     grant: OnceLock<String>,
+    /// The key of the ticket queue, which is formatted on first use too.
+    tickets: OnceLock<String>,
     peer_token: String,
     queue: String,
     fair_queue: String,
@@ -48,6 +50,7 @@ impl ObjectKeys {
             channel: channel(spec, name),
             clock: [CLOCK_KEY, name.prefix()].concat(),
             grant: OnceLock::new(),
+            tickets: OnceLock::new(),
             peer_token: name.prefixed("redisson_lock_token"),
             queue: name.prefixed("lockkeeper_queue"),
             fair_queue: name.prefixed("redisson_lock_queue"),
@@ -130,8 +133,7 @@ impl Target {
         &self.keys().queue
     }
 
-    /// The *yield record*, which says for which waiters a free object is kept during a yield or a priority (see
-    /// `turns/record.rs`).
+    /// The *yield record*, which says until when a free mutex is left to outside waiters (`turns/record.rs`).
     pub(in crate::backend) fn yield_key(&self) -> &str {
         &self.keys().yielding
     }
@@ -214,18 +216,25 @@ impl Target {
         self.name.suffixed("")
     }
 
-    /// The waiting writers of a read-write lock, which keep new readers out.
-    ///
-    /// Each is scored by when its entry expires, in milliseconds of server time.
-    pub(in crate::backend) fn writers_key(&self) -> String {
-        self.name.prefixed("lockkeeper_writer")
+    /// The ticket queue of all waiters but readers (`turns/tickets.rs`).
+    pub(in crate::backend) fn tickets_key(&self) -> &str {
+        self.keys()
+            .tickets
+            .get_or_init(|| self.name.prefixed("lockkeeper_tickets"))
     }
 
-    /// The *reader priority* of a read-write lock, which keeps writers from starving the readers.
-    ///
-    /// While this key exists, readers that have waited long go before the waiting writers.
-    pub(in crate::backend) fn reader_priority_key(&self) -> String {
-        self.name.prefixed("lockkeeper_reader")
+    /// The tickets of the readers that wait for a read-write lock.
+    pub(in crate::backend) fn readers_key(&self) -> String {
+        self.name.prefixed("lockkeeper_readers")
+    }
+
+    /// The key in which the waiters of this target store their tickets.
+    pub(in crate::backend) fn own_tickets_key(&self) -> String {
+        if self.spec == &READER {
+            self.readers_key()
+        } else {
+            self.tickets_key().to_owned()
+        }
     }
 
     /// All keys that any kind of object may have under this name, except for the shared clock key.
@@ -240,6 +249,7 @@ impl Target {
             self.queue_key(),
             self.yield_key(),
             self.fair_queue_key(),
+            self.tickets_key(),
         ];
         let built = [
             self.result_key(&Owner::from_text("")),
@@ -250,8 +260,7 @@ impl Target {
             self.barrier_parties_key(),
             self.timeout_key(),
             self.hold_key_prefix(),
-            self.writers_key(),
-            self.reader_priority_key(),
+            self.readers_key(),
         ];
         kept.map(str::to_owned).into_iter().chain(built).collect()
     }

@@ -56,8 +56,9 @@ pub(crate) use fair_mutex::fair_queue;
 pub(crate) use inspect::{inspect, may_be_data};
 pub(crate) use mutex::queued;
 pub(crate) use number::read_kind_record;
-pub(crate) use rwlock::{RWLOCK_LUA, read_hold_ttls, waiting_writers};
+pub(crate) use rwlock::{RWLOCK_LUA, read_hold_ttls};
 pub(crate) use semaphore::leased_permits;
+pub(crate) use turns::tickets::return_ticket;
 
 /// An object: its spec, its steps on the embedded engine, and its script calls on Redis.
 type ObjectRow = (&'static ObjectSpec, &'static dyn Steps, &'static dyn Calls);

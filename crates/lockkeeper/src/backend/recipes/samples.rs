@@ -9,15 +9,16 @@ use std::sync::Arc;
 
 use redis::Cmd;
 
-use crate::backend::recipes::calls::Window;
+use crate::backend::recipes::calls::{Window, return_ticket_call};
 use crate::backend::recipes::script::{Script, keys_of};
 use crate::backend::recipes::{calls_of, mutex, plain_mutex};
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Action, BarrierAction, EntryRequest, ForceRelease, Freshness, IfBusy, InFlightRequests, Inspect, MUTEX,
-    ObjectSpec, Operation, PLAIN_MUTEX, Release, Renew, RenewalKind, SEMAPHORE, Step, Target,
+    Acquire, Action, BarrierAction, EntryRequest, ForceRelease, Freshness, InFlightRequests, Inspect, MUTEX,
+    ObjectSpec, Operation, PLAIN_MUTEX, Release, Renew, RenewalKind, ReturnTicket, SEMAPHORE, Step, Target, Ticket,
+    TicketRole,
 };
 
 /// The lease of the samples, in milliseconds.
@@ -40,6 +41,24 @@ pub(crate) fn owner(spec: &ObjectSpec) -> Owner {
         // One permit id, which has 32 hexadecimal digits.
         spec if spec == &SEMAPHORE => "61616161616161616161616161616161",
         _ => "asker:1",
+    })
+}
+
+/// A new ticket for one permit. Its caller has waited long enough for the queue to bind.
+pub(crate) fn ticket(id: &Owner) -> Ticket {
+    Ticket {
+        id: id.clone(),
+        permits: 1,
+        number: None,
+        waited_ms: 100,
+    }
+}
+
+/// The step that returns a [`ticket`].
+pub(crate) fn return_ticket(target: &Arc<Target>, id: &Owner) -> Step {
+    Step::ReturnTicket(ReturnTicket {
+        target: Arc::clone(target),
+        ticket: ticket(id),
     })
 }
 
@@ -109,20 +128,22 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
     let mut steps = vec![Step::Inspect(Inspect::of(target.name.clone()))];
     // Building the call fails for an object that cannot be acquired, such as a latch.
     if calls.acquire(&asking, WINDOW).is_ok() {
-        let waiting = |waited| EntryRequest { waited, grace: 2_000 };
-        // Three acquires, which differ in how many milliseconds their caller has waited: a try (`None`), a caller that
-        // has just begun to wait, and one that has waited long. The two waiters also state that the semaphore has 3
-        // permits in total. Other objects ignore that number.
-        steps.extend([None, Some(0), Some(LEASE)].map(|waited| {
-            Step::Acquire(Acquire {
-                if_busy: IfBusy {
-                    entry: waited.map(waiting),
-                    ..IfBusy::GIVE_UP
-                },
-                total_permits: waited.and(Some(3)),
-                ..asking.clone()
-            })
-        }));
+        // A try, and a waiter. The waiter also states that the semaphore has 3 permits in total. Other objects ignore
+        // that number.
+        steps.push(Step::Acquire(asking.clone()));
+        let mut waiting = Acquire {
+            total_permits: Some(3),
+            ..asking
+        };
+        waiting.if_busy.entry = Some(EntryRequest { grace: 2_000 });
+        if target.has_tickets_for(1) {
+            waiting.ticket_role = TicketRole::Joins(ticket(owner));
+        }
+        steps.push(Step::Acquire(waiting));
+
+        if target.has_tickets_for(1) {
+            steps.push(return_ticket(target, owner));
+        }
         if target.spec.kind.has_holders() {
             steps.push(Step::Renew(vec![Renew {
                 kind: RenewalKind::Scheduled,
@@ -177,6 +198,7 @@ pub(crate) fn call_of(step: &Step) -> Option<(&'static Script, Cmd)> {
         Step::ForceRelease(ForceRelease(target)) => calls_of(target.spec).force_release(target),
         Step::Operate(step) => calls_of(step.target.spec).operate(step, WINDOW),
         Step::Renew(entries) => Ok(calls_of(entries[0].target.spec).renew(&[&entries[0]], WINDOW)),
+        Step::ReturnTicket(step) => Ok(return_ticket_call(step)),
         Step::Inspect(_) => return None,
     };
     Some(call.expect("a sample is offered"))
@@ -190,7 +212,13 @@ pub(crate) fn call_of(step: &Step) -> Option<(&'static Script, Cmd)> {
 /// - In Redisson's layout, the release is an `HDEL`. If there are waiters after all, a script then serves them.
 pub(crate) fn calls_around(step: &Step) -> Vec<(&'static Script, Cmd)> {
     Vec::from_iter(match step {
-        Step::Acquire(step) => calls_of(step.target.spec).acquire_uncontended(step, WINDOW),
+        Step::Acquire(step) => {
+            let with_all_keys = Acquire {
+                ticket_role: TicketRole::Respects,
+                ..step.clone()
+            };
+            calls_of(step.target.spec).acquire_uncontended(&with_all_keys, WINDOW)
+        }
         Step::Release(step) if step.target.spec == &PLAIN_MUTEX => Some(plain_mutex::release_uncontended_call(step)),
         Step::Release(step) if step.target.spec == &MUTEX => Some(mutex::serve_waiters_call(step)),
         _ => None,

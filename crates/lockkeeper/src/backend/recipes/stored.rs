@@ -194,8 +194,10 @@ pub(crate) struct StoredKeys {
     pub(crate) queue: Vec<Holder>,
     /// The waiters of a fair mutex.
     pub(crate) fair_queue: Vec<Holder>,
-    /// The writers that wait for a read-write lock.
-    pub(crate) writers: Vec<Holder>,
+    /// The members of the ticket queue, head first.
+    pub(crate) tickets: Vec<String>,
+    /// The tickets of the readers that wait for a read-write lock.
+    pub(crate) reader_tickets: Vec<String>,
     /// The participants that wait at a barrier.
     pub(crate) parties: Vec<Holder>,
     /// The mark of a job.

@@ -252,6 +252,7 @@ async fn send(connection: &Connection, step: &Step, until: Instant) -> HedgeResu
         Step::Renew(entries) => renewal::renew(connection, entries, until).boxed().await,
         Step::Release(release) => steps::release(connection, release).await,
         Step::ForceRelease(ForceRelease(target)) => steps::force_release(connection, target).boxed().await,
+        Step::ReturnTicket(step) => steps::return_ticket(connection, step).boxed().await,
         Step::Operate(operation) => steps::operate(connection, operation, until).boxed().await,
         Step::Inspect(Inspect { name, .. }) => inspect::inspect(connection, name).boxed().await,
     }

@@ -6,21 +6,22 @@
 -- KEYS[3]   peer_token    Redisson's fencing token
 -- KEYS[4]   fair_queue    a list of owner ids, head first
 -- KEYS[5]   timeouts      the timeouts of the fair waiters, in milliseconds of server time
--- KEYS[6]   intents       the write intents: a sorted set of waiting writers, scored by expiry
+-- KEYS[6]   tickets       the ticket queue: members "<permits> <id>"
 -- KEYS[7]   hold_prefix   the prefix of the keys of all read holds
 -- KEYS[8]   leased        the leased permits: a sorted set of ids, scored by expiry in milliseconds
 -- KEYS[9]   kind_record   which kind of semaphore or latch the counter belongs to
 -- KEYS[10]  participants  the participants of the barrier's current round, scored by lease expiry in milliseconds
 -- KEYS[11]  queue         the queue of a mutex: entries "<ttl> <tokens> <owner id>"
 -- KEYS[12]  mark          the mark of a job
+-- KEYS[13]  readers       the tickets of the waiting readers
 --
 -- ARGV[1]   limit         maximum number of hash fields, waiters and permits to list
 --
 -- Reply     {${DONE}, server time, type, PTTL, grant record or '', Redisson's token or '', content, fair queue,
---           writers, read holds, kind record or '', held, expired, permits, participants, queue, mark or ''}
+--           tickets, readers, read holds, kind record or '', held, expired, permits, participants, queue, mark or ''}
 --           content: the start of a string; the fields and values of a hash that is small enough for a lock; else ''
 --           fair queue: pairs of a waiter and its timeout or ''
---           writers: pairs of a waiting writer and the expiry of its intent
+--           tickets, readers: the members of those keys, head first
 --           read holds: for each field of a read-write lock, the TTL of that holder's longest read hold; with more than
 --           ${MAX_READ_HOLDS} holds, the PTTL of the lock
 --           held, expired: the numbers of such permits; both -1 if KEYS.leased does not exist
@@ -28,10 +29,10 @@
 --           participants: pairs of a waiting participant and the expiry of its lease
 --           queue: the entries whose process is subscribed, head first
 --
--- Cost      15 commands, 3 more for a hash and for held permits, 1 more per field, per waiter and per read hold
+-- Cost      16 commands, 3 more for a hash and for held permits, 1 more per field, per waiter and per read hold
 --           (${MAX_READ_HOLDS} at most); O(log(held)) plus the length of the lists.
-local function range(key, min)
-  local members = pcall('ZRANGEBYSCORE', key, min, '+inf', 'WITHSCORES', 'LIMIT', 0, ARGV.limit)
+local function range(key, ...)
+  local members = pcall('ZRANGEBYSCORE', key, '-inf', '+inf', 'LIMIT', 0, ARGV.limit, ...)
   return members.err and {} or members
 end
 local kind, ttl, after_now = call('TYPE', KEYS.main).ok, call('PTTL', KEYS.main), '(' .. integer(now_ms)
@@ -66,7 +67,7 @@ if call('TYPE', KEYS.leased).ok == 'zset' then
 end
 local queue = {}
 -- A mutex with a fair queue is a fair mutex, and has no other queue.
-local entries = #fair_queue == 0 and pcall('ZRANGEBYSCORE', KEYS.queue, '-inf', '+inf', 'LIMIT', 0, ARGV.limit) or {}
+local entries = #fair_queue == 0 and range(KEYS.queue) or {}
 for _, entry in ipairs(entries) do
   -- A disconnected process keeps its entry until a release skips it. A user without PUBSUB gets all entries.
   local process = string.match(entry, '^%d+ %d+ ([^:]*)')
@@ -77,6 +78,6 @@ for _, entry in ipairs(entries) do
 end
 return {
   ${DONE}, now, kind, ttl, string_or_empty(KEYS.grant_record), string_or_empty(KEYS.peer_token), content, fair_queue,
-  range(KEYS.intents, after_now), read_holds, string_or_empty(KEYS.kind_record),
-  held, expired, permits, range(KEYS.participants, '-inf'), queue, string_or_empty(KEYS.mark),
+  range(KEYS.tickets), range(KEYS.readers), read_holds, string_or_empty(KEYS.kind_record),
+  held, expired, permits, range(KEYS.participants, 'WITHSCORES'), queue, string_or_empty(KEYS.mark),
 }

@@ -64,6 +64,7 @@ pub(super) fn slot_of_step(step: &Step) -> u16 {
     let name = match step {
         Step::Acquire(step) => &step.target.name,
         Step::Release(step) => &step.target.name,
+        Step::ReturnTicket(step) => &step.target.name,
         Step::ForceRelease(ForceRelease(target)) => &target.name,
         Step::Operate(step) => &step.target.name,
         Step::Renew(entries) => &entries[0].target.name,

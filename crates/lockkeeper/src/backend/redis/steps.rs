@@ -17,13 +17,13 @@ use super::connection::{Connection, FollowUps, NO_FOLLOW_UPS};
 use super::refusal::server_refused;
 use super::reply::{ScriptReply, not_understood, number, time_left};
 use super::uncontended;
-use crate::backend::recipes::calls::Window;
+use crate::backend::recipes::calls::{Window, return_ticket_call};
 use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::{ScriptCall, status};
 use crate::base::clock::Moment;
 use crate::engine::{
-    Acquire, Acquired, Action, Answer, Busy, Cause, InFlightRequests, Operation, Release, Released, Reply, StepError,
-    Target, UseBy,
+    Acquire, Acquired, Action, Answer, Busy, Cause, InFlightRequests, Operation, Rank, Release, Released, Reply,
+    ReturnTicket, StepError, Target, UseBy,
 };
 
 impl Window {
@@ -105,11 +105,20 @@ fn parse_acquired(reply: &ScriptReply<'_>) -> Option<Acquired> {
         (status::DONE, []) => Acquired::WITHOUT_TOKEN,
         // A semaphore whose number of permits is not set.
         (status::BUSY, []) => Acquired::Busy(Busy::UNSET),
-        (status::BUSY, [left, optional @ ..]) if optional.len() <= 1 => Acquired::Busy(Busy {
+        (status::BUSY, [left, optional @ ..]) if optional.len() <= 2 => Acquired::Busy(Busy {
             retry_after: optional.first().and_then(time_left),
+            rank: optional.get(1).and_then(parse_rank),
             ..Busy::until(time_left(left))
         }),
         _ => return None,
+    })
+}
+
+fn parse_rank(rank: &Value) -> Option<Rank> {
+    let [ticket_number, signals] = rank.as_sequence()?.first_chunk()?;
+    Some(Rank {
+        number: number(ticket_number)?,
+        signals: number(signals)?,
     })
 }
 
@@ -163,6 +172,14 @@ pub(super) async fn force_release(connection: &Connection, target: &Target) -> R
     let call = calls_of(target.spec).force_release(target)?;
     let parse = |reply: &ScriptReply<'_>| Some(Reply::ForceReleased(reply.status == status::DONE));
     run(connection, &call, connection.server.now(), &parse).await
+}
+
+pub(super) async fn return_ticket(connection: &Connection, step: &ReturnTicket) -> Result<Answer, StepError> {
+    let call = return_ticket_call(step);
+    run(connection, &call, connection.server.now(), &|_| {
+        Some(Reply::TicketReturned)
+    })
+    .await
 }
 
 pub(super) async fn operate(connection: &Connection, step: &Operation, until: Instant) -> Result<Answer, StepError> {

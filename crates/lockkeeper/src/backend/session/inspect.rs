@@ -136,7 +136,10 @@ fn inspect_entries(snapshot: &Snapshot) -> Inspection {
                 found.candidate = Some(entry.text.clone().unwrap_or_default());
             }
         } else {
-            found.waiting.push(entry.to_holder());
+            found.waiting.push(Holder {
+                writes: entry.role == Role::Writer,
+                ..entry.to_holder()
+            });
         }
     }
     found

@@ -291,6 +291,7 @@ impl SessionEngine {
             // the service would then retry it for a whole lease.
             Step::Release(_) if self.closed.initialized() => async { Ok(Reply::released(Released::NotThere)) }.boxed(),
             Step::Release(step) => self.release(step).map_ok(Reply::released).boxed(),
+            Step::ReturnTicket(step) => return Err(StepError::not_offered(&step.target)),
             // A forced release of a job deletes its mark.
             Step::ForceRelease(step) if step.0.spec == &JOB => {
                 self.start(async move |engine| engine.clear_mark(&step.0.name).await.map(Reply::ForceReleased))

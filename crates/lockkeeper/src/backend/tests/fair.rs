@@ -58,10 +58,7 @@ impl FairQueueStage {
     async fn acquire(&self, caller: u64, waiting: bool) -> Acquired {
         let step = Acquire {
             if_busy: IfBusy {
-                entry: waiting.then_some(EntryRequest {
-                    waited: 0,
-                    grace: GRACE,
-                }),
+                entry: waiting.then_some(EntryRequest { grace: GRACE }),
                 ..IfBusy::GIVE_UP
             },
             ..Acquire::new(&self.target, &owner(caller), LEASE)
@@ -69,11 +66,10 @@ impl FairQueueStage {
         self.perform(step).await
     }
 
-    /// A request of a caller that has waited for long.
+    /// A request of a waiting caller.
     async fn poll(&self, caller: u64, grace: u64) -> Acquired {
-        let waited = 60_000;
         let mut step = Acquire::new(&self.target, &owner(caller), LEASE);
-        step.if_busy.entry = Some(EntryRequest { waited, grace });
+        step.if_busy.entry = Some(EntryRequest { grace });
         self.perform(step).await
     }
 

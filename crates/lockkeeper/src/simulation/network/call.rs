@@ -58,6 +58,8 @@ pub enum CallKind {
     Release,
     /// Releases an object regardless of its owner.
     ForceRelease,
+    /// Removes a waiter from the ticket queue.
+    ReturnTicket,
     /// Operates on a semaphore, a latch or a barrier.
     Operate,
     /// Reads everything about a name.

@@ -61,6 +61,7 @@ pub(super) fn describe(step: &Step, node: usize) -> Call {
             ..of(CallKind::Release, &step.target)
         },
         Step::ForceRelease(ForceRelease(target)) => of(CallKind::ForceRelease, target),
+        Step::ReturnTicket(step) => of(CallKind::ReturnTicket, &step.target),
         Step::Operate(step) => {
             let is_raise = matches!(step.action, Action::RaiseToken { .. });
             let kind = if is_raise {
@@ -92,7 +93,7 @@ pub(super) fn detach(step: &mut Step) -> Vec<Arc<InFlightRequests>> {
         Step::Acquire(step) => vec![take(&mut step.requests)],
         Step::Renew(entries) => entries.iter_mut().map(|entry| take(&mut entry.requests)).collect(),
         Step::Operate(step) => vec![take(&mut step.requests)],
-        Step::Release(_) | Step::ForceRelease(_) | Step::Inspect(_) => Vec::new(),
+        Step::Release(_) | Step::ForceRelease(_) | Step::ReturnTicket(_) | Step::Inspect(_) => Vec::new(),
     }
 }
 

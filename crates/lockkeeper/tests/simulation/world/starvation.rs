@@ -1,5 +1,4 @@
-//! Tests starvation where the server keeps no queue. A client with a high latency must get the lock, although a client
-//! with a low latency keeps acquiring it.
+//! A client with a high latency must get the lock, although a client with a low latency keeps acquiring it.
 
 use super::checker::Finding;
 use super::run::run;

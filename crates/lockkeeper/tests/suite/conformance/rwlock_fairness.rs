@@ -15,8 +15,7 @@ use crate::fixture::{ms, soon, spawn, until};
 
 const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
-/// Checks the documented bound. Only two groups of readers may overtake a registered writer: those with a request in
-/// flight, and once those that have waited for over a second.
+/// Only the readers that were already waiting, or had a request in flight, may enter before a waiting writer.
 #[test(on = STAGES.in_virtual_time())]
 async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
     const READERS: usize = 50;
@@ -50,7 +49,14 @@ async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
             }
         });
         until("a notice, or the writer itself", async || {
-            writing.is_finished() || !watcher.inspect("crowd").await.unwrap().waiting.is_empty()
+            writing.is_finished()
+                || watcher
+                    .inspect("crowd")
+                    .await
+                    .unwrap()
+                    .waiting
+                    .iter()
+                    .any(|waiter| waiter.writes)
         })
         .await;
         let before = entered.load(Ordering::SeqCst);
@@ -84,8 +90,7 @@ fn writers(locks: &[RwLock], over: &Arc<AtomicBool>, writes: &Arc<AtomicUsize>) 
     locks.iter().map(writer).collect()
 }
 
-/// Checks the documented bound. After its first second, a reader waits only for the current holders and two more
-/// writers.
+/// A reader waits only for the writers that have arrived before it.
 #[test(on = STAGES.in_virtual_time())]
 async fn writers_do_not_keep_a_reader_out(stage: Stage) {
     let mut locks = Vec::new();
@@ -107,11 +112,10 @@ async fn writers_do_not_keep_a_reader_out(stage: Stage) {
                 (writes.load(Ordering::SeqCst), guard)
             }
         });
-        tokio::time::sleep(ms(1_000)).await;
         let before = writes.load(Ordering::SeqCst);
         let (at_entry, guard) = soon("the reader", reading).await.unwrap();
         let passed = at_entry.saturating_sub(before);
-        assert!(passed <= 2, "{passed} writers came in before the reader");
+        assert!(passed <= locks.len(), "{passed} writers came in before the reader");
         guard.unlock().await.unwrap();
     }
     over.store(true, Ordering::SeqCst);
@@ -172,7 +176,7 @@ async fn a_dropped_wait_of_a_writer_lets_readers_in(stage: Stage) {
     assert!(is_busy(&second.rwlock("dropped").try_write().await));
 }
 
-/// A reader that has waited for over a second, and has retried since, enters between two writers.
+/// A reader that polls takes its turn too.
 #[test(on = STAGES.in_virtual_time())]
 async fn a_waiting_reader_enters_after_the_writer(stage: Stage) {
     let (first, second, third) = (stage.keeper().await, stage.keeper().await, stage.keeper().await);
@@ -196,17 +200,11 @@ async fn a_waiting_reader_enters_after_the_writer(stage: Stage) {
             guard.unlock().await.unwrap();
         }
     });
-    // Let the reader wait long enough to get priority.
+    // Let the reader wait long enough to take a ticket.
     tokio::time::sleep(ms(1_300)).await;
 
     writer.unlock().await.unwrap();
     soon("the reader", reader).await.unwrap();
     soon("the next writer", next).await.unwrap();
-    // etcd and ZooKeeper keep both in one queue, in arrival order.
-    let expected = if stage.has_sessions() {
-        ["writer", "reader"]
-    } else {
-        ["reader", "writer"]
-    };
-    assert_eq!(*order.lock().unwrap(), expected);
+    assert_eq!(*order.lock().unwrap(), ["writer", "reader"]);
 }

@@ -66,7 +66,7 @@ impl Scene {
     fn ask(&self, process: &WaitingProcess) -> Acquire {
         Acquire {
             if_busy: IfBusy {
-                entry: Some(EntryRequest { waited: 0, grace: LIFE }),
+                entry: Some(EntryRequest { grace: LIFE }),
                 yields: true,
                 ..IfBusy::GIVE_UP
             },

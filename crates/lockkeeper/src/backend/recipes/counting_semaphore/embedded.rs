@@ -9,7 +9,7 @@ use crate::backend::recipes::number::read_counter;
 use crate::backend::recipes::semaphore::{SemaphoreSteps, add};
 use crate::backend::recipes::steps::Steps;
 use crate::backend::recipes::store::Store;
-use crate::backend::recipes::turns::priority::check_priority;
+use crate::backend::recipes::turns::tickets::{Demand, take_turn};
 use crate::engine::{Acquire, Acquired, Busy, IDEMPOTENCY_TTL, Operation, Outcome, Release, Released, StepError};
 
 /// Stored in place of the number of permits once an owner id is revoked.
@@ -29,8 +29,10 @@ impl Steps for CountingSemaphoreSteps {
             });
         }
         let wanted = i64::from(step.permits);
-        let busy_reply = (read_counter(store, target)?.unwrap_or(0) < wanted).then_some(busy);
-        if let Some(busy) = check_priority(store, step, busy_reply) {
+        let available = read_counter(store, target)?.unwrap_or(0);
+        let demand = Demand { available, wanted };
+        let busy_reply = (available < wanted).then_some(busy);
+        if let Some(busy) = take_turn(store, target.tickets_key(), &step.ticket_role, busy_reply, demand) {
             return Ok(Acquired::Busy(busy));
         }
         add(store, target, -wanted);

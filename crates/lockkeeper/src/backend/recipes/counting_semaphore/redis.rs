@@ -1,11 +1,10 @@
 //! Builds the script calls of the counting semaphore. For its operations, it uses the scripts of the other semaphore.
 
 use super::CountingSemaphoreSteps;
-use crate::backend::recipes::calls::{Calls, Window, counter_call};
+use crate::backend::recipes::calls::{Calls, RETURN_TICKET, Window, counter_call, queue_arguments};
 use crate::backend::recipes::number::NUMBER_LUA;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::backend::recipes::semaphore::{SEMAPHORE_LUA, SHARED_SCRIPTS, SemaphoreSteps};
-use crate::backend::recipes::turns::priority::priority_terms;
 use crate::engine::{Acquire, Operation, Release, StepError};
 
 scripts! { "counting_semaphore" with [NUMBER_LUA, SEMAPHORE_LUA];
@@ -15,12 +14,12 @@ scripts! { "counting_semaphore" with [NUMBER_LUA, SEMAPHORE_LUA];
 
 impl Calls for CountingSemaphoreSteps {
     fn scripts(&self) -> Vec<&'static Script> {
-        [SCRIPTS, SHARED_SCRIPTS].concat()
+        [SCRIPTS, SHARED_SCRIPTS, &[&RETURN_TICKET]].concat()
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        let keys = [&*step.target.result_key(&step.owner), step.target.yield_key()];
-        let terms = priority_terms(step);
+        let keys = [&*step.target.result_key(&step.owner), step.target.tickets_key()];
+        let terms = queue_arguments(step);
         Ok(counter_call(
             &ACQUIRE,
             &step.target,

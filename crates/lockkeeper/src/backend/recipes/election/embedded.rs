@@ -6,7 +6,7 @@ use super::{ElectionSteps, TERM_ENDED, TERM_STARTED};
 use crate::backend::recipes::steps::{HeldBy, Steps, held_by, is_held};
 use crate::backend::recipes::store::{Store, Value, token};
 use crate::backend::recipes::stored::{ELECTION_MODE, grant_field};
-use crate::backend::recipes::turns::priority::check_priority;
+use crate::backend::recipes::turns::tickets::take_turn_at_lock;
 use crate::engine::{Acquire, Acquired, Busy, Release, Released, StepError, Target};
 
 impl Steps for ElectionSteps {
@@ -15,9 +15,9 @@ impl Steps for ElectionSteps {
         let (target, owner) = (&*step.target, step.owner.as_str());
         let leader = held_by(store, target, owner)?;
         let busy_reply = (leader == HeldBy::Other).then(|| Busy::until(store.ttl(target.key())));
-        // Even without a leader, the reply is busy while another process has the priority.
+        // Even without a leader, the reply is busy during the turn of another process.
         if leader != HeldBy::Caller
-            && let Some(busy) = check_priority(store, step, busy_reply)
+            && let Some(busy) = take_turn_at_lock(store, step, busy_reply)
         {
             return Ok(Acquired::Busy(busy));
         }

@@ -1,11 +1,10 @@
 //! Builds the script calls of the election.
 
 use super::{ElectionSteps, TERM_ENDED, TERM_STARTED};
-use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};
+use crate::backend::recipes::calls::{Calls, RENEW, RETURN_TICKET, Window, grant_call, queue_arguments};
 use crate::backend::recipes::library::library;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::backend::recipes::stored::ELECTION_MODE;
-use crate::backend::recipes::turns::priority::priority_terms;
 use crate::engine::{Acquire, Release, StepError, Target};
 
 scripts! { "election" with [library!("shared.lua", ELECTION_MODE, TERM_ENDED, TERM_STARTED)];
@@ -16,18 +15,18 @@ scripts! { "election" with [library!("shared.lua", ELECTION_MODE, TERM_ENDED, TE
 
 impl Calls for ElectionSteps {
     fn scripts(&self) -> Vec<&'static Script> {
-        [SCRIPTS, &[&RENEW]].concat()
+        [SCRIPTS, &[&RENEW, &RETURN_TICKET]].concat()
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let candidate = step.candidate.as_deref().unwrap_or_default();
-        let keys = [step.target.channel(), step.target.yield_key()];
+        let keys = [step.target.channel(), step.target.tickets_key()];
         Ok(grant_call(
             &ACQUIRE,
             step,
             window,
             &keys,
-            &(candidate, priority_terms(step)),
+            &(candidate, queue_arguments(step)),
         ))
     }
 

@@ -1,11 +1,10 @@
 //! Builds the script calls of the mutex in the plain layout.
 
 use super::PlainMutexSteps;
-use crate::backend::recipes::calls::{Calls, Window, grant_call, uncontended_call};
+use crate::backend::recipes::calls::{Calls, RETURN_TICKET, Window, grant_call, queue_arguments, uncontended_call};
 use crate::backend::recipes::mutex::raise_call;
 use crate::backend::recipes::number::NUMBER_LUA;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
-use crate::backend::recipes::turns::priority::priority_terms;
 use crate::backend::recipes::turns::yielding::yield_terms;
 use crate::engine::{Acquire, ObjectSpec, Operation, Release, StepError, Target};
 
@@ -22,18 +21,23 @@ scripts! { "plain_mutex" with [NUMBER_LUA];
 
 impl Calls for PlainMutexSteps {
     fn scripts(&self) -> Vec<&'static Script> {
-        SCRIPTS.to_vec()
+        [SCRIPTS, &[&RETURN_TICKET]].concat()
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let kind_record = step.target.kind_record_key();
-        let keys = [&*kind_record, step.target.yield_key(), step.target.grant_key()];
+        let keys = [
+            &*kind_record,
+            step.target.yield_key(),
+            step.target.grant_key(),
+            step.target.tickets_key(),
+        ];
         Ok(grant_call(
             &ACQUIRE,
             step,
             window,
             &keys,
-            &(yield_terms(step).arguments(), priority_terms(step)),
+            &(yield_terms(step).arguments(), queue_arguments(step)),
         ))
     }
 

@@ -1,16 +1,15 @@
 -- rwlock/downgrade: turns the write hold into a read hold, and wakes all waiters (Redisson's layout).
 --
--- KEYS[1]  lock             a hash of `mode` and each holder's hold count
--- KEYS[2]  read_hold        the key of the read hold, whose TTL is its lease
--- KEYS[3]  channel          the signal channel
--- KEYS[4]  reader_priority  while this key exists, readers that have waited long come first
--- KEYS[5]  grant_record     "<first token> <number of tokens> <time of the grant>"
+-- KEYS[1]  lock          a hash of `mode` and each holder's hold count
+-- KEYS[2]  read_hold     the key of the read hold, whose TTL is its lease
+-- KEYS[3]  channel       the signal channel
+-- KEYS[4]  grant_record  "<first token> <number of tokens> <time of the grant>"
 --
--- ARGV[1]  owner            owner id of the new read hold
--- ARGV[2]  lease            in milliseconds; a longer TTL of the write hold is kept
--- ARGV[3]  writer           owner id of the write hold
--- ARGV[4]  use_by           the server time in microseconds after which this request has no effect
--- ARGV[5]  timeout          of the request, in microseconds: a use-by more than twice this far ahead is invalid
+-- ARGV[1]  owner         owner id of the new read hold
+-- ARGV[2]  lease         in milliseconds; a longer TTL of the write hold is kept
+-- ARGV[3]  writer        owner id of the write hold
+-- ARGV[4]  use_by        the server time in microseconds after which this request has no effect
+-- ARGV[5]  timeout       of the request, in microseconds: a use-by more than twice this far ahead is invalid
 --
 -- Reply    {${DONE}, server time}              granted; a retry gets the same reply
 --          {${LATE}, server time}              the use-by has passed or is too far ahead
@@ -37,7 +36,6 @@ if mode == 'write' and call('HEXISTS', KEYS.lock, ARGV.writer) == 1 then
   extend(KEYS.lock, lease)
   call('SET', KEYS.read_hold, '1', 'PX', ttl)
   call('UNLINK', KEYS.grant_record)
-  limit_reader_priority(KEYS.reader_priority)
   publish(KEYS.channel, '${WAKE_ALL}')
   return {${DONE}, now}
 end

@@ -3,15 +3,14 @@
 //! The target's spec, `READER` or `WRITER`, says whether the caller reads or writes. An acquire that replaces another
 //! hold (`from`) is an upgrade or a downgrade.
 //!
-//! `hash.rs` explains how the holds are stored, and `fairness.rs` explains write intents and the reader priority.
+//! `hash.rs` explains how the holds are stored, and `order.rs` how readers and writers take turns.
 
-use super::fairness::{self, READER_PRIORITY_AFTER, READER_PRIORITY_EXTRA_TTL, WRITER_POLL_INTERVAL};
 use super::hash::{ReadHolds, RwLockHash, load_hash};
+use super::order;
 use super::{RwLockSteps, RwSide, WAKE_ALL, WAKE_ONE};
 use crate::backend::recipes::steps::{HeldBy, Steps, held_by, renew_lock};
 use crate::backend::recipes::store::{Store, Value, token};
 use crate::backend::recipes::stored::{READ_MODE, WRITE_MODE};
-use crate::backend::recipes::turns::priority::check_priority;
 use crate::base::owner::Owner;
 use crate::engine::{
     Acquire, Acquired, Busy, Cause, READER, Release, Released, Renew, Renewed, StepError, Target, WRITER,
@@ -74,30 +73,11 @@ impl Steps for RwLockSteps {
 /// Acquires a read hold. A retry gets the same reply and never shortens the lease.
 fn read(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Acquired {
     let target = &*step.target;
-    let waited = step.if_busy.entry.map(|waiting| waiting.waited);
-    let is_overdue = waited.is_some_and(|waited| waited > READER_PRIORITY_AFTER);
-    if let Some(lock) = lock.filter(|lock| lock.writes) {
-        if is_overdue && store.has_timed_turns {
-            let ttl = lock.time_left.unwrap_or(0) + READER_PRIORITY_EXTRA_TTL;
-            set_flag(store, &target.reader_priority_key(), ttl);
-        }
-        return Acquired::Busy(Busy::until(lock.time_left));
-    }
-    // A write intent blocks a reader, with these exceptions:
-    // - The reader already holds the lock, so this request is a retry.
-    // - The reader is overdue, and either the lock is free or it is the readers' turn.
-    let ignores_intents = lock.is_some_and(|lock| lock.holds(&step.owner))
-        || is_overdue && (lock.is_none() || store.ttl(&target.reader_priority_key()).is_some());
-    if !ignores_intents && let Some(intent) = fairness::intent_left(store, target) {
-        let mut busy = Busy::until(lock.map_or(Some(intent), |lock| lock.time_left));
-        // A waiting reader retries when the intents expire. If the lock is free, it also retries as soon as it has
-        // waited long enough to ignore them.
-        busy.retry_after = waited.map(|waited| match lock {
-            Some(_) => intent + 1,
-            None => (intent + 1).min((READER_PRIORITY_AFTER + 1).saturating_sub(waited)),
-        });
+    let is_retry = lock.is_some_and(|lock| !lock.writes && lock.holds(&step.owner));
+    if !is_retry && let Some(busy) = order::reader_turn(store, step, lock) {
         return Acquired::Busy(busy);
     }
+
     if let Some(fields) = store.hash(target.key()) {
         fields.entry(step.owner.as_str().to_owned()).or_insert("1".to_owned());
     } else {
@@ -105,7 +85,8 @@ fn read(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Acq
     }
     store.extend(target.key(), step.lease);
     set_flag(store, &target.hold_key(&step.owner), step.lease);
-    fairness::limit_reader_priority(store, target);
+
+    order::reader_entered(store, step);
     Acquired::WITHOUT_TOKEN
 }
 
@@ -122,29 +103,15 @@ fn new_hash(mode: &str, step: &Acquire) -> Value {
 }
 
 /// Acquires the write hold. The new hash replaces the old one, with any fields of expired readers.
-///
-/// If the lock is busy and the writer will wait, it stores a write intent.
 fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Result<Acquired, StepError> {
     let target = &*step.target;
-    let busy_reply = if let Some(lock) = lock.filter(|lock| lock.writes) {
-        Some(Busy::until(lock.time_left))
-    } else {
-        let readers_turn = fairness::limit_reader_priority(store, target);
-        match lock.filter(|lock| lock.read_holds(store, target, None) != ReadHolds::AllExpired) {
-            Some(lock) => Some(Busy::until(lock.time_left)),
-            None => readers_turn.map(|left| Busy::until(Some(left))),
-        }
-    };
-    if let Some(mut busy) = check_priority(store, step, busy_reply) {
-        if step.if_busy.entry.is_some() {
-            fairness::store_intent(store, target, &step.owner);
-            busy.retry_after = Some(WRITER_POLL_INTERVAL);
-        }
+    let held = lock.filter(|lock| lock.writes || lock.read_holds(store, target, None) != ReadHolds::AllExpired);
+    if let Some(busy) = order::writer_turn(store, step, held) {
         return Ok(Acquired::Busy(busy));
     }
+
     let granted = token::grant(store, step)?;
     store.put(target.key(), new_hash(WRITE_MODE, step), Some(step.lease));
-    store.remove_score(&target.writers_key(), step.owner.as_str());
     Ok(granted.into())
 }
 
@@ -176,7 +143,6 @@ fn downgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockH
         set_field(store, target, step.owner.as_str(), "1");
         store.put_text(&key, "1", lock.time_left.unwrap_or(0).max(step.lease));
         store.remove(target.grant_key());
-        fairness::limit_reader_priority(store, target);
         store.publish(target.channel(), WAKE_ALL);
     } else if !lock.writes && lock.holds(&step.owner) && store.ttl(&key).is_some() {
         // This is a retry of a downgrade that has succeeded.
@@ -221,15 +187,10 @@ fn release_read(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result
     Ok(Released::of(was_held.then_some(receivers)))
 }
 
-/// Releases the write hold or withdraws a write intent, and wakes the waiters that can proceed.
+/// Releases the write hold, and wakes all waiters.
 fn release_write(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result<Released, StepError> {
     let written = load_hash(store, target)?.filter(|lock| lock.writes);
-    let had_intent = store.remove_score(&target.writers_key(), owner.as_str()).is_some();
     let Some(lock) = written.as_ref().filter(|lock| lock.holds(owner)) else {
-        // The last intent is withdrawn and no writer holds the lock, so the blocked readers can enter.
-        if had_intent && written.is_none() && fairness::intent_left(store, target).is_none() {
-            store.publish(target.channel(), WAKE_ALL);
-        }
         return Ok(Released::NotThere);
     };
     store.remove(target.grant_key());

@@ -1,18 +1,19 @@
 //! The read-write lock, stored as in Redisson.
 //!
-//! `hash` reads the holds, and `fairness` keeps readers and writers from starving each other. `redis` builds the
+//! `hash` reads the holds, and `order` keeps readers and writers from starving each other. `redis` builds the
 //! script calls, and `embedded` has the same steps in Rust.
 
 mod embedded;
-mod fairness;
 mod hash;
+mod order;
 #[cfg(feature = "redis")]
 mod redis;
 
 use std::collections::BTreeMap;
 
-pub(crate) use self::fairness::{RWLOCK_LUA, waiting_writers};
+use self::hash::MAX_READ_HOLDS;
 pub(crate) use self::hash::read_hold_ttls;
+use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::stored::{StoredKeys, WRITE_MODE};
 use crate::base::kind::ObjectKind;
 use crate::base::owner::is_writing;
@@ -22,6 +23,8 @@ use crate::engine::{Holder, Inspection, Layout, Target, WRITER};
 const WAKE_ONE: i64 = 0;
 /// Redisson's message that wakes all waiters.
 const WAKE_ALL: i64 = 1;
+
+pub(crate) const RWLOCK_LUA: LuaLibrary = library!("shared.lua", MAX_READ_HOLDS, WAKE_ALL, WAKE_ONE);
 
 enum RwSide {
     Reader,
@@ -41,7 +44,7 @@ impl RwSide {
 /// Implements the embedded steps and the script calls, for both readers and writers.
 pub(super) struct RwLockSteps;
 
-/// Describes the lock for an inspection: its readers or its writer, and the waiting writers.
+/// Describes the lock for an inspection: its readers or its writer.
 ///
 /// `fields` is the lock's hash, and `stored` has what was read from its other keys. Returns `None` if `mode` is missing
 /// or a hold count is not a number.
@@ -63,7 +66,6 @@ pub(super) fn inspect(fields: &BTreeMap<String, String>, stored: &StoredKeys) ->
     Some(Inspection {
         layout: Some(Layout::Redisson),
         holders: holders.map(holder).collect::<Option<_>>()?,
-        waiting: stored.writers.clone(),
         ..Inspection::of_kind(ObjectKind::RwLock)
     })
 }

@@ -1,16 +1,16 @@
 //! Builds the script calls of the read-write lock.
 
+use super::order::READERS_TTL_MS;
 use super::{RWLOCK_LUA, RwLockSteps, RwSide, WAKE_ALL, WAKE_ONE};
-use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call, renew_locks_call, renewal_call};
+use crate::backend::recipes::calls::{
+    Calls, RENEW, RETURN_TICKET, Window, grant_call, number_argument, queue_arguments, renew_locks_call, renewal_call,
+    ticket_argument,
+};
+use crate::backend::recipes::library::library;
 use crate::backend::recipes::script::{NO_ARGUMENTS, Script, ScriptCall, scripts};
-use crate::backend::recipes::store::signed;
-use crate::backend::recipes::turns::priority::priority_terms;
 use crate::engine::{Acquire, ObjectSpec, READER, Release, Renew, StepError, Target};
 
-/// Sent in place of the time for which a reader has waited.
-const DOES_NOT_WAIT: i64 = -1;
-
-scripts! { "rwlock" with [RWLOCK_LUA];
+scripts! { "rwlock" with [RWLOCK_LUA, library!("order.lua", READERS_TTL_MS)];
     ACQUIRE_READ = "acquire_read";
     ACQUIRE_WRITE = "acquire_write";
     UPGRADE = "upgrade";
@@ -23,41 +23,44 @@ scripts! { "rwlock" with [RWLOCK_LUA];
 
 impl Calls for RwLockSteps {
     fn scripts(&self) -> Vec<&'static Script> {
-        [SCRIPTS, &[&RENEW]].concat()
+        [SCRIPTS, &[&RENEW, &RETURN_TICKET]].concat()
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let (target, owner, grant_record) = (&*step.target, &step.owner, step.target.grant_key());
-        let (intents, reader_priority) = (target.writers_key(), target.reader_priority_key());
+
         Ok(match (RwSide::of(&step.target), &step.from) {
             (RwSide::Reader, None) => {
-                let keys = [target.key(), &target.hold_key(owner), &intents, &reader_priority];
-                let waited = step
-                    .if_busy
-                    .entry
-                    .map_or(DOES_NOT_WAIT, |waiting| signed(waiting.waited));
-                ACQUIRE_READ.call(&keys, &[owner, &step.lease, &waited, &window])
-            }
-            (RwSide::Reader, Some(from)) => {
                 let keys = [
                     target.key(),
                     &target.hold_key(owner),
-                    target.channel(),
-                    &reader_priority,
-                    grant_record,
+                    target.tickets_key(),
+                    &target.readers_key(),
                 ];
+                let ticket = step.ticket_role.ticket();
+                ACQUIRE_READ.call(
+                    &keys,
+                    &[
+                        owner,
+                        &step.lease,
+                        &window,
+                        &ticket_argument(ticket),
+                        &number_argument(ticket),
+                    ],
+                )
+            }
+            (RwSide::Reader, Some(from)) => {
+                let keys = [target.key(), &target.hold_key(owner), target.channel(), grant_record];
                 DOWNGRADE.call(&keys, &[owner, &step.lease, from, &window])
             }
             (RwSide::Writer, None) => {
                 let keys = [
                     &*target.hold_key_prefix(),
-                    &intents,
-                    &reader_priority,
                     grant_record,
-                    target.yield_key(),
+                    target.tickets_key(),
+                    &target.readers_key(),
                 ];
-                let terms = (step.if_busy.entry.is_some(), priority_terms(step));
-                grant_call(&ACQUIRE_WRITE, step, window, &keys, &terms)
+                grant_call(&ACQUIRE_WRITE, step, window, &keys, &queue_arguments(step))
             }
             (RwSide::Writer, Some(from)) => {
                 let keys = [&*target.hold_key_prefix(), &target.hold_key(from), grant_record];
@@ -88,10 +91,7 @@ impl Calls for RwLockSteps {
         Ok(if target.spec == &READER {
             RELEASE_READ.call(&[key, &target.hold_key(owner), &prefix, channel], &[owner])
         } else {
-            RELEASE_WRITE.call(
-                &[key, &prefix, channel, &target.writers_key(), target.grant_key()],
-                &[owner],
-            )
+            RELEASE_WRITE.call(&[key, &prefix, channel, target.grant_key()], &[owner])
         })
     }
 

@@ -1,17 +1,15 @@
 --!df flags=allow-undeclared-keys
--- rwlock/release_write: releases the write hold or withdraws a write intent, and wakes the waiters that can proceed
--- (Redisson's layout).
+-- rwlock/release_write: releases the write hold, and wakes all waiters (Redisson's layout).
 --
 -- KEYS[1]  lock          a hash of `mode` and each holder's hold count
 -- KEYS[2]  hold_prefix   the prefix of the keys of all read holds
 -- KEYS[3]  channel       the signal channel
--- KEYS[4]  intents       the write intents: a sorted set of waiting writers, scored by expiry
--- KEYS[5]  grant_record  "<first token> <number of tokens> <time of the grant>"
+-- KEYS[4]  grant_record  "<first token> <number of tokens> <time of the grant>"
 --
 -- ARGV[1]  owner         owner id
 --
 -- Reply    {${DONE}, server time, receivers}   released; `receivers` subscribers got the signal
---          {${NOT_THERE}, server time}         not held by this owner, which no longer waits
+--          {${NOT_THERE}, server time}         not held by this owner
 --          {${WRONG_KIND}, server time, kind}  a key holds another kind of object
 --
 -- Cost     about 10 commands, O(1) and O(subscribers), and 2 per read hold of a Redisson writer, up to
@@ -20,11 +18,7 @@ local mode, kind = mode_of(KEYS.lock)
 if kind then
   return {${WRONG_KIND}, now, kind}
 end
-local had_intent = pcall('ZREM', KEYS.intents, ARGV.owner) == 1
 if mode ~= 'write' or call('HEXISTS', KEYS.lock, ARGV.owner) == 0 then
-  if had_intent and mode ~= 'write' and intent_left(KEYS.intents) == 0 then
-    publish(KEYS.channel, '${WAKE_ALL}')
-  end
   return {${NOT_THERE}, now}
 end
 call('UNLINK', KEYS.grant_record)

@@ -1,6 +1,6 @@
 -- Functions for the scripts of the read-write lock. All times are milliseconds.
 --
--- hash.rs explains how the holds are stored, and fairness.rs explains write intents and the reader priority.
+-- hash.rs explains how the holds are stored.
 
 -- Returns the mode of the lock, or nil if it is free. If the key holds something else, the second result is its type.
 local function mode_of(key)
@@ -58,20 +58,4 @@ local function longest_read_ttl(key, key_prefix, except, first)
     end
   end
   return longest
-end
-
--- Returns the time until the last write intent expires, or 0 if there is none.
-local function intent_left(key)
-  local expiry = pcall('ZRANGE', key, -1, -1, 'WITHSCORES')[2]
-  return expiry and math.max(0, tonumber(expiry) - now_ms) or 0
-end
-
--- Cuts the TTL of the reader priority to one turn. Scripts call this when no writer holds the lock, because the
--- readers' turn has then begun. Returns that TTL, or 0 if the reader priority is not set.
-local function limit_reader_priority(key)
-  local left = call('PTTL', key)
-  if left > ${READER_TURN} then
-    call('PEXPIRE', key, ${READER_TURN})
-  end
-  return math.max(0, math.min(left, ${READER_TURN}))
 end

@@ -15,8 +15,8 @@
 //!
 //! The Lua code must follow these rules:
 //!
-//! - A library is split into *paragraphs* at its empty lines, so a function in a library must not contain an empty
-//!   line. Each paragraph defines one `local`, and may use only the definitions above it.
+//! - A library is split into *paragraphs* at the empty lines between its functions. Each paragraph defines one `local`,
+//!   and may use only the definitions above it.
 //! - A script that builds key names must start with `--!df flags=allow-undeclared-keys`. Dragonfly, a server that is
 //!   compatible with Redis, requires that line, and for Redis it is a comment.
 //! - A script whose name ends in `_uncontended` must be fast, and gets no check of its permissions. An ACL must still
@@ -41,8 +41,8 @@ use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::message::RELEASED;
 use crate::backend::recipes::store::token::{MAX_HIGH_WATER_MARK_STEP, MAX_NAMES_AHEAD, MAX_PRUNED_BLOCKS, MIN_BLOCK};
 use crate::backend::recipes::stored::{GRANT_SUFFIX, MAX_MODE_LEN, NUMBER_LIMIT, TOKENS_EXHAUSTED};
-use crate::backend::recipes::turns::priority::PRIORITY_LUA;
 use crate::backend::recipes::turns::record::YIELD_RECORD_LUA;
+use crate::backend::recipes::turns::tickets::TICKETS_LUA;
 use crate::backend::recipes::turns::yielding::YIELD_LUA;
 use crate::base::owner::Owner;
 use crate::engine::IDEMPOTENCY_TTL;
@@ -87,7 +87,7 @@ const COMMON: &[LuaLibrary] = &[
     library!("uncontended.lua", DECLINED, NAME_DECLINED),
     YIELD_RECORD_LUA,
     YIELD_LUA,
-    PRIORITY_LUA,
+    TICKETS_LUA,
 ];
 
 /// A script, and the command that runs it.
@@ -196,7 +196,7 @@ impl Script {
             .take_while(|line| line.starts_with("--"));
         let (header, body) = self.file.split_at(header.map(str::len).sum());
         let libraries = || COMMON.iter().chain(self.libraries);
-        let definitions = libraries().flat_map(|library| library.source.trim_end().split("\n\n"));
+        let definitions = libraries().flat_map(|library| paragraphs_of(library.source));
         let code = names::resolve(header, with_definitions(body, definitions.collect()));
         let check = if self.name.ends_with("_uncontended") {
             String::new()
@@ -248,6 +248,22 @@ impl Script {
     pub(crate) fn load_command(&self, pub_sub: PubSubKind) -> Cmd {
         redis::cmd("SCRIPT").arg("LOAD").arg(&self.text(pub_sub).source).take()
     }
+}
+
+/// Splits a library at its empty lines, except for those inside a function, which an indented line follows.
+fn paragraphs_of(source: &str) -> Vec<&str> {
+    let mut paragraphs = Vec::new();
+    let mut start = 0;
+    for (end, gap) in source.match_indices("\n\n") {
+        let next = end + gap.len();
+        if !source[next..].starts_with(' ') {
+            paragraphs.push(&source[start..end]);
+            start = next;
+        }
+    }
+
+    paragraphs.push(source[start..].trim_end());
+    paragraphs
 }
 
 /// Returns `code`, preceded by those `definitions` that it uses directly or indirectly.

@@ -9,8 +9,10 @@ use crate::backend::recipes::number::read_counter;
 use crate::backend::recipes::steps::Steps;
 use crate::backend::recipes::store::{Store, Value, signed};
 use crate::backend::recipes::stored::NEVER;
-use crate::backend::recipes::turns::priority::check_priority;
-use crate::engine::{Acquire, Acquired, Busy, Operation, Outcome, Release, Released, Renew, Renewed, StepError};
+use crate::backend::recipes::turns::tickets::{Demand, take_turn};
+use crate::engine::{
+    Acquire, Acquired, Busy, Operation, Outcome, Release, Released, Renew, Renewed, StepError, TicketRole,
+};
 
 impl Steps for SemaphoreSteps {
     /// Acquires one permit per id, all or none. A retry gets the same reply and never shortens the lease.
@@ -28,6 +30,19 @@ impl Steps for SemaphoreSteps {
         let held = leased(store, target);
         // A retry of a granted request finds its ids stored, and takes no further permits.
         let missing = signed(step.owner.permits().filter(|id| !held.contains_key(*id)).count());
+        let demand = Demand {
+            available,
+            wanted: missing,
+        };
+
+        // A call for more than the total would block the queue forever.
+        let total = available + signed(held.len());
+        let role = if missing <= total {
+            &step.ticket_role
+        } else {
+            &TicketRole::Ignores
+        };
+
         let busy_reply = (available < missing).then(|| {
             // The reply says when the next held permit expires. That leaves out the permits that Redisson holds without
             // a lease, whose expiry is `NEVER`.
@@ -35,7 +50,7 @@ impl Steps for SemaphoreSteps {
             Busy::until(next.map(|at| store.now.until(at)))
         });
         if missing > 0
-            && let Some(busy) = check_priority(store, step, busy_reply)
+            && let Some(busy) = take_turn(store, target.tickets_key(), role, busy_reply, demand)
         {
             return Ok(Acquired::Busy(busy));
         }

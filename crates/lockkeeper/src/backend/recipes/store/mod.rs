@@ -28,7 +28,7 @@ pub(crate) struct Store<'a> {
     ///
     /// The engine delivers them after the step.
     pub(crate) outbox: Vec<(String, Message)>,
-    /// Whether yields and priorities are on. See `EmbeddedEngine::disable_timed_turns`.
+    /// Whether a free object may be kept for certain waiters. See `EmbeddedEngine::disable_timed_turns`.
     pub(crate) has_timed_turns: bool,
 }
 

@@ -4,11 +4,11 @@
 //! two kinds of turns:
 //!
 //! - [`yielding`] keeps a contended mutex free for clients that are not in its queue, such as Redisson.
-//! - [`priority`] keeps an object free for one process that has long been losing the race after each release.
+//!   Its state is in the *yield record*, which [`record`] reads and writes.
+//! - [`tickets`] orders the waiters of the objects that have no remote hand-off.
 //!
-//! Both store their state in one key, the *yield record*, which the module [`record`] reads and writes. Each module has
-//! a Lua file that does the same.
+//! Each module has a Lua file that does the same.
 
-pub(super) mod priority;
 pub(super) mod record;
+pub(super) mod tickets;
 pub(super) mod yielding;

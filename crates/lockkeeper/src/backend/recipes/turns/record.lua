@@ -5,16 +5,11 @@
 -- Returns the yield record. It is empty if there is none, or if it was written before the server's clock stepped back.
 local function parse_yield(key)
   local text = pcall('GETRANGE', key, '0', '255')
-  local ends, polled, rest = string.match(type(text) == 'string' and text or '', '^(%d+) (%d+)(.*)$')
+  local ends, polled = string.match(type(text) == 'string' and text or '', '^(%d+) (%d+)')
   if not ends or ends + 0 > now + ${MAX_YIELD_US} or polled + 0 > now + ${MAX_POLLS_FOR} * 1000 then
     return {ends = 0, polled = 0}
   end
-  local record = {ends = ends + 0, polled = polled + 0}
-  local id, since, expires, turn_ends = string.match(rest, '^ (%d+) (%d+) (%d+) (%d+)$')
-  if id and now < expires + 0 and expires + 0 <= now + ${PRIORITY_TTL} * 1000 and turn_ends + 0 <= now + ${TURN_US} then
-    record.priority = {id = id + 0, since = since + 0, expires = expires + 0, turn_ends = turn_ends + 0}
-  end
-  return record
+  return {ends = ends + 0, polled = polled + 0}
 end
 
 -- The cached record. A script uses only one yield record, and reads it only once.
@@ -26,15 +21,9 @@ local function read_yield(key)
   return yield_record
 end
 
--- Writes the yield record with a TTL of `ttl` milliseconds, or until its priority expires if that is later. Returns
--- whether the write succeeded.
+-- Writes the yield record with a TTL of `ttl` milliseconds. Returns whether the write succeeded.
 local function write_yield(key, record, ttl)
-  local text, priority = integer(record.ends) .. ' ' .. integer(record.polled), record.priority
-  if priority then
-    local times = string.format('%.0f %.0f %.0f', priority.since, priority.expires, priority.turn_ends)
-    text = text .. ' ' .. integer(priority.id) .. ' ' .. times
-    ttl = math.max(ttl, math.ceil((priority.expires - now) / 1000))
-  end
+  local text = integer(record.ends) .. ' ' .. integer(record.polled)
   return pcall('SET', key, text, 'PX', integer(ttl)).ok
 end
 

@@ -151,17 +151,14 @@ fn has_outside_listener(store: &mut Store<'_>, target: &Target) -> bool {
 ///
 /// `head_since` is the arrival time of the first entry in the queue, if there is one.
 ///
-/// If no client is known to wait, the yield record is deleted. It stays if it also stores the priority of a process
-/// (`priority.rs`).
+/// If no client is known to wait, the yield record is deleted.
 pub(crate) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u64>) -> Option<u64> {
     let (now, mut yield_record) = (store.now.server_time, YieldRecord::read(store, target));
     let YieldRecord { ends, polled, .. } = yield_record;
     // The yield record must last as long as the queue, or else as long as a client polls.
     let ttl = head_since.map_or(polled.saturating_sub(now).div_ceil(1_000), |_| QUEUE_TTL);
     if ttl == 0 {
-        if yield_record.priority.is_none() {
-            store.remove(target.yield_key());
-        }
+        store.remove(target.yield_key());
         return None;
     }
     // The first release under contention has no earlier yield from which to compute a length, so it does not yield. It

@@ -36,15 +36,24 @@ pub(super) async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
                 break;
             }
             seen = source.count();
-            // Several messages may have arrived since the last pass of this loop. Waiters need only the last one, and
-            // whether any of them was 0, which for example opens a latch.
-            let (zeros, messages, last) = (source.zeros(), source.messages(), source.last_message());
-            if zeros != zeros_seen {
+
+            // Several messages may have arrived since the last pass of this loop. Waiters need the last one, and whether
+            // any of them was 0, which for example opens a latch. Those with a ticket also count the others.
+            let zeros = source.zeros();
+            let messages = source.messages();
+            let last = source.last_message();
+            let has_zero = zeros != zeros_seen;
+            let has_other = messages != messages_seen && last != Some(0);
+            for _ in u64::from(has_zero) + u64::from(has_other)..messages - messages_seen {
+                channel.signal();
+            }
+            if has_zero {
                 channel.message(Some(0));
             }
-            if messages != messages_seen && last != Some(0) {
+            if has_other {
                 channel.message(last);
             }
+
             while let Some(message) = source.next_notice() {
                 channel.notify(message);
             }

@@ -114,7 +114,8 @@ const PLANTED: [Planted; 10] = [
             vec![
                 target.queue_key().to_owned(),
                 target.timeout_key(),
-                target.writers_key(),
+                target.tickets_key().to_owned(),
+                target.readers_key(),
                 target.permits_key(),
                 target.barrier_parties_key(),
             ]
@@ -262,10 +263,7 @@ async fn the_queue_length_is_limited() {
     embedded.put_foreign(target.fair_queue_key(), Foreign::Queue(waiters), None);
     let late = Acquire {
         if_busy: IfBusy {
-            entry: Some(EntryRequest {
-                waited: 0,
-                grace: 2_000,
-            }),
+            entry: Some(EntryRequest { grace: 2_000 }),
             ..IfBusy::GIVE_UP
         },
         ..asking(&target, &owner())

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::StreamExt;
 
 use super::*;
-use crate::engine::{Cause, EntryRequest, IfBusy, READER, WRITER};
+use crate::backend::recipes::samples;
+use crate::engine::{Cause, READER, TicketRole, WRITER};
 
 fn sides(name: &str) -> (Arc<Target>, Arc<Target>) {
     let side = |kind| Arc::new(Target::new(kind, Name::new(name).unwrap()));
@@ -204,26 +205,17 @@ async fn every_key_has_a_ttl_and_one_slot() {
     let stage = Stage::new().await;
     for name in ["plain", "{tag}:plain"] {
         let (read, write) = sides(name);
-        let (one, waiting) = (
-            owner(),
-            Some(EntryRequest {
-                waited: 5_000,
-                grace: 60_000,
-            }),
-        );
+        let one = owner();
         stage.granted(&asking(&write, &one.writing())).await;
         for target in [&read, &write] {
             let asking = Acquire {
-                if_busy: IfBusy {
-                    entry: waiting,
-                    ..IfBusy::GIVE_UP
-                },
+                ticket_role: TicketRole::Joins(samples::ticket(&owner())),
                 ..asking(target, &owner())
             };
             assert!(matches!(stage.acquire(&asking).await, Ok(Acquired::Busy(_))));
         }
         let mut seen = BTreeSet::new();
-        // The downgrade leaves the readers' priority only a moment, so the keys are read before it too.
+        // The downgrade deletes the grant record, so the keys are read before it too.
         for is_downgraded in [false, true] {
             if is_downgraded {
                 stage.convert(&read, &one.writing()).await.unwrap();
@@ -264,12 +256,7 @@ async fn a_full_server_renews_and_frees() {
         })
     ));
     let patient = Acquire {
-        if_busy: IfBusy {
-            entry: Some(EntryRequest { waited: 0, grace: 1 }),
-            yields: false,
-            polls_for: None,
-            ..IfBusy::GIVE_UP
-        },
+        ticket_role: TicketRole::Joins(samples::ticket(&owner())),
         ..asking(&write, &owner().writing())
     };
     // The reply is "busy" even if the writer cannot register as waiting.

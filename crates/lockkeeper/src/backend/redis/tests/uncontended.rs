@@ -34,10 +34,7 @@ async fn unlock(stage: &Stage, hold: &Acquire) -> Result<Released, StepError> {
 fn waiting(target: &Arc<Target>, owner: &str) -> Acquire {
     Acquire {
         if_busy: IfBusy {
-            entry: Some(EntryRequest {
-                waited: 0,
-                grace: 20_000,
-            }),
+            entry: Some(EntryRequest { grace: 20_000 }),
             ..IfBusy::GIVE_UP
         },
         ..asking(target, &Owner::from_text(owner))

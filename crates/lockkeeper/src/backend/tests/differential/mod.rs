@@ -19,7 +19,7 @@ use self::walk::{Disagreement, LONG_TIMEOUT, Walk};
 use super::stopped_timers::stop_timers;
 use crate::engine::{
     Action, BarrierAction, COUNTING_SEMAPHORE, ELECTION, EntryRequest, ForceRelease, Inspect, MUTEX, Operation, READER,
-    Release, SEMAPHORE, Step, Target, WRITER,
+    Release, SEMAPHORE, Step, Target, TicketRole, WRITER,
 };
 
 /// This many walks run at the same time, each on its own server.
@@ -119,10 +119,7 @@ const PLANTED: &[(&str, Alteration)] = &[
     }),
     ("a queue position for a caller that does not wait", |step| {
         if let Step::Acquire(acquire) = step {
-            acquire.if_busy.entry.get_or_insert(EntryRequest {
-                waited: 0,
-                grace: 1_000,
-            });
+            acquire.if_busy.entry.get_or_insert(EntryRequest { grace: 1_000 });
         }
     }),
     ("a poll that is not recorded", |step| {
@@ -135,9 +132,9 @@ const PLANTED: &[(&str, Alteration)] = &[
             acquire.if_busy.yields = false;
         }
     }),
-    ("a starving process that claims no priority", |step| {
+    ("a waiter that ignores the ticket queue", |step| {
         if let Step::Acquire(acquire) = step {
-            acquire.if_busy.starving = None;
+            acquire.ticket_role = TicketRole::Ignores;
         }
     }),
     ("not enqueued", |step| {
@@ -160,20 +157,17 @@ const PLANTED: &[(&str, Alteration)] = &[
             *action = BarrierAction::Heartbeat { lease: 1 };
         }
     }),
-    ("a reader that gets priority at once", |step| {
+    ("a reader that forgets its number", |step| {
         if let Step::Acquire(acquire) = step
             && acquire.target.spec == &READER
-            && let Some(waiting) = &mut acquire.if_busy.entry
+            && let TicketRole::Joins(ticket) = &mut acquire.ticket_role
         {
-            waiting.waited = 5_000;
+            ticket.number = None;
         }
     }),
-    ("a reader that never gets priority", |step| {
-        if let Step::Acquire(acquire) = step
-            && acquire.target.spec == &READER
-            && let Some(waiting) = &mut acquire.if_busy.entry
-        {
-            waiting.waited = 0;
+    ("a ticket that is not returned", |step| {
+        if let Step::ReturnTicket(step) = step {
+            step.ticket.permits += 1;
         }
     }),
     ("a reader that stays", |step| {

@@ -69,7 +69,13 @@ impl Tally {
         match outcome {
             Ok(Reply::Acquired(Acquired::InSession { .. })) => unreachable!("neither engine has sessions"),
             Ok(Reply::Acquired(Acquired::Granted { .. })) => count("granted"),
-            Ok(Reply::Acquired(Acquired::Busy(_))) => count("busy"),
+            Ok(Reply::Acquired(Acquired::Busy(busy))) => {
+                count("busy");
+                if busy.rank.is_some_and(|rank| rank.signals > 1) {
+                    count("behind other tickets");
+                }
+            }
+            Ok(Reply::TicketReturned) => count("returned a ticket"),
             Ok(Reply::Renewed(entries)) => entries.iter().for_each(|entry| match entry {
                 Ok(Renewed::Held) => count("renewed"),
                 Ok(Renewed::Gone) => count("gone"),
@@ -153,6 +159,8 @@ impl Tally {
             "freed with subscribers",
             "freed without subscribers",
             "found a mark",
+            "behind other tickets",
+            "returned a ticket",
             "forced",
             "nothing to force",
             "refused",

@@ -3,4 +3,5 @@
 mod mutex;
 mod rwlock;
 mod semaphores;
+mod tickets;
 mod tokens;

@@ -9,8 +9,7 @@ use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Acquired, Busy, Cause, EntryRequest, ForceRelease, IfBusy, READER, Release, Released, Renewed, Step,
-    StepError, Target, WRITER,
+    Acquire, Acquired, Busy, Cause, ForceRelease, READER, Release, Released, Renewed, Step, StepError, Target, WRITER,
 };
 
 const READING: Acquired = Acquired::Granted {
@@ -18,19 +17,9 @@ const READING: Acquired = Acquired::Granted {
     block: 1,
 };
 
-fn sides(name: &str) -> (Arc<Target>, Arc<Target>) {
+pub(super) fn sides(name: &str) -> (Arc<Target>, Arc<Target>) {
     let side = |kind| Arc::new(Target::new(kind, Name::new(name).unwrap()));
     (side(&READER), side(&WRITER))
-}
-
-fn asking(target: &Arc<Target>, owner: &Owner, lease: u64, waited: Option<u64>) -> Acquire {
-    Acquire {
-        if_busy: IfBusy {
-            entry: waited.map(|waited| EntryRequest { waited, grace: 5_000 }),
-            ..IfBusy::GIVE_UP
-        },
-        ..Acquire::new(target, owner, lease)
-    }
 }
 
 impl Stage {
@@ -42,22 +31,17 @@ impl Stage {
         self.reply(acquire).unwrap()
     }
 
-    /// The reply to a waiting caller that has waited for `waited` milliseconds.
-    fn ask_after(&self, target: &Arc<Target>, owner: &Owner, waited: u64) -> Acquired {
-        self.ask(asking(target, owner, 10_000, Some(waited)))
-    }
-
     fn convert(&self, target: &Arc<Target>, from: &Owner, lease: u64) -> Result<Acquired, StepError> {
         let owner = match target.spec {
             spec if spec == &WRITER => from.writing(),
             _ => from.reading(),
         };
-        let acquire = asking(target, &owner, lease, None);
+        let acquire = Acquire::new(target, &owner, lease);
         let from = Some(from.clone());
         self.reply(Acquire { from, ..acquire })
     }
 
-    fn left(&self, key: &str) -> Option<u64> {
+    pub(super) fn left(&self, key: &str) -> Option<u64> {
         self.ttls().get(key).copied().flatten()
     }
 }
@@ -79,8 +63,8 @@ fn each_reader_has_its_own_ttl_and_the_hash_the_longest(side: Side) {
     let stage = Stage::on(side);
     let (read, write) = sides("a");
     let (one, two) = (stage.owner(), stage.owner());
-    assert_eq!(stage.ask(asking(&read, &one, 10_000, None)), READING);
-    assert_eq!(stage.ask(asking(&read, &two, 3_000, None)), READING);
+    assert_eq!(stage.ask(Acquire::new(&read, &one, 10_000)), READING);
+    assert_eq!(stage.ask(Acquire::new(&read, &two, 3_000)), READING);
     assert_eq!(stage.left("a"), Some(10_000));
     assert_eq!(stage.left(&read.hold_key(&one)), Some(10_000));
     assert_eq!(stage.left(&read.hold_key(&two)), Some(3_000));
@@ -89,7 +73,7 @@ fn each_reader_has_its_own_ttl_and_the_hash_the_longest(side: Side) {
     assert_eq!(stage.release(&read, &one), Ok(Released::Freed { receivers: 0 }));
     assert_eq!(stage.left("a"), Some(2_000));
     assert_eq!(
-        stage.ask(asking(&write, &stage.writer(), 1_000, None)),
+        stage.ask(Acquire::new(&write, &stage.writer(), 1_000)),
         busy(2_000, None)
     );
     assert_eq!(stage.release(&read, &two), Ok(Released::Freed { receivers: 0 }));
@@ -102,11 +86,11 @@ fn asking_again_changes_nothing_and_shortens_nothing(side: Side) {
     let stage = Stage::on(side);
     let (read, write) = sides("a");
     let one = stage.owner();
-    stage.ask(asking(&read, &one, 10_000, None));
+    stage.ask(Acquire::new(&read, &one, 10_000));
     stage.pass(2_000);
-    assert_eq!(stage.ask(asking(&read, &one, 5_000, None)), READING);
+    assert_eq!(stage.ask(Acquire::new(&read, &one, 5_000)), READING);
     assert_eq!(stage.left(&read.hold_key(&one)), Some(8_000));
-    assert_eq!(stage.ask(asking(&read, &one, 12_000, None)), READING);
+    assert_eq!(stage.ask(Acquire::new(&read, &one, 12_000)), READING);
     assert_eq!(
         (stage.left(&read.hold_key(&one)), stage.left("a")),
         (Some(12_000), Some(12_000))
@@ -114,9 +98,9 @@ fn asking_again_changes_nothing_and_shortens_nothing(side: Side) {
     assert_eq!(stage.release(&read, &one), Ok(Released::Freed { receivers: 0 }));
 
     let writer = stage.writer();
-    let first = stage.ask(asking(&write, &writer, 10_000, None));
+    let first = stage.ask(Acquire::new(&write, &writer, 10_000));
     stage.pass(1_000);
-    assert_eq!(stage.ask(asking(&write, &writer, 2_000, None)), first, "the same token");
+    assert_eq!(stage.ask(Acquire::new(&write, &writer, 2_000)), first, "the same token");
     assert_eq!(stage.left("a"), Some(9_000));
 }
 
@@ -125,7 +109,7 @@ fn a_dead_reader_blocks_no_writer_despite_the_ttl_of_the_hash(side: Side) {
     let stage = Stage::on(side);
     let (read, write) = sides("a");
     let dead = stage.owner();
-    stage.ask(asking(&read, &dead, 1_000, None));
+    stage.ask(Acquire::new(&read, &dead, 1_000));
     // The state after a Redisson writer that also reads has released its longer write hold.
     let fields = vec![
         ("mode".to_owned(), "read".to_owned()),
@@ -133,13 +117,13 @@ fn a_dead_reader_blocks_no_writer_despite_the_ttl_of_the_hash(side: Side) {
     ];
     stage.put_foreign("a", Foreign::Hash(fields), Some(60_000));
     assert_eq!(
-        stage.ask(asking(&write, &stage.writer(), 1_000, None)),
+        stage.ask(Acquire::new(&write, &stage.writer(), 1_000)),
         busy(60_000, None)
     );
     stage.pass(1_000);
     let writer = stage.writer();
     assert!(matches!(
-        stage.ask(asking(&write, &writer, 1_000, None)),
+        stage.ask(Acquire::new(&write, &writer, 1_000)),
         Acquired::Granted { .. }
     ));
     assert_eq!(stage.inspect(&read).holders.len(), 1, "the dead field is gone");
@@ -152,9 +136,9 @@ fn the_last_live_reader_removes_the_fields_of_dead_readers(side: Side) {
     let stage = Stage::on(side);
     let (read, write) = sides("a");
     let (dead, one, two) = (stage.owner(), stage.owner(), stage.owner());
-    stage.ask(asking(&read, &dead, 500, None));
-    stage.ask(asking(&read, &one, 10_000, None));
-    stage.ask(asking(&read, &two, 8_000, None));
+    stage.ask(Acquire::new(&read, &dead, 500));
+    stage.ask(Acquire::new(&read, &one, 10_000));
+    stage.ask(Acquire::new(&read, &two, 8_000));
     stage.pass(1_000);
     assert_eq!(stage.release(&read, &one), Ok(Released::Freed { receivers: 0 }));
     assert_eq!(stage.left("a"), Some(7_000));
@@ -165,7 +149,7 @@ fn the_last_live_reader_removes_the_fields_of_dead_readers(side: Side) {
         .expect("still listed");
     assert_eq!(dead.time_left.map(whole_milliseconds), Some(0));
     assert_eq!(
-        stage.ask(asking(&write, &stage.writer(), 1_000, None)),
+        stage.ask(Acquire::new(&write, &stage.writer(), 1_000)),
         busy(7_000, None)
     );
     assert_eq!(stage.release(&read, &two), Ok(Released::Freed { receivers: 0 }));
@@ -178,7 +162,7 @@ fn a_reader_whose_own_key_is_gone_is_gone(side: Side) {
     let (read, write) = sides("a");
     let (one, two) = (stage.owner(), stage.owner());
     for owner in [&one, &two] {
-        stage.ask(asking(&read, owner, 10_000, None));
+        stage.ask(Acquire::new(&read, owner, 10_000));
     }
     stage.remove_key(&read.hold_key(&one));
     let entries = vec![
@@ -201,7 +185,7 @@ fn a_renewal_touches_its_own_key_alone(side: Side) {
     let (read, _) = sides("a");
     let (one, two) = (stage.owner(), stage.owner());
     for owner in [&one, &two] {
-        stage.ask(asking(&read, owner, 10_000, None));
+        stage.ask(Acquire::new(&read, owner, 10_000));
     }
     stage.pass(1_000);
     assert_eq!(stage.renew(vec![renewal(&read, &one, 30_000, 30_000)]), [Renewed::Held]);
@@ -217,146 +201,12 @@ fn a_renewal_touches_its_own_key_alone(side: Side) {
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
-fn readers_come_after_a_writer_that_waits(side: Side) {
-    let stage = Stage::on(side);
-    let (read, write) = sides("a");
-    let (reader, writer, late) = (stage.owner(), stage.writer(), stage.owner());
-    stage.ask(asking(&read, &reader, 10_000, None));
-    assert_eq!(stage.ask_after(&write, &writer, 0), busy(10_000, Some(1_000)));
-    assert_eq!(stage.inspect(&read).waiting.len(), 1);
-    // While others read, a new reader finds the lock busy however long it has waited.
-    assert_eq!(stage.ask(asking(&read, &late, 10_000, None)), busy(10_000, None));
-    assert_eq!(stage.ask_after(&read, &late, 0), busy(10_000, Some(2_001)));
-    assert_eq!(stage.ask_after(&read, &late, 5_000), busy(10_000, Some(2_001)));
-    // A current reader's retry is still granted.
-    assert_eq!(stage.ask_after(&read, &reader, 0), READING);
-    stage.release(&read, &reader).unwrap();
-    // The lock is free, but the writer comes first. The reader retries when it gets priority.
-    assert_eq!(stage.ask_after(&read, &late, 400), busy(2_000, Some(601)));
-    assert!(matches!(stage.ask_after(&write, &writer, 0), Acquired::Granted { .. }));
-    assert!(stage.inspect(&read).waiting.is_empty(), "its intent is withdrawn");
-    stage.release(&write, &writer).unwrap();
-    assert_eq!(stage.ask_after(&read, &late, 500), READING);
-}
-
-#[test(model = [Side::Embedded], wire = [Side::Redis])]
-fn the_intent_of_a_dead_writer_expires(side: Side) {
-    let stage = Stage::on(side);
-    let (read, write) = sides("a");
-    let reader = stage.owner();
-    stage.ask(asking(&read, &reader, 60_000, None));
-    stage.ask_after(&write, &stage.writer(), 0);
-    stage.pass(1_500);
-    let alive = stage.writer();
-    stage.ask_after(&write, &alive, 0);
-    stage.pass(500);
-    assert_eq!(stage.inspect(&read).waiting.len(), 1, "the first has expired");
-    assert_eq!(
-        stage.ask(asking(&read, &stage.owner(), 1_000, None)),
-        busy(58_000, None)
-    );
-    stage.pass(1_500);
-    assert_eq!(stage.ask(asking(&read, &stage.owner(), 1_000, None)), READING);
-    assert_eq!(stage.left(&write.writers_key()), None);
-}
-
-#[test(model = [Side::Embedded], wire = [Side::Redis])]
-fn a_writer_that_gives_up_withdraws_its_intent_and_wakes_readers(side: Side) {
-    let stage = Stage::on(side);
-    let (read, write) = sides("a");
-    let heard = stage.listen(read.channel());
-    let count = || heard.channel().count();
-    let (reader, one, two) = (stage.owner(), stage.writer(), stage.writer());
-    stage.ask(asking(&read, &reader, 60_000, None));
-    stage.ask_after(&write, &one, 0);
-    stage.ask_after(&write, &two, 0);
-    let before = count();
-    assert_eq!(stage.release(&write, &one), Ok(Released::NotThere));
-    assert_eq!(count(), before, "another still waits");
-    assert_eq!(stage.release(&write, &two), Ok(Released::NotThere));
-    assert_eq!((count(), heard.channel().last_message()), (before + 1, Some(1)));
-    assert_eq!(stage.release(&write, &two), Ok(Released::NotThere));
-    assert_eq!(count(), before + 1);
-    assert_eq!(stage.ask(asking(&read, &stage.owner(), 1_000, None)), READING);
-}
-
-#[test(model = [Side::Embedded], wire = [Side::Redis])]
-fn readers_who_waited_for_long_come_in_together_before_the_next_writer(side: Side) {
-    let stage = Stage::on(side);
-    let (read, write) = sides("a");
-    let (first, next) = (stage.writer(), stage.writer());
-    let (one, two, late) = (stage.owner(), stage.owner(), stage.owner());
-    stage.ask(asking(&write, &first, 10_000, None));
-    stage.ask_after(&write, &next, 0);
-    assert_eq!(stage.ask_after(&read, &one, 1_000), busy(10_000, None));
-    assert_eq!(stage.left(&read.reader_priority_key()), None, "not yet");
-    assert_eq!(stage.ask_after(&read, &one, 1_001), busy(10_000, None));
-    assert_eq!(stage.left(&read.reader_priority_key()), Some(11_000));
-    stage.release(&write, &first).unwrap();
-
-    // The next writer holds back for one turn.
-    assert_eq!(stage.ask_after(&write, &next, 500), busy(50, Some(1_000)));
-    stage.pass(10);
-    assert_eq!(stage.ask_after(&read, &one, 1_200), READING);
-    assert_eq!(
-        stage.ask_after(&read, &late, 900),
-        busy(10_000, Some(1_991)),
-        "it has not waited for long"
-    );
-    assert_eq!(stage.ask_after(&read, &two, 1_300), READING);
-    assert_eq!(stage.left(&read.reader_priority_key()), Some(40));
-    stage.pass(40);
-    assert_eq!(
-        stage.ask_after(&read, &late, 5_000),
-        busy(9_960, Some(1_951)),
-        "their turn is over"
-    );
-    stage.release(&read, &one).unwrap();
-    stage.release(&read, &two).unwrap();
-    assert!(matches!(stage.ask_after(&write, &next, 600), Acquired::Granted { .. }));
-}
-
-#[test(model = [Side::Embedded], wire = [Side::Redis])]
-fn readers_who_died_waiting_cost_writers_one_round(side: Side) {
-    let stage = Stage::on(side);
-    let (read, write) = sides("a");
-    let (first, next) = (stage.writer(), stage.writer());
-    stage.ask(asking(&write, &first, 60_000, None));
-    stage.ask_after(&read, &stage.owner(), 5_000);
-    stage.release(&write, &first).unwrap();
-    assert_eq!(stage.ask(asking(&write, &next, 1_000, None)), busy(50, None));
-    stage.pass(50);
-    assert!(matches!(
-        stage.ask(asking(&write, &next, 1_000, None)),
-        Acquired::Granted { .. }
-    ));
-}
-
-#[test(model = [Side::Embedded], wire = [Side::Redis])]
-fn a_reader_with_priority_ignores_intents_once_the_lock_is_free(side: Side) {
-    let stage = Stage::on(side);
-    let (read, write) = sides("a");
-    let reader = stage.owner();
-    stage.ask(asking(&read, &reader, 60_000, None));
-    stage.ask_after(&write, &stage.writer(), 0);
-    let patient = stage.owner();
-    assert_eq!(stage.ask_after(&read, &patient, 1_001), busy(60_000, Some(2_001)));
-    assert_eq!(
-        stage.left(&read.reader_priority_key()),
-        None,
-        "readers do not come after readers"
-    );
-    stage.release(&read, &reader).unwrap();
-    assert_eq!(stage.ask_after(&read, &patient, 1_100), READING);
-}
-
-#[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_writer_becomes_a_reader_in_one_step(side: Side) {
     let stage = Stage::on(side);
     let (read, write) = sides("a");
     let heard = stage.listen(read.channel());
     let writer = stage.writer();
-    stage.ask(asking(&write, &writer, 30_000, None));
+    stage.ask(Acquire::new(&write, &writer, 30_000));
     stage.pass(1_000);
     assert_eq!(stage.convert(&read, &writer, 10_000), Ok(READING));
     assert_eq!(heard.channel().last_message(), Some(1));
@@ -372,7 +222,7 @@ fn a_writer_becomes_a_reader_in_one_step(side: Side) {
     assert_eq!(stage.left(&read.hold_key(&reader)), Some(40_000));
     assert_eq!(heard.channel().count(), before);
     assert_eq!(stage.release(&write, &writer), Ok(Released::NotThere));
-    assert_eq!(stage.ask(asking(&read, &stage.owner(), 1_000, None)), READING);
+    assert_eq!(stage.ask(Acquire::new(&read, &stage.owner(), 1_000)), READING);
     assert_eq!(stage.release(&read, &reader), Ok(Released::Freed { receivers: 0 }));
     assert_eq!(stage.convert(&read, &writer, 1_000), NOT_HELD);
 }
@@ -382,9 +232,9 @@ fn the_only_live_reader_becomes_the_writer_in_one_step(side: Side) {
     let stage = Stage::on(side);
     let (read, write) = sides("a");
     let (one, two, dead) = (stage.owner(), stage.owner(), stage.owner());
-    stage.ask(asking(&read, &dead, 500, None));
+    stage.ask(Acquire::new(&read, &dead, 500));
     for owner in [&one, &two] {
-        stage.ask(asking(&read, owner, 10_000, None));
+        stage.ask(Acquire::new(&read, owner, 10_000));
     }
     stage.pass(1_000);
     assert_eq!(stage.convert(&write, &one, 10_000), Ok(busy(9_000, None)));
@@ -415,11 +265,11 @@ fn each_side_is_freed_by_force_alone(side: Side) {
     let (read, write) = sides("a");
     let heard = stage.listen(read.channel());
     assert_eq!(stage.force_release(&read), Ok(false));
-    stage.ask(asking(&read, &stage.owner(), 1_000, None));
+    stage.ask(Acquire::new(&read, &stage.owner(), 1_000));
     assert_eq!(stage.force_release(&write), Ok(false));
     assert_eq!(stage.force_release(&read), Ok(true));
     assert_eq!(heard.channel().last_message(), Some(0));
-    stage.ask(asking(&write, &stage.writer(), 1_000, None));
+    stage.ask(Acquire::new(&write, &stage.writer(), 1_000));
     assert_eq!(stage.force_release(&read), Ok(false));
     assert_eq!(stage.force_release(&write), Ok(true));
     assert_eq!(heard.channel().last_message(), Some(1));
@@ -444,7 +294,7 @@ fn keys_of_other_kinds_are_refused_by_every_step(side: Side) {
                 Step::Acquire(asking(target, &owner, 1_000, Some(0))),
                 Step::Acquire(Acquire {
                     from: Some(stage.owner()),
-                    ..asking(target, &owner, 1_000, None)
+                    ..Acquire::new(target, &owner, 1_000)
                 }),
                 Step::Release(Release::new(target, &owner)),
                 Step::ForceRelease(ForceRelease(Arc::clone(target))),

@@ -38,7 +38,7 @@ pub(super) fn mode_of(queue: &Arc<WaitQueue>) -> Box<dyn EntryMode> {
 pub(super) fn request_directly(queue: &WaitQueue, attempt: &mut Attempt, request: &Request, started: Moment) {
     // The entry of an ordinary mutex on Redis stands for the whole process, and a release drops it unless the process
     // is subscribed. So the dispatcher asks for that one.
-    if queue.target.keeps_entries() || !queue.target.hands_off_locally() {
+    if queue.target.wakes_each_waiter() || !queue.target.hands_off_locally() {
         attempt.request_entry(&queue.core.settings, started);
     }
     if per_caller::accepts_handoff(queue, request) {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::countdown::Countdown;
 use crate::base::clock::Moment;
 use crate::engine::{Channel, Seen, Topic};
 use crate::error::BusyCause;
@@ -16,6 +17,8 @@ pub(super) struct DispatcherState {
     pub(super) is_running: bool,
     /// The pause before the next attempt.
     pub(super) pause: Option<DispatcherPause>,
+    /// Set with a pause that waits for signals, if the waiter has a ticket.
+    pub(super) countdown: Option<Countdown>,
     /// When the attempt in flight began. A waiter that times out uses this to tell an unreachable server from a busy
     /// object.
     pub(super) asks_since: Option<Moment>,
@@ -27,6 +30,15 @@ pub(super) struct DispatcherState {
 }
 
 impl DispatcherState {
+    pub(super) fn count_signals(&mut self, now: Moment) {
+        if let Some(countdown) = &mut self.countdown
+            && let Some(pause) = &mut self.pause
+            && let Some((_, channel)) = &self.subscription
+        {
+            countdown.count(pause, channel, now);
+        }
+    }
+
     pub(super) fn channel(&self) -> Option<&Channel> {
         self.subscription.as_ref().map(|(_, channel)| &**channel)
     }

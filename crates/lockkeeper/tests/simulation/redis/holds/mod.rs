@@ -2,11 +2,11 @@
 
 mod cancelled;
 mod clocks;
+mod distant;
 mod failovers;
 mod late_grants;
 mod local_handoff;
 mod ownership;
-mod priority;
 mod remote_handoff;
 mod renewal;
 mod renewal_batches;

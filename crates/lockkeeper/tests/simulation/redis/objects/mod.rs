@@ -2,6 +2,7 @@
 
 mod barrier;
 mod conversions;
+mod crowds;
 mod election;
 mod fair;
 mod kinds;

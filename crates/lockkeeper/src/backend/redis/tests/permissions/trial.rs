@@ -18,9 +18,14 @@ use crate::base::pattern::Pattern;
 use crate::doctor::redis::permissions::{BASE, LISTING, ObjectCommands};
 use crate::engine::{
     Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, Cause, Cursor, EntryRequest, FAIR_MUTEX, ForceRelease, IfBusy,
-    Inspect, JOB, LATCH, MUTEX, ObjectSpec, Operation, PLAIN_MUTEX, READER, Release, SEMAPHORE, Starving, WRITER,
+    Inspect, JOB, LATCH, MUTEX, ObjectSpec, Operation, PLAIN_MUTEX, READER, Release, SEMAPHORE, TicketRole, WRITER,
 };
 use crate::error::Refusal;
+
+const WAITS: IfBusy = IfBusy {
+    entry: Some(EntryRequest { grace: 2_000 }),
+    ..IfBusy::GIVE_UP
+};
 
 /// The prefix of the names that the user may access.
 pub(super) const PREFIX: &str = "shop:";
@@ -162,28 +167,33 @@ impl Trial {
         listener
     }
 
-    async fn acquire(&self, target: &Arc<Target>, owner: &Owner, lease: u64, waited: Option<u64>) {
-        let acquire = Acquire {
-            if_busy: IfBusy {
-                entry: waited.map(|waited| EntryRequest { waited, grace: 2000 }),
-                ..IfBusy::GIVE_UP
-            },
+    async fn acquire(&self, target: &Arc<Target>, owner: &Owner, lease: u64, if_busy: IfBusy) {
+        self.step(Step::Acquire(Acquire {
+            if_busy,
             lease,
             ..asking(target, owner)
-        };
-        self.step(Step::Acquire(acquire)).await;
+        }))
+        .await;
     }
 
-    /// Claims the priority if the object is busy, and otherwise uses it.
-    async fn starve(&self, target: &Arc<Target>, owner: &Owner) {
-        let acquire = Acquire {
-            if_busy: IfBusy {
-                starving: Some(Starving { id: 7, waited: 5_000 }),
-                ..IfBusy::GIVE_UP
-            },
-            ..asking(target, owner)
-        };
-        self.step(Step::Acquire(acquire)).await;
+    /// Lets callers wait in the ticket queue of a busy object, and leave it.
+    async fn queue_up(&self, target: &Arc<Target>) {
+        if target.spec == &FAIR_MUTEX {
+            return;
+        }
+
+        let waiters = [(); 2].map(|()| target.spec.owner_ids.next(&OwnerSource::new(), 1));
+        let joining = waiters.iter().map(|id| TicketRole::Joins(samples::ticket(id)));
+        for ticket_role in joining.chain([TicketRole::Respects]) {
+            self.step(Step::Acquire(Acquire {
+                ticket_role,
+                ..asking(target, &waiters[0])
+            }))
+            .await;
+        }
+        for id in &waiters {
+            self.step(samples::return_ticket(target, id)).await;
+        }
     }
 
     async fn renew(&self, target: &Arc<Target>, owner: &Owner, lease: u64, longest: u64) {
@@ -219,13 +229,13 @@ impl Trial {
         // A token ahead of the clock gets an entry in the clock key, and removes the old one.
         self.admin(&["SET", target.peer_token_key(), "4000000000000000"]).await;
         self.admin(&["ZADD", target.clock_key(), "7", "old"]).await;
-        self.acquire(&target, &first, 5_000, Some(0)).await;
-        self.acquire(&target, &first, 60_000, Some(0)).await;
-        for waited in [Some(0), Some(5_000), None] {
-            self.acquire(&target, &second, 5_000, waited).await;
-            self.acquire(&target, &third, 5_000, waited).await;
+        self.acquire(&target, &first, 5_000, WAITS).await;
+        self.acquire(&target, &first, 60_000, WAITS).await;
+        for if_busy in [WAITS, WAITS, IfBusy::GIVE_UP] {
+            self.acquire(&target, &second, 5_000, if_busy).await;
+            self.acquire(&target, &third, 5_000, if_busy).await;
         }
-        self.starve(&target, &second).await;
+        self.queue_up(&target).await;
         // Cover extending the TTL, capping it at the longest lease, and extending with another longest lease.
         self.renew(&target, &first, 30_000, 30_000).await;
         self.renew(&target, &first, 1_000, 2_000).await;
@@ -240,8 +250,8 @@ impl Trial {
         let listener = self.listener(&target.process_channel(next.process())).await;
         self.release(&target, &first).await;
         drop(listener);
-        self.acquire(&target, &third, 5_000, Some(0)).await;
-        self.acquire(&target, &second, 5_000, Some(0)).await;
+        self.acquire(&target, &third, 5_000, WAITS).await;
+        self.acquire(&target, &second, 5_000, WAITS).await;
         self.release(&target, &second).await;
         self.force(&target).await;
         self.force(&target).await;
@@ -258,7 +268,7 @@ impl Trial {
             stray.extend(&words[1..]);
             self.admin(&["DEL", target.key()]).await;
             self.admin(&stray).await;
-            self.acquire(&target, &first, 5_000, None).await;
+            self.acquire(&target, &first, 5_000, IfBusy::GIVE_UP).await;
             self.renew(&target, &first, 5_000, 5_000).await;
             self.release(&target, &first).await;
             self.force(&target).await;
@@ -273,14 +283,14 @@ impl Trial {
         match kind {
             spec if [&MUTEX, &PLAIN_MUTEX].contains(&spec) => {
                 // Uncontended, with a token from a quorum that is near the clock and one that is far ahead.
-                self.acquire(&target, &first, 5_000, None).await;
+                self.acquire(&target, &first, 5_000, IfBusy::GIVE_UP).await;
                 for token in [7, 1 << 52] {
                     let raise = Operation::new(&target, Action::RaiseToken { token, granted_at: 7 }, &first);
                     self.step(Step::Operate(raise)).await;
                 }
                 self.release(&target, &first).await;
                 // A release that meets a poller.
-                self.acquire(&target, &first, 5_000, None).await;
+                self.acquire(&target, &first, 5_000, IfBusy::GIVE_UP).await;
                 let polling = Acquire {
                     if_busy: IfBusy {
                         polls_for: Some(1_000),
@@ -289,25 +299,14 @@ impl Trial {
                     ..asking(&target, &second)
                 };
                 self.step(polling.into()).await;
-                self.starve(&target, &second).await;
                 self.release(&target, &first).await;
-                // The turn of the starving process starts, and it takes that turn.
-                let waiting = Acquire {
-                    if_busy: IfBusy {
-                        yields: true,
-                        ..IfBusy::GIVE_UP
-                    },
-                    ..asking(&target, &first)
-                };
-                self.step(waiting.into()).await;
-                self.starve(&target, &second).await;
             }
             spec if spec == &FAIR_MUTEX => {
                 // A waiter that accepts a hand-off, and whose timeout was evicted.
                 let waiter = OwnerSource::new().next().accepting_handoff(1_000);
-                self.acquire(&target, &second, 60_000, None).await;
+                self.acquire(&target, &second, 60_000, IfBusy::GIVE_UP).await;
                 self.admin(&["RPUSH", target.fair_queue_key(), waiter.as_str()]).await;
-                self.acquire(&target, &waiter, 5_000, Some(0)).await;
+                self.acquire(&target, &waiter, 5_000, WAITS).await;
                 self.release(&target, &second).await;
                 self.release(&target, &waiter).await;
                 // A dead waiter ahead, and one that is not the head while the lock is free.
@@ -316,18 +315,18 @@ impl Trial {
                 self.admin(&["ZADD", &target.timeout_key(), "1", "dead:1"]).await;
                 self.admin(&["ZADD", &target.timeout_key(), "9000000000000", "alive:2"])
                     .await;
-                self.acquire(&target, &first, 5_000, Some(0)).await;
-                self.acquire(&target, &first, 5_000, Some(0)).await;
+                self.acquire(&target, &first, 5_000, WAITS).await;
+                self.acquire(&target, &first, 5_000, WAITS).await;
             }
             spec if spec == &READER => {
                 let writing = self.target(&WRITER, "special");
-                self.acquire(&target, &first, 5_000, Some(0)).await;
-                self.acquire(&target, &second, 9_000, Some(0)).await;
-                self.acquire(&writing, &owner(), 5_000, Some(5_000)).await;
-                self.acquire(&target, &owner(), 5_000, Some(5_000)).await;
+                self.acquire(&target, &first, 5_000, WAITS).await;
+                self.acquire(&target, &second, 9_000, WAITS).await;
+                self.acquire(&writing, &owner(), 5_000, WAITS).await;
+                self.acquire(&target, &owner(), 5_000, WAITS).await;
                 self.release(&target, &second).await;
                 self.convert(&writing, &second, &first).await;
-                self.acquire(&target, &owner(), 5_000, Some(5_000)).await;
+                self.acquire(&target, &owner(), 5_000, WAITS).await;
                 self.convert(&target, &first, &second).await;
                 self.release(&target, &first).await;
             }
@@ -414,7 +413,7 @@ impl Trial {
             act(Action::SetPermits(3)).await;
             act(Action::CountPermits).await;
             for owner in [&first, &second, &first] {
-                self.acquire(&target, owner, 50_000, Some(0)).await;
+                self.acquire(&target, owner, 50_000, WAITS).await;
             }
             if kind == &SEMAPHORE {
                 self.renew(&target, &first, 60_000, 60_000).await;
@@ -435,11 +434,11 @@ impl Trial {
             self.admin(&["ZADD", &ends, "1", "dead", "922337203685477", "java"])
                 .await;
             act(Action::CountPermits).await;
-            self.acquire(&target, &ids(), 50_000, Some(0)).await;
+            self.acquire(&target, &ids(), 50_000, WAITS).await;
             self.admin(&["ZADD", &ends, "1", "dead"]).await;
             self.release(&target, &second).await;
             act(Action::DrainPermits).await;
-            self.acquire(&target, &ids(), 50_000, Some(0)).await;
+            self.acquire(&target, &ids(), 50_000, WAITS).await;
             act(Action::RemovePermits).await;
             act(Action::RemovePermits).await;
             self.admin(&["DEL", target.key(), &ends]).await;

@@ -37,7 +37,7 @@ fn describe(step: &Step, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             if let Some(from) = from {
                 write!(f, " from {}", from.as_str())?;
             }
-            write!(f, ", lease {lease}, block {block}")
+            write!(f, ", lease {lease}, block {block}, {:?}", step.ticket_role)
         }
         Step::Renew(entries) => {
             f.write_str("renew")?;
@@ -48,6 +48,7 @@ fn describe(step: &Step, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         }
         Step::Release(step) => write!(f, "release {} {:?}", of(&step.target, &step.owner), step.queue_entry),
         Step::ForceRelease(ForceRelease(target)) => write!(f, "force {:?} {}", target.spec, target.name),
+        Step::ReturnTicket(step) => write!(f, "return the ticket of {}", of(&step.target, &step.ticket.id)),
         Step::Operate(step) => write!(f, "{:?} of {}", step.action, of(&step.target, &step.idempotency_key)),
         Step::Inspect(Inspect { name, .. }) => write!(f, "inspect {name}"),
     }

@@ -33,7 +33,6 @@ impl Moves {
         Step::Acquire(Acquire {
             if_busy: IfBusy {
                 entry: (what < 11).then(|| EntryRequest {
-                    waited: [0, 0, 1_000][self.random.usize(0..3)],
                     grace: [1, 5_000, 200_000][self.random.usize(0..3)],
                 }),
                 ..IfBusy::GIVE_UP

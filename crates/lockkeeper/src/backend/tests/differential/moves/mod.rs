@@ -4,6 +4,7 @@ mod described;
 mod fair;
 mod peers;
 mod steps;
+mod tickets;
 
 use std::collections::VecDeque;
 use std::sync::{Arc, LazyLock};
@@ -90,8 +91,8 @@ pub(super) struct Moves {
     queue_entries: HashMap<Name, (Owner, QueueEntry)>,
     /// The index of the queue name in use.
     queue: usize,
-    /// A step that must come next.
-    planned: Option<Step>,
+    /// The moves that must come next, last one first.
+    planned: Vec<Move>,
 }
 
 impl Moves {
@@ -130,7 +131,7 @@ impl Moves {
             granted: HashMap::default(),
             queue_entries: HashMap::default(),
             queue: 0,
-            planned: None,
+            planned: Vec::new(),
         }
     }
 
@@ -154,8 +155,11 @@ impl Moves {
     /// The next move, at the server time `now` in microseconds.
     pub(super) fn next(&mut self, now: u64) -> Move {
         let now = i64::try_from(now).expect("a plausible time");
-        if let Some(step) = self.planned.take() {
-            return Move::Step(step);
+        if self.planned.is_empty() && self.random.u32(0..120) == 0 {
+            self.planned = self.ticket_moves();
+        }
+        if let Some(planned) = self.planned.pop() {
+            return planned;
         }
         match self.random.u32(0..1120) {
             0..240 => Move::Step(self.acquire()),

@@ -147,9 +147,9 @@ impl Moves {
             3 => (hold(1), Foreign::Text("1".to_owned())),
             4 | 5 => (hold(self.random.u32(1..=3)), Foreign::Text("1".to_owned())),
             6 => (target.hold_key(&ours), Foreign::Text("1".to_owned())),
-            7 => (target.reader_priority_key(), Foreign::Text("1".to_owned())),
-            8 => (target.writers_key(), Foreign::Text("no notices".to_owned())),
-            _ => (target.writers_key(), Foreign::List),
+            7 => (target.readers_key(), Foreign::Text("1".to_owned())),
+            8 => (target.tickets_key().to_owned(), Foreign::Text("no tickets".to_owned())),
+            _ => (target.tickets_key().to_owned(), Foreign::List),
         };
         Move::Write {
             key,

@@ -8,9 +8,9 @@ use super::{
 };
 use crate::backend::recipes::samples;
 use crate::engine::{
-    Acquire, Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, EntryRequest, ForceRelease, Freshness, IfBusy,
-    InFlightRequests, Inspect, JOB, LATCH, MUTEX, Operation, PLAIN_MUTEX, READER, Release, Renew, RenewalKind,
-    SEMAPHORE, Starving, Target, all_specs,
+    Acquire, Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, EntryRequest, FAIR_MUTEX, ForceRelease, Freshness,
+    IfBusy, InFlightRequests, Inspect, JOB, LATCH, MUTEX, Operation, PLAIN_MUTEX, READER, Release, Renew, RenewalKind,
+    SEMAPHORE, Target, all_specs,
 };
 
 impl Moves {
@@ -39,7 +39,7 @@ impl Moves {
             return conversion;
         }
         // By chance alone, an upgrade would seldom meet a second reader.
-        self.planned = Some(conversion);
+        self.planned.push(Move::Step(conversion));
         let (readers, reader) = (Arc::clone(&self.targets[other]), self.owner());
         Step::Acquire(Acquire::new(&readers, &reader, self.lease()))
     }
@@ -53,12 +53,10 @@ impl Moves {
         let acquire = Acquire {
             if_busy: IfBusy {
                 entry: self.random.bool().then(|| EntryRequest {
-                    waited: [0, 600, 1_000, 1_500][self.random.usize(0..4)],
                     grace: self.random.u64(1..=8_000),
                 }),
                 yields: self.random.bool(),
                 polls_for: [None, None, None, Some(3_000)][self.random.usize(0..4)],
-                starving: self.starving(),
             },
             permits: self.random.u32(1..4),
             total_permits: (target.spec == &SEMAPHORE && self.random.u32(0..3) == 0).then(|| self.random.u32(0..7)),
@@ -74,13 +72,6 @@ impl Moves {
             ..Acquire::new(&target, &owner, self.lease())
         };
         self.waits(acquire)
-    }
-
-    fn starving(&mut self) -> Option<Starving> {
-        (self.random.u32(0..4) == 0).then(|| Starving {
-            id: self.random.u32(0..2),
-            waited: self.random.u64(1..4) * 1_000,
-        })
     }
 
     /// The contended mutex on which the next steps work.
@@ -114,12 +105,10 @@ impl Moves {
         let acquire = Acquire {
             if_busy: IfBusy {
                 entry: (what < 10).then(|| EntryRequest {
-                    waited: 0,
                     grace: [2_000, 2_000, 12_000][self.random.usize(0..3)],
                 }),
                 yields: self.random.u32(0..4) > 0,
                 polls_for: [None, Some(3_000), Some(100_000)][self.random.usize(0..3)],
-                starving: self.starving(),
             },
             block: self.random.u32(1..3),
             ..Acquire::new(&target, &owner, 30_000)
@@ -127,8 +116,11 @@ impl Moves {
         self.waits(acquire)
     }
 
-    /// Records the queue entry that this step may create.
-    fn waits(&mut self, acquire: Acquire) -> Step {
+    /// Gives the step a role in the ticket queue, or records the queue entry that it may create.
+    fn waits(&mut self, mut acquire: Acquire) -> Step {
+        if acquire.queue_entry().is_none() && acquire.target.spec != &FAIR_MUTEX {
+            acquire.ticket_role = self.ticket_role(&acquire.target);
+        }
         if let Some(queue_entry) = acquire.queue_entry() {
             let name = acquire.target.name.clone();
             self.queue_entries.insert(name, (acquire.owner.clone(), queue_entry));

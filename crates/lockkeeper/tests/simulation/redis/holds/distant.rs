@@ -1,4 +1,4 @@
-//! Where the server keeps no queue, a process that keeps losing the race after a release gets priority.
+//! The ticket queue serves a distant process, which would lose every race after a release.
 
 use std::time::Duration;
 
@@ -6,9 +6,9 @@ use futures_util::future::join_all;
 use lockkeeper::Layout;
 use tokio::time::sleep;
 
-use crate::fixture::{Bed, Client, acquires, ms, secs, spawn, timed, until};
+use crate::fixture::{Bed, Client, acquires, ms, secs, spawn, timed};
 
-const RECORD: &str = "lockkeeper_yield:{a}";
+const TICKETS: &str = "lockkeeper_tickets:{a}";
 
 #[derive(Clone, Copy, Debug)]
 enum Place {
@@ -47,7 +47,6 @@ fn far_client(bed: &Bed) -> Client {
     client
 }
 
-/// The near processes starve each other too, so the far one is served only because it is the oldest.
 #[test(paused, model = Place::ALL)]
 async fn a_far_process_is_served_beside_six_near_ones(place: Place) {
     let bed = place.bed();
@@ -75,7 +74,7 @@ async fn far_processes_are_all_served(place: Place) {
 
 /// The older process is so far away that each of its turns passes unused. The fenced mutex never yields.
 #[test(paused)]
-async fn a_process_that_misses_its_turns_does_not_keep_them_from_a_younger_one() {
+async fn a_process_that_misses_its_turns_delays_each_hold_by_one_turn() {
     let bed = Bed::new(Layout::Redisson);
     let (near, too_far) = (bed.client().redisson_fenced_mutex("a"), bed.client());
     spawn(async move {
@@ -87,17 +86,15 @@ async fn a_process_that_misses_its_turns_does_not_keep_them_from_a_younger_one()
     too_far.link.set_latency(ms(200));
     let older = spawn(async move { too_far.redisson_fenced_mutex("a").lock().await.map(drop) });
     sleep(secs(20)).await;
-    let _guard = far_client(&bed)
-        .redisson_fenced_mutex("a")
-        .max_wait(secs(60))
-        .lock()
-        .await
-        .unwrap();
+
+    let (guard, took) = timed(bed.client().redisson_fenced_mutex("a").lock()).await;
+    drop(guard.unwrap());
+    assert!(took < (ms(900) + ms(300)) * 2, "{took:?}");
     assert!(!older.is_finished());
 }
 
 #[test(paused)]
-async fn a_wait_for_too_many_permits_does_not_keep_the_turns_from_a_younger_one() {
+async fn a_wait_for_too_many_permits_holds_up_the_queue_until_it_times_out() {
     let bed = Bed::new(Layout::Redisson);
     let [near, greedy, far] =
         [bed.client(), bed.client(), far_client(&bed)].map(|client| client.semaphore("a").permits(2));
@@ -108,9 +105,12 @@ async fn a_wait_for_too_many_permits_does_not_keep_the_turns_from_a_younger_one(
             sleep(ms(400)).await;
         }
     });
-    spawn(async move { greedy.acquire_many(2).await });
+    spawn(async move { greedy.max_wait(secs(30)).acquire_many(2).await });
     sleep(secs(20)).await;
-    drop(far.max_wait(secs(60)).acquire().await.unwrap());
+
+    let (permit, took) = timed(far.acquire()).await;
+    drop(permit.unwrap());
+    assert!(secs(10) < took && took < secs(11), "{took:?}");
 }
 
 /// They begin to wait together, so each node sees another of them as the oldest.
@@ -133,7 +133,7 @@ async fn processes_that_are_each_near_another_node_are_served() {
 
 /// The fenced mutex never yields, so only turns delay its callers.
 #[test(paused)]
-async fn a_turn_that_passes_unused_is_the_only_one_for_two_seconds() {
+async fn dead_waiters_cost_one_turn_together() {
     let bed = Bed::new(Layout::Redisson);
     let near = bed.client();
     let mutex = near.redisson_fenced_mutex("a");
@@ -143,16 +143,11 @@ async fn a_turn_that_passes_unused_is_the_only_one_for_two_seconds() {
         spawn(async move { client.redisson_fenced_mutex("a").lock().await });
         sleep(ms(300)).await;
     }
-    // Both lose a race, and claim the priority after the next one. A try takes no notice.
-    for _ in 0..3 {
-        guard.unlock().await.unwrap();
-        guard = mutex.try_lock().await.unwrap();
-        sleep(ms(700)).await;
+    sleep(secs(1)).await;
+    for client in &far {
+        client.link.crash();
     }
-    // The younger one stays away from the turn of the older, which dies.
-    far[0].link.crash();
-    far[1].link.set_latency(ms(200));
-    sleep(ms(100)).await;
+
     let mut delays = Vec::new();
     for _ in 0..3 {
         guard.unlock().await.unwrap();
@@ -162,9 +157,7 @@ async fn a_turn_that_passes_unused_is_the_only_one_for_two_seconds() {
         sleep(ms(600)).await;
     }
     assert_eq!(delays, [250, 0, 0]);
-    far[1].link.crash();
-    let (_, took) = timed(until("the expiry", || !bed.server().exists(RECORD))).await;
-    assert!(took <= secs(2), "{took:?}");
+    assert!(!bed.server().exists(TICKETS));
 }
 
 #[test(paused)]
@@ -175,6 +168,6 @@ async fn waiting_for_one_long_term_writes_nothing() {
     spawn(async move { candidate.election("a").campaign().await });
     for _ in 0..100 {
         sleep(secs(1)).await;
-        assert!(!bed.server().exists(RECORD));
+        assert!(!bed.server().exists(TICKETS));
     }
 }

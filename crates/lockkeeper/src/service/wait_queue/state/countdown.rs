@@ -1,0 +1,57 @@
+//! Lets a waiter with a ticket sleep through the signals that are for those ahead of it.
+//!
+//! A busy reply says how many signals precede the waiter's turn. The waiter sleeps through half of them, and asks
+//! again. Its requests thus grow with the logarithm of the queue. If it slept through all of them, each lost signal
+//! would leave the object unused until a timer.
+
+use std::time::Duration;
+
+use super::dispatching::DispatcherPause;
+use crate::base::clock::Moment;
+use crate::engine::{Channel, Rank};
+
+const TIMEOUT_PER_SIGNAL: Duration = Duration::from_millis(50);
+const MAX_SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a waiter sleeps without a signal if it awaits this many.
+pub(super) fn signal_timeout(signals: u64) -> Duration {
+    let signals = u32::try_from(signals).unwrap_or(u32::MAX);
+    TIMEOUT_PER_SIGNAL.saturating_mul(signals).min(MAX_SIGNAL_TIMEOUT)
+}
+
+/// The signals that must still arrive to end the pause after a busy reply.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Countdown {
+    signals: u64,
+    /// When the pause ends anyway.
+    latest: Moment,
+}
+
+impl Countdown {
+    pub(super) const fn new(rank: Rank, latest: Moment) -> Self {
+        Self {
+            signals: rank.signals / 2,
+            latest,
+        }
+    }
+
+    /// Counts the signals that would end `pause`, and moves its timer instead.
+    pub(super) fn count(&mut self, pause: &mut DispatcherPause, channel: &Channel, now: Moment) {
+        let Some(seen) = &mut pause.seen else {
+            return;
+        };
+        let arrived = channel.catch_up(seen);
+        if arrived == 0 {
+            return;
+        }
+
+        self.signals = self.signals.saturating_sub(arrived);
+
+        // A semaphore's message is its number of available permits, each of which can serve a waiter.
+        if channel.last_message() > i64::try_from(self.signals).ok() {
+            self.signals = 0;
+        }
+
+        pause.until = Some(now.plus(signal_timeout(self.signals)).min(self.latest));
+    }
+}

@@ -1,0 +1,112 @@
+//! A dispatcher's ticket in the ticket queue (`backend/recipes/turns/tickets.rs`): when it takes one, and returns it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::WaitQueue;
+use super::waiter::LocalWaiter;
+use crate::base::lease::whole_milliseconds;
+use crate::engine::{Channel, ELECTION, Rank, ReturnTicket, Step, StepOrigin, Ticket, TicketRole, WRITER};
+use crate::service::traffic::RequestClass;
+
+/// A waiter without signals notices its turn late, which slows the whole queue. So it first tries this long without it.
+const POLLER_JOINS_AFTER: Duration = Duration::from_secs(1);
+
+/// The ticket that a dispatcher has sent, from then until a grant or its return.
+///
+/// If the head of the wait queue gives up, the next local waiter inherits the ticket.
+#[derive(Default)]
+pub(super) struct TicketSlot(Option<Ticket>);
+
+impl TicketSlot {
+    /// Decides how the next attempt for `waiter` takes part in the queue. `releases` is the dispatcher's subscription.
+    pub(super) fn role_for(
+        &mut self,
+        queue: &WaitQueue,
+        waiter: &LocalWaiter,
+        releases: Option<&Channel>,
+    ) -> TicketRole {
+        let spec = queue.target.spec;
+        let permits = waiter.request.spec.permits;
+        if self.0.as_ref().is_some_and(|ticket| ticket.permits != permits) {
+            self.give_back(queue);
+        }
+        if !queue.target.has_tickets_for(permits) {
+            return TicketRole::Ignores;
+        }
+
+        // A dispatcher without a subscription makes one right after its first busy reply.
+        let gets_signals = waiter.request.polling.is_none() && releases.is_none_or(Channel::is_live);
+        let waited = queue.core.clock_now().since(waiter.since);
+
+        // The head of a queue polls. A fleet whose leader has never changed needs no order, and stays quiet.
+        if spec == &ELECTION && releases.is_none_or(|channel| channel.messages() == 0) {
+            return if gets_signals {
+                TicketRole::Respects
+            } else {
+                TicketRole::Ignores
+            };
+        }
+
+        let is_queued = self.0.as_ref().is_some_and(|ticket| ticket.number.is_some());
+        if is_queued || gets_signals || waited >= POLLER_JOINS_AFTER {
+            TicketRole::Joins(self.ticket(queue, permits, waited))
+        } else if spec == &WRITER {
+            // Overlapping readers never leave the lock free by chance.
+            TicketRole::JoinsBehindReaders(self.ticket(queue, permits, waited))
+        } else {
+            TicketRole::Ignores
+        }
+    }
+
+    fn ticket(&mut self, queue: &WaitQueue, permits: u32, waited: Duration) -> Ticket {
+        let ticket = self.0.get_or_insert_with(|| Ticket {
+            id: queue.target.spec.owner_ids.next(&queue.core.owners, 1),
+            permits,
+            number: None,
+            waited_ms: 0,
+        });
+        ticket.waited_ms = whole_milliseconds(waited);
+        ticket.clone()
+    }
+
+    pub(super) const fn note_rank(&mut self, rank: Option<Rank>) {
+        if let (Some(ticket), Some(rank)) = (&mut self.0, rank) {
+            ticket.number = Some(rank.number);
+        }
+    }
+
+    /// Forgets the ticket, which the server has removed with its grant.
+    pub(super) fn note_grant(&mut self) {
+        self.0 = None;
+    }
+
+    /// Returns the ticket in the background, with one request. If that fails, the ticket costs the others one turn.
+    pub(super) fn give_back(&mut self, queue: &WaitQueue) {
+        let Some(ticket) = self.0.take() else {
+            return;
+        };
+
+        // `close`, the exit of the process and the next direct attempt wait for this request, as for a release.
+        let core = Arc::clone(&queue.core);
+        let target = Arc::clone(&queue.target);
+        let registrations = (
+            core.revocations.begin(),
+            core.flush.begin(),
+            core.releases.begin(&target, None),
+        );
+
+        queue.core.executor.spawn(async move {
+            let name = target.name.clone();
+            let server = core.server_of(&name);
+            let _slot = server.slot(RequestClass::Release).await;
+
+            let step = Step::ReturnTicket(ReturnTicket { target, ticket });
+            let timeout = core.settings.response_timeout;
+            if let Err(error) = core.send::<Step>(StepOrigin::Background, &name, step, timeout).await {
+                tracing::debug!(%name, ?error, "a ticket was not returned");
+            }
+            drop(registrations);
+        });
+    }
+}

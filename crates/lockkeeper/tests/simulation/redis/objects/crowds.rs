@@ -1,0 +1,240 @@
+//! Many processes take turns in the ticket queue, and wait for no timer while their signals arrive.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use lockkeeper::simulation::{CallKind, Fault, Matcher};
+use lockkeeper::{Error, Layout, Polling};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::fixture::{Bed, Client, acquires, ms, secs, soon, spawn, timed};
+
+const WORK: Duration = ms(5);
+
+/// The shortest timer of a waiter that sleeps through signals.
+const SIGNAL_TIMEOUT: Duration = ms(50);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Subject {
+    Writers,
+    ReadersAndWriters,
+    Semaphore,
+    CountingSemaphore,
+    FencedMutex,
+    PlainMutex,
+    Quorum,
+    Election,
+}
+
+impl Subject {
+    const ALL: [Self; 8] = [
+        Self::Writers,
+        Self::ReadersAndWriters,
+        Self::Semaphore,
+        Self::CountingSemaphore,
+        Self::FencedMutex,
+        Self::PlainMutex,
+        Self::Quorum,
+        Self::Election,
+    ];
+
+    /// Holds the object once, for as long as `work` runs.
+    async fn hold(self, client: &Client, index: u32, work: impl Future<Output = ()>) -> Result<(), Error> {
+        let _guard: Box<dyn Send> = match self {
+            Self::ReadersAndWriters if index.is_multiple_of(2) => Box::new(client.rwlock("a").read().await?),
+            Self::Writers | Self::ReadersAndWriters => Box::new(client.rwlock("a").write().await?),
+            Self::Semaphore => Box::new(client.semaphore("a").permits(2).acquire().await?),
+            Self::FencedMutex => Box::new(client.redisson_fenced_mutex("a").lock().await?),
+            Self::PlainMutex | Self::Quorum => Box::new(client.mutex("a").lock().await?),
+            Self::Election => Box::new(client.election("a").campaign().await?),
+            Self::CountingSemaphore => {
+                let semaphore = client.counting_semaphore("a");
+                semaphore.acquire().await?;
+                work.await;
+                return semaphore.release().await;
+            }
+        };
+        work.await;
+        Ok(())
+    }
+}
+
+/// Processes that keep holding one object.
+struct Crowd {
+    bed: Bed,
+    size: u32,
+    /// The time and the process of each grant.
+    grants: Arc<Mutex<Vec<(Instant, u32)>>>,
+    _tasks: JoinSet<()>,
+}
+
+struct Figures {
+    /// The longest time without a grant.
+    gap: Duration,
+    /// The longest time without a grant to one particular process.
+    wait: Duration,
+    requests_per_hold: usize,
+}
+
+impl Crowd {
+    async fn start(subject: Subject, size: u32) -> Self {
+        let bed = match subject {
+            Subject::Quorum => Bed::quorum(3, Layout::Redisson),
+            _ => Bed::new(Layout::Plain),
+        };
+        if subject == Subject::CountingSemaphore {
+            bed.client().counting_semaphore("a").try_set_permits(2).await.unwrap();
+        }
+
+        let grants = Arc::new(Mutex::new(Vec::new()));
+        let mut tasks = JoinSet::new();
+        for index in 0..size {
+            let client = bed.client();
+            let grants = Arc::clone(&grants);
+            tasks.spawn(async move {
+                for _ in 0..10_000 {
+                    let work = async {
+                        grants.lock().unwrap().push((Instant::now(), index));
+                        sleep(WORK).await;
+                    };
+                    subject.hold(&client, index, work).await.unwrap();
+                }
+            });
+        }
+
+        Self {
+            bed,
+            size,
+            grants,
+            _tasks: tasks,
+        }
+    }
+
+    async fn measure(&self, length: Duration) -> Figures {
+        self.grants.lock().unwrap().clear();
+        self.bed.network.clear_log();
+        let began = Instant::now();
+        sleep(length).await;
+
+        let grants = self.grants.lock().unwrap();
+        let waits = (0..self.size).map(|index| longest_gap(began, grants.iter().filter(|grant| grant.1 == index)));
+        let scripts = [
+            CallKind::Acquire,
+            CallKind::Release,
+            CallKind::Operate,
+            CallKind::RaiseToken,
+            CallKind::ReturnTicket,
+        ];
+        Figures {
+            gap: longest_gap(began, grants.iter()),
+            wait: waits.max().unwrap(),
+            requests_per_hold: self.bed.network.count(&Matcher::kinds(scripts).on_node(0)) / grants.len(),
+        }
+    }
+}
+
+fn longest_gap<'a>(began: Instant, grants: impl Iterator<Item = &'a (Instant, u32)>) -> Duration {
+    let mut times = vec![began];
+    times.extend(grants.map(|grant| grant.0));
+    times.push(Instant::now());
+    times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
+}
+
+#[test(paused, model = Subject::ALL)]
+async fn a_crowd_takes_turns_without_timers_and_with_few_requests(subject: Subject) {
+    for (size, most_requests) in [(8, 11), (32, 11), (100, 13)] {
+        let crowd = Crowd::start(subject, size).await;
+        let round = WORK * 3 * size;
+        sleep(round).await;
+
+        let Figures {
+            gap,
+            wait,
+            requests_per_hold,
+        } = crowd.measure(round * 2).await;
+
+        note!("{size} processes: {gap:?} {wait:?} {requests_per_hold}");
+        assert!(gap < SIGNAL_TIMEOUT && wait < round);
+        // An election signals the start of a term too.
+        let signals_per_hold = if subject == Subject::Election { 2 } else { 1 };
+        assert!(requests_per_hold <= most_requests * signals_per_hold);
+    }
+}
+
+#[test(paused, model = Subject::ALL)]
+async fn everybody_is_served_although_a_third_of_the_signals_is_lost(subject: Subject) {
+    let crowd = Crowd::start(subject, 16).await;
+    crowd
+        .bed
+        .network
+        .choose(|call| (call.kind == CallKind::Signal && fastrand::u32(..3) == 0).then_some(Fault::Lose));
+
+    let wait = crowd.measure(secs(20)).await.wait;
+
+    assert!(wait < secs(10), "{wait:?}");
+}
+
+#[test(paused, model = Subject::ALL)]
+async fn a_clock_that_steps_back_starves_nobody(subject: Subject) {
+    let crowd = Crowd::start(subject, 8).await;
+    sleep(ms(500)).await;
+
+    for server in crowd.bed.model.servers() {
+        server.step_clock_back(secs(3_600));
+    }
+    let wait = crowd.measure(secs(3)).await.wait;
+
+    assert!(wait < secs(1), "{wait:?}");
+}
+
+#[test(paused)]
+async fn a_slow_poller_is_served_beside_a_crowd() {
+    let crowd = Crowd::start(Subject::Writers, 8).await;
+    let lock = crowd.bed.client().rwlock("a").polling(Polling::every(ms(700)));
+    sleep(ms(100)).await;
+
+    assert!(timed(lock.read()).await.1 < secs(3));
+    assert!(timed(lock.write()).await.1 < secs(3));
+}
+
+#[test(paused)]
+async fn a_call_for_several_counted_permits_blocks_nobody() {
+    let crowd = Crowd::start(Subject::CountingSemaphore, 4).await;
+    let greedy = crowd.bed.client().counting_semaphore("a");
+    spawn(async move { greedy.acquire_many(3).await });
+
+    assert!(crowd.measure(secs(1)).await.gap < SIGNAL_TIMEOUT);
+}
+
+#[test(paused)]
+async fn after_a_change_of_leader_only_one_candidate_polls() {
+    let bed = Bed::new(Layout::Redisson);
+    let term = bed.client().election("a").campaign().await.unwrap();
+    let _candidacies: Vec<_> = (0..20).map(|_| bed.client().election("a").stand().unwrap()).collect();
+    sleep(secs(1)).await;
+    drop(term);
+    sleep(secs(10)).await;
+
+    bed.network.clear_log();
+    sleep(secs(60)).await;
+
+    // The others ask when the leader's lease would expire, which is at least 20 seconds away.
+    assert!(bed.network.count(&acquires("a")) <= 60 + 18 * 3);
+}
+
+#[test(paused, model = Subject::ALL)]
+async fn a_keeper_returns_its_ticket_before_it_has_closed(subject: Subject) {
+    let crowd = Crowd::start(subject, 16).await;
+    sleep(ms(100)).await;
+    let client = crowd.bed.client();
+    let leaving = client.clone();
+    let waiter = spawn(async move { subject.hold(&client, 1, async {}).await });
+    sleep(ms(30)).await;
+
+    leaving.close().await;
+    leaving.link.crash();
+
+    assert!(matches!(soon("the error", waiter).await.unwrap(), Err(Error::Closed)));
+    assert!(crowd.measure(ms(500)).await.gap < SIGNAL_TIMEOUT);
+}
