@@ -26,9 +26,8 @@ use crate::service::waiting::Polling;
 /// permits by itself only if their acquire has failed or was cancelled, and only if it can reach the server within a
 /// minute. Prefer [`Semaphore`](crate::Semaphore), whose permits are leased, unless you need to share an `RSemaphore`.
 ///
-/// The waiters of one process form a queue, but [`try_acquire`](Self::try_acquire) and other processes can overtake
-/// and starve them. A lost message delays a waiter by about 30 seconds, or by a second while the subscription is
-/// down.
+/// Waiters take turns, but [`try_acquire`](Self::try_acquire) can overtake and starve them. On Redis, other processes
+/// can also starve a call for several permits. A lost message delays a waiter by up to about 30 seconds.
 ///
 /// # Failover
 /// Changes that the promoted replica had not received are lost.

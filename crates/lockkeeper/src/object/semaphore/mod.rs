@@ -33,10 +33,9 @@ const MAX_HELD: u32 = 1_000;
 /// A number of permits is a `u32`. It is an `i64` only where it can be negative.
 ///
 /// # Fairness
-/// The waiters of one process form a queue, so a call for many permits is not starved by later calls for few. Only the
-/// first waiter sends requests. **There is no strict arrival order.** [`try_acquire`](Self::try_acquire) takes any
-/// available permit, and on Redis so does the first waiter of another process. A steady stream of such calls can starve
-/// a waiter. On PostgreSQL, etcd and ZooKeeper, a waiter leaves enough permits for the processes that queued before it.
+/// Waiters take turns, so a call for many permits is not starved by later calls for few. It holds those up instead, as
+/// in tokio. **There is no strict arrival order.** [`try_acquire`](Self::try_acquire) and Redisson take any available
+/// permit, and a steady stream of such calls can starve a waiter.
 ///
 /// # What it promises
 /// No more permits are held than were set, provided that holders respect their deadlines and the server neither loses

@@ -52,7 +52,7 @@ impl Subject {
                 let semaphore = client.counting_semaphore("a");
                 semaphore.acquire().await?;
                 work.await;
-                return semaphore.release().await;
+                return semaphore.release(1).await;
             }
         };
         work.await;

@@ -420,6 +420,7 @@ impl Trial {
                 self.renew(&target, &first, 1_000, 2_000).await;
             }
             act(Action::SetPermits(1)).await;
+            self.queue_up(&target).await;
             self.release(&target, &first).await;
             self.release(&target, &first).await;
             for permits in [5, -1] {
