@@ -13,6 +13,9 @@ use crate::engine::{Channel, Rank};
 const TIMEOUT_PER_SIGNAL: Duration = Duration::from_millis(50);
 const MAX_SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Signals show that the object is changing hands, so they postpone a shorter timer, but only up to this time.
+const MAX_POSTPONED_POLL: Duration = Duration::from_secs(1);
+
 /// How long a waiter sleeps without a signal if it awaits this many.
 pub(super) fn signal_timeout(signals: u64) -> Duration {
     let signals = u32::try_from(signals).unwrap_or(u32::MAX);
@@ -28,10 +31,11 @@ pub(super) struct Countdown {
 }
 
 impl Countdown {
-    pub(super) const fn new(rank: Rank, latest: Moment) -> Self {
+    /// `pause` is how long the waiter sleeps from `now` if no signal arrives.
+    pub(super) fn new(rank: Rank, pause: Duration, now: Moment) -> Self {
         Self {
             signals: rank.signals / 2,
-            latest,
+            latest: now.plus(pause.max(MAX_POSTPONED_POLL)),
         }
     }
 

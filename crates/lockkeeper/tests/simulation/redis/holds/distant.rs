@@ -76,20 +76,20 @@ async fn far_processes_are_all_served(place: Place) {
 #[test(paused)]
 async fn a_process_that_misses_its_turns_delays_each_hold_by_one_turn() {
     let bed = Bed::new(Layout::Redisson);
-    let (near, too_far) = (bed.client().redisson_fenced_mutex("a"), bed.client());
-    spawn(async move {
-        for _ in 0..10_000 {
-            let _guard = near.lock().await.unwrap();
-            sleep(ms(900)).await;
-        }
-    });
+    let near = bed.client().redisson_fenced_mutex("a");
+    let mut guard = near.lock().await.unwrap();
+    let too_far = bed.client();
     too_far.link.set_latency(ms(200));
     let older = spawn(async move { too_far.redisson_fenced_mutex("a").lock().await.map(drop) });
-    sleep(secs(20)).await;
+    sleep(secs(1)).await;
 
-    let (guard, took) = timed(bed.client().redisson_fenced_mutex("a").lock()).await;
-    drop(guard.unwrap());
-    assert!(took < (ms(900) + ms(300)) * 2, "{took:?}");
+    for _ in 0..5 {
+        sleep(ms(900)).await;
+        guard.unlock().await.unwrap();
+        let (next, took) = timed(near.lock()).await;
+        guard = next.unwrap();
+        assert!(ms(250) < took && took < ms(300), "{took:?}");
+    }
     assert!(!older.is_finished());
 }
 
