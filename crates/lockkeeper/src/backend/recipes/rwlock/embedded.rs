@@ -5,7 +5,7 @@
 //!
 //! `hash.rs` explains how the holds are stored, and `order.rs` how readers and writers take turns.
 
-use super::hash::{ReadHolds, RwLockHash, load_hash};
+use super::hash::{FEW_READERS, ReadHolds, RwLockHash, load_hash};
 use super::order;
 use super::{RwLockSteps, RwSide, WAKE_ALL, WAKE_ONE};
 use crate::backend::recipes::steps::{HeldBy, Steps, held_by, renew_lock};
@@ -164,7 +164,7 @@ fn not_held() -> StepError {
     StepError::none(Cause::NotHeld)
 }
 
-/// Releases a read hold. The hash then expires with the longest remaining hold, or is deleted if all have expired.
+/// Releases a read hold. The hash is deleted if all others have expired. Among few, it expires with the longest.
 fn release_read(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result<Released, StepError> {
     let Some(mut lock) = load_hash(store, target)?.filter(|lock| lock.holds(owner)) else {
         return Ok(Released::NotThere);
@@ -179,7 +179,9 @@ fn release_read(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result
     // read holds too, and the TTL must then remain the writer's lease.
     if !lock.writes || lock.holders.is_empty() {
         let remaining = lock.read_holds(store, target, None);
-        expire_with(store, target, remaining);
+        if lock.holders.len() <= FEW_READERS || remaining == ReadHolds::AllExpired {
+            expire_with(store, target, remaining);
+        }
         if remaining == ReadHolds::AllExpired {
             receivers = store.publish(target.channel(), WAKE_ONE);
         }

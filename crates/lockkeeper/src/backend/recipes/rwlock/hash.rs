@@ -7,7 +7,7 @@
 //! Each read hold has a lease of its own, but a field of a hash cannot expire by itself. So each read hold also has a
 //! separate key, whose TTL is its lease. An owner with two holds has two such keys, which end in `<owner
 //! id>:rwlock_timeout:1` and `:2`. Once all its keys have expired, a reader does not hold the lock, even if its field
-//! is still there. In read mode, the hash expires with the read hold that lasts longest.
+//! is still there. In read mode, the hash lasts at least as long as each read hold.
 
 use std::collections::BTreeMap;
 
@@ -22,6 +22,11 @@ use crate::engine::{StepError, Target};
 /// A step reads one key for each hold, and any client can write a huge number of holds into the hash. Without a limit,
 /// one script could then block the server for a long time.
 pub(super) const MAX_READ_HOLDS: u64 = 1_000;
+
+/// With more readers than this, a script stops at the first live hold that it finds.
+///
+/// A release then does not know the longest hold, so it leaves the hash's TTL as it is.
+pub(super) const FEW_READERS: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadHolds {

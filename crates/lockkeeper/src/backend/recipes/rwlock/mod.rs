@@ -11,8 +11,8 @@ mod redis;
 
 use std::collections::BTreeMap;
 
-use self::hash::MAX_READ_HOLDS;
 pub(crate) use self::hash::read_hold_ttls;
+use self::hash::{FEW_READERS, MAX_READ_HOLDS};
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::stored::{StoredKeys, WRITE_MODE};
 use crate::base::kind::ObjectKind;
@@ -24,7 +24,7 @@ const WAKE_ONE: i64 = 0;
 /// Redisson's message that wakes all waiters.
 const WAKE_ALL: i64 = 1;
 
-pub(crate) const RWLOCK_LUA: LuaLibrary = library!("shared.lua", MAX_READ_HOLDS, WAKE_ALL, WAKE_ONE);
+pub(crate) const RWLOCK_LUA: LuaLibrary = library!("shared.lua", FEW_READERS, MAX_READ_HOLDS, WAKE_ALL, WAKE_ONE);
 
 enum RwSide {
     Reader,

@@ -1,6 +1,6 @@
 --!df flags=allow-undeclared-keys
--- rwlock/release_read: releases a read hold (Redisson's layout). The hash then expires with the longest remaining hold.
--- If only expired readers remain, it is deleted and waiters are woken.
+-- rwlock/release_read: releases a read hold (Redisson's layout). If only expired readers remain, the hash is deleted and
+-- waiters are woken. With up to ${FEW_READERS} readers, it expires with the longest hold. With more, it keeps its TTL.
 --
 -- KEYS[1]  lock         a hash of `mode` and each holder's hold count
 -- KEYS[2]  read_hold    the key of the read hold, whose TTL is its lease
@@ -13,8 +13,8 @@
 --          {${NOT_THERE}, server time}         not held by this owner; its field, if any, is removed
 --          {${WRONG_KIND}, server time, kind}  a key holds another kind of object
 --
--- Cost     about 12 commands, 2 more per other hold, and O(subscribers). With more than ${MAX_READ_HOLDS} holds none is
---          read, and the hash keeps its TTL. Works when the server is out of memory.
+-- Cost     about 12 commands, O(subscribers), and 2 more for each of up to ${FEW_READERS} other readers. If a sample of
+--          many readers has all expired, 2 for each, up to ${MAX_READ_HOLDS}. Works when the server is out of memory.
 local mode, kind = mode_of(KEYS.lock)
 if kind then
   return {${WRONG_KIND}, now, kind}
@@ -22,16 +22,26 @@ end
 if not mode or call('HDEL', KEYS.lock, ARGV.owner) == 0 then
   return {${NOT_THERE}, now}
 end
+
 local was_held = call('PTTL', KEYS.read_hold) > 0
 call('UNLINK', KEYS.read_hold)
-local receivers = 0
-if mode == 'read' or call('HLEN', KEYS.lock) == 1 then
+
+-- In write mode, the hash's TTL is the lease of a Redisson writer that also reads.
+local others = call('HLEN', KEYS.lock) - 1
+local is_free = others == 0
+if mode == 'read' and others > ${FEW_READERS} then
+  is_free = not has_live_reader()
+elseif mode == 'read' and others > 0 then
   local left = longest_read_ttl(KEYS.lock, KEYS.hold_prefix)
-  if left == 0 then
-    call('UNLINK', KEYS.lock)
-    receivers = publish(KEYS.channel, '${WAKE_ONE}')
-  elseif left then
+  is_free = left == 0
+  if left and left > 0 then
     call('PEXPIRE', KEYS.lock, left)
   end
+end
+
+local receivers = 0
+if is_free then
+  call('UNLINK', KEYS.lock)
+  receivers = publish(KEYS.channel, '${WAKE_ONE}')
 end
 return was_held and {${DONE}, now, receivers} or {${NOT_THERE}, now}

@@ -59,3 +59,40 @@ local function longest_read_ttl(key, key_prefix, except, first)
   end
   return longest
 end
+
+-- Whether the first few fields of the hash include a live reader other than `except`. HSCAN also returns the values, of
+-- whatever size, so this reads about one field at a time, and stops at the first that no reader would have written.
+local function has_live_sample(except)
+  local cursor = '0'
+  for _ = 1, ${FEW_READERS} do
+    local page = call('HSCAN', KEYS.lock, cursor, 'COUNT', '1')
+    local fields = page[2]
+    for i = 1, #fields, 2 do
+      local owner, holds = fields[i], fields[i + 1]
+      if #owner + #holds > 256 then
+        return false
+      end
+      if holds == '1' and owner ~= except and reader_ttl(KEYS.hold_prefix, owner, holds) > 0 then
+        return true
+      end
+    end
+
+    cursor = page[1]
+    if cursor == '0' then
+      break
+    end
+  end
+  return false
+end
+
+-- Whether a reader other than `except` holds the lock, or there are too many holds to examine.
+local function has_live_reader(except)
+  local readers = call('HLEN', KEYS.lock) - 1
+  if readers > ${MAX_READ_HOLDS} then
+    return true
+  end
+  if readers > ${FEW_READERS} and has_live_sample(except) then
+    return true
+  end
+  return longest_read_ttl(KEYS.lock, KEYS.hold_prefix, except, true) ~= 0
+end

@@ -36,7 +36,7 @@ local function check(owner)
   if mode ~= 'read' or call('HEXISTS', KEYS.lock, reader) == 0 or call('PTTL', KEYS.read_hold) <= 0 then
     return {${NOT_HELD}, now}
   end
-  return longest_read_ttl(KEYS.lock, KEYS.hold_prefix, reader, true) ~= 0 and {${BUSY}, now, call('PTTL', KEYS.lock)}
+  return has_live_reader(reader) and {${BUSY}, now, call('PTTL', KEYS.lock)}
 end
 
 return grant(check, function(owner, record)

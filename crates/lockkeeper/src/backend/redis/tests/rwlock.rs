@@ -326,3 +326,26 @@ async fn two_hundred_readers_of_many_names_take_two_scripts() {
     assert!(answers.iter().all(|answer| *answer == Ok(Renewed::Held)));
     assert_eq!(stage.server.calls("evalsha").await - before, 2);
 }
+
+#[test(wire)]
+async fn neither_a_release_nor_a_writer_examines_a_crowd_of_readers() {
+    let stage = Stage::new().await;
+    let (read, write) = sides("crowd");
+    let readers: Vec<_> = (0..800).map(|_| owner()).collect();
+    for reader in &readers {
+        stage
+            .granted(&Acquire {
+                lease: 600_000,
+                ..asking(&read, reader)
+            })
+            .await;
+    }
+
+    let before = stage.server.total_commands().await;
+    assert_eq!(stage.release(&read, &readers[0]).await, FREED);
+    let reply = stage.acquire(&asking(&write, &owner().writing())).await;
+    let commands = stage.server.total_commands().await - before;
+
+    assert!(matches!(reply, Ok(Acquired::Busy(_))));
+    assert!(commands < 100, "{commands}");
+}

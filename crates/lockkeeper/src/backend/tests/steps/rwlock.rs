@@ -310,3 +310,46 @@ fn keys_of_other_kinds_are_refused_by_every_step(side: Side) {
         assert_eq!(stage.ttls().len(), 1, "nothing beside it");
     }
 }
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_release_shortens_the_hash_only_among_few_readers(side: Side) {
+    let stage = Stage::on(side);
+    for (others, ttl) in [(8, 1_000), (9, 60_000)] {
+        let (read, write) = sides(&format!("beside {others}"));
+        let longest = stage.owner();
+        stage.ask(Acquire::new(&read, &longest, 60_000));
+        for _ in 0..others {
+            stage.ask(Acquire::new(&read, &stage.owner(), 1_000));
+        }
+
+        stage.release(&read, &longest).unwrap();
+        assert_eq!(stage.left(read.key()), Some(ttl));
+        stage.busy(&write);
+
+        stage.pass(1_000);
+        stage.granted(&write, &stage.writer(), 1_000, 1);
+    }
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn the_last_live_reader_among_crashed_ones_frees_the_lock(side: Side) {
+    let stage = Stage::on(side);
+    for crashed in [9, 200, 1_000] {
+        let (read, write) = sides(&format!("beside {crashed}"));
+        let heard = stage.listen(read.channel());
+        let mut fields = vec![("mode".to_owned(), "read".to_owned())];
+        fields.extend((0..crashed).map(|_| (stage.owner().as_str().to_owned(), "1".to_owned())));
+        stage.put_foreign(read.key(), Foreign::Hash(fields), Some(60_000));
+        let [first, last] = [stage.owner(), stage.owner()];
+        for reader in [&first, &last] {
+            stage.ask(Acquire::new(&read, reader, 60_000));
+        }
+
+        stage.release(&read, &first).unwrap();
+        stage.busy(&write);
+        assert_eq!(heard.channel().messages(), 0);
+
+        stage.release(&read, &last).unwrap();
+        assert_eq!((stage.left(read.key()), heard.channel().messages()), (None, 1));
+    }
+}

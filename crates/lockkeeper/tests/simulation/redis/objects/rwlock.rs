@@ -1,4 +1,4 @@
-//! The renewal of readers and writers.
+//! The renewal and the expiry of readers and writers.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use lockkeeper::{Error, HoldState, Lease, LossReason, Scope, Unlocked};
 use tokio::time::sleep;
 
 use super::{bed, nothing_is_left_of};
-use crate::fixture::{ms, soon};
+use crate::fixture::{ms, secs, soon, timed};
 
 const LEASE: Duration = ms(600);
 
@@ -62,4 +62,29 @@ async fn a_flush_while_held_is_reported() {
         }
         assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
     }
+}
+
+#[test(paused)]
+async fn a_writer_need_not_wait_for_a_hash_that_outlasts_its_crashed_readers() {
+    let bed = bed();
+    let crashing = bed.client();
+    let mut guards = Vec::new();
+    for _ in 0..20 {
+        guards.push(
+            crashing
+                .rwlock("a")
+                .lease(Lease::renewed(secs(5)))
+                .read()
+                .await
+                .unwrap(),
+        );
+    }
+    let lock = bed.client().rwlock("a").lease(Lease::fixed(secs(600)));
+    lock.read().await.unwrap().unlock().await.unwrap();
+
+    crashing.link.crash();
+    let (guard, took) = timed(lock.write()).await;
+
+    drop(guard.unwrap());
+    assert!(ms(4_900) < took && took < ms(6_200), "{took:?}");
 }

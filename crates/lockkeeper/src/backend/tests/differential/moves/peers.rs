@@ -120,7 +120,7 @@ impl Moves {
         Move::Write { key, value, life: None }
     }
 
-    /// Writes Redisson holders with several holds each, some expired, or the fairness keys.
+    /// Writes Redisson holders with several holds each, crashed readers, or other data in place of tickets.
     pub(super) fn write_rwlock(&mut self) -> Move {
         let target = self.side().1;
         let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
@@ -128,7 +128,12 @@ impl Moves {
         // The last two exceed what one step examines.
         let holds = ["2", "3", "1001", "99999999999999999999"][self.random.usize(0..4)];
         let hold = |number: u32| format!("{}{java}:rwlock_timeout:{number}", target.hold_key_prefix());
-        let (key, value) = match self.random.u32(0..10) {
+        let (key, value) = match self.random.u32(0..14) {
+            10.. => {
+                let crashed = (0..self.random.u32(6..12)).map(|number| pair(&format!("crashed:{number}"), "1"));
+                let fields = crashed.chain([pair("mode", "read")]).collect();
+                (target.name.as_str().to_owned(), Foreign::Hash(fields))
+            }
             0 => (
                 target.name.as_str().to_owned(),
                 Foreign::Hash(vec![pair("mode", "read"), pair(java, holds), pair(ours.as_str(), "1")]),
