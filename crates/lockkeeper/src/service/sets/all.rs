@@ -111,8 +111,10 @@ impl PartialSet<'_> {
     /// Alternates between trying the missing members and waiting for a busy one, until the caller has them all.
     async fn complete(&mut self) -> Result<(), Error> {
         let mut hold_time = FIRST_HOLD_TIME;
-        // The member that the caller got in the previous round, if it had to give way while it waited for that member.
+        // The member that the caller got in the previous round, if it had to give way once more while waiting for it.
         let mut won = None;
+        let mut has_given_way = false;
+
         while let Some(busy) = self.try_missing().await? {
             // Release the members that sort after the busy one, except for `won`. Without that exception, a caller of
             // the set `x`, `y` could repeat these steps forever:
@@ -134,7 +136,11 @@ impl PartialSet<'_> {
             let wait = self.wait_for(busy, allowed.mul_f64(1.0 + fastrand::f64())).await?;
             // In a round with the exception, the hold time was short on purpose.
             if wait == MemberWait::GaveWay && exception.is_none() {
-                won = Some(busy);
+                // The first time is nearly always due to a slow queue. If all its callers then broke the order, they
+                // would deadlock with each other.
+                won = has_given_way.then_some(busy);
+                has_given_way = true;
+
                 // The next hold time depends on what it must outlast:
                 //
                 // - Normally that is the whole queue, so it is twice this wait.
