@@ -1,6 +1,6 @@
 //! A dispatcher's ticket in the ticket queue (`backend/recipes/turns/tickets.rs`): when it takes one, and returns it.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::WaitQueue;
@@ -14,23 +14,32 @@ const POLLER_JOINS_AFTER: Duration = Duration::from_secs(1);
 
 /// The ticket that a dispatcher has sent, from then until a grant or its return.
 ///
-/// If the head of the wait queue gives up, the next local waiter inherits the ticket.
+/// If the head of the wait queue gives up, the next local waiter inherits its ticket, unless either wants several
+/// permits. A series of such calls could otherwise hold up all other processes forever, although each times out.
 #[derive(Default)]
-pub(super) struct TicketSlot(Option<Ticket>);
+pub(super) struct TicketSlot {
+    ticket: Option<Ticket>,
+    /// The waiter of the latest attempt.
+    waiter: Weak<LocalWaiter>,
+}
 
 impl TicketSlot {
     /// Decides how the next attempt for `waiter` takes part in the queue. `releases` is the dispatcher's subscription.
     pub(super) fn role_for(
         &mut self,
         queue: &WaitQueue,
-        waiter: &LocalWaiter,
+        waiter: &Arc<LocalWaiter>,
         releases: Option<&Channel>,
     ) -> TicketRole {
         let spec = queue.target.spec;
         let permits = waiter.request.spec.permits;
-        if self.0.as_ref().is_some_and(|ticket| ticket.permits != permits) {
+
+        let previous = std::mem::replace(&mut self.waiter, Arc::downgrade(waiter));
+        let is_inheritable = permits == 1 && self.ticket.as_ref().is_some_and(|ticket| ticket.permits == 1);
+        if !is_inheritable && !previous.ptr_eq(&self.waiter) {
             self.give_back(queue);
         }
+
         if !queue.target.has_tickets_for(permits) {
             return TicketRole::Ignores;
         }
@@ -48,7 +57,7 @@ impl TicketSlot {
             };
         }
 
-        let is_queued = self.0.as_ref().is_some_and(|ticket| ticket.number.is_some());
+        let is_queued = self.ticket.as_ref().is_some_and(|ticket| ticket.number.is_some());
         if is_queued || gets_signals || waited >= POLLER_JOINS_AFTER {
             TicketRole::Joins(self.ticket(queue, permits, waited))
         } else if spec == &WRITER {
@@ -60,7 +69,7 @@ impl TicketSlot {
     }
 
     fn ticket(&mut self, queue: &WaitQueue, permits: u32, waited: Duration) -> Ticket {
-        let ticket = self.0.get_or_insert_with(|| Ticket {
+        let ticket = self.ticket.get_or_insert_with(|| Ticket {
             id: queue.target.spec.owner_ids.next(&queue.core.owners, 1),
             permits,
             number: None,
@@ -71,19 +80,19 @@ impl TicketSlot {
     }
 
     pub(super) const fn note_rank(&mut self, rank: Option<Rank>) {
-        if let (Some(ticket), Some(rank)) = (&mut self.0, rank) {
+        if let (Some(ticket), Some(rank)) = (&mut self.ticket, rank) {
             ticket.number = Some(rank.number);
         }
     }
 
     /// Forgets the ticket, which the server has removed with its grant.
     pub(super) fn note_grant(&mut self) {
-        self.0 = None;
+        self.ticket = None;
     }
 
     /// Returns the ticket in the background, with one request. If that fails, the ticket costs the others one turn.
     pub(super) fn give_back(&mut self, queue: &WaitQueue) {
-        let Some(ticket) = self.0.take() else {
+        let Some(ticket) = self.ticket.take() else {
             return;
         };
 

@@ -36,8 +36,7 @@ local function reader_turn(mode)
     end
 
     -- That writer may be dead, and no signal would announce the expiry of its ticket.
-    local is_writers_turn = not mode and writer < (number_at(KEYS.readers, '0') or math.huge)
-    retry = cut_ttl(KEYS.tickets, is_writers_turn and ${TURN_MS} or ${TICKETS_TTL_MS}) + 1
+    retry = cut_ttl(KEYS.tickets, ${TICKETS_TTL_MS}) + 1
   end
 
   local left = mode and call('PTTL', KEYS.lock) or -1

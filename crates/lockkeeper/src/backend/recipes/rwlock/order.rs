@@ -24,14 +24,13 @@ pub(super) fn reader_turn(store: &mut Store<'_>, step: &Acquire, lock: Option<&R
 
     if !lock.is_some_and(|lock| lock.writes) {
         let own = ticket.and_then(|ticket| ticket.number).unwrap_or(u64::MAX);
-        let writer = numbers(store, target.tickets_key())
-            .min()
-            .filter(|writer| *writer < own)?;
+        if numbers(store, target.tickets_key()).all(|writer| writer >= own) {
+            return None;
+        }
 
-        // That writer may be dead, and no signal would announce the expiry of its ticket.
-        let is_writers_turn = lock.is_none() && numbers(store, &target.readers_key()).all(|reader| writer < reader);
-        let most_ms = if is_writers_turn { TURN_MS } else { TICKETS_TTL_MS };
-        busy.retry_after = Some(cut_ttl(store, target.tickets_key(), most_ms) + 1);
+        // That writer may be dead, and no signal would announce the expiry of its ticket. A reader does not cut that
+        // time to one turn, or a stream of readers would starve a distant writer.
+        busy.retry_after = Some(cut_ttl(store, target.tickets_key(), TICKETS_TTL_MS) + 1);
     }
 
     if let Some(ticket) = ticket {

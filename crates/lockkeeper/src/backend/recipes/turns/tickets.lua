@@ -100,7 +100,7 @@ local function take_turn(role, no_grant, available, wanted)
   end
 
   local left = no_grant and no_grant[3] or -1
-  local signals = math.max(1, reserved + 1 - math.max(available, 0))
+  local signals = math.max(1, ahead + 1 - math.max(available, 0))
   return {${BUSY}, now, left, retry, number and {number, signals}}
 end
 

@@ -110,7 +110,8 @@ pub(crate) fn take_turn(
         None
     };
 
-    let signals = reserved + 1 - available.max(0);
+    // A waiter sends one signal when it leaves or releases, however many permits it wants.
+    let signals = ahead + 1 - available.max(0);
     Some(Busy {
         retry_after,
         rank: own.map(|(_, number)| rank(store, number, signals)),

@@ -48,7 +48,16 @@ struct Planted {
     under: fn(&Target) -> Vec<String>,
 }
 
-const PLANTED: [Planted; 10] = [
+const PLANTED: [Planted; 11] = [
+    Planted {
+        what: "128 readers with hold counts of 1 MB",
+        make: "if is_smaller(128, 'HLEN') then
+              local count = string.rep('1', 2^20)
+              fill(128, 'HSET', function(i) return 'reader:' .. i, count end)
+            end
+            redis.call('HSET', key, 'mode', 'read', asker, '1')",
+        under: name,
+    },
     Planted {
         what: "a text of 128 MB",
         make: "if is_smaller(2^27, 'STRLEN') then redis.call('SETRANGE', key, 2^27, '1') end",

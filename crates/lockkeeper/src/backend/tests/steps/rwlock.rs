@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use crate::backend::embedded::tests::Foreign;
+use crate::backend::recipes::samples;
 use crate::backend::recipes::store::wrong_kind;
 use crate::backend::tests::stage::{Side, Stage, renewal};
 use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
 use crate::engine::{
-    Acquire, Acquired, Busy, Cause, ForceRelease, READER, Release, Released, Renewed, Step, StepError, Target, WRITER,
+    Acquire, Acquired, Busy, Cause, ForceRelease, READER, Release, Released, Renewed, Step, StepError, Target,
+    TicketRole, WRITER,
 };
 
 const READING: Acquired = Acquired::Granted {
@@ -291,7 +293,10 @@ fn keys_of_other_kinds_are_refused_by_every_step(side: Side) {
         for target in [&read, &write] {
             let owner = stage.owner();
             let steps = [
-                Step::Acquire(asking(target, &owner, 1_000, Some(0))),
+                Step::Acquire(Acquire {
+                    ticket_role: TicketRole::Joins(samples::ticket(&owner)),
+                    ..Acquire::new(target, &owner, 1_000)
+                }),
                 Step::Acquire(Acquire {
                     from: Some(stage.owner()),
                     ..Acquire::new(target, &owner, 1_000)

@@ -168,11 +168,11 @@ fn only_the_head_reserves_all_of_its_permits(side: Side) {
     let semaphore = &named(&SEMAPHORE);
     let holders = [(); 3].map(|()| stage.holder(semaphore));
     let [mut head, mut pair, mut single] = [2, 2, 1].map(|permits| stage.caller(semaphore, permits));
-    assert_eq!([head.waits().0, pair.waits().0, single.waits().0], [1, 3, 4]);
+    assert_eq!([head.waits().0, pair.waits().0, single.waits().0], [1, 2, 3]);
     stage.pass(10);
 
     holders[0].releases();
-    assert_eq!(single.waits(), (3, Some(1_991)), "the head's turn has not begun");
+    assert_eq!(single.waits(), (2, Some(1_991)), "the head's turn has not begun");
     holders[1].releases();
     holders[2].releases();
     assert_eq!(single.waits(), (1, Some(251)));
@@ -228,7 +228,7 @@ fn readers_come_after_a_writer_that_waits(side: Side) {
     reader.enters();
     reader.releases();
 
-    assert_eq!(late.waits(), (1, Some(251)));
+    assert_eq!(late.waits(), (1, Some(1_981)));
     writer.enters();
     writer.releases();
     late.enters();

@@ -17,7 +17,7 @@ const MAX_SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_POSTPONED_POLL: Duration = Duration::from_secs(1);
 
 /// How long a waiter sleeps without a signal if it awaits this many.
-pub(super) fn signal_timeout(signals: u64) -> Duration {
+fn signal_timeout(signals: u64) -> Duration {
     let signals = u32::try_from(signals).unwrap_or(u32::MAX);
     TIMEOUT_PER_SIGNAL.saturating_mul(signals).min(MAX_SIGNAL_TIMEOUT)
 }

@@ -171,3 +171,22 @@ async fn waiting_for_one_long_term_writes_nothing() {
         assert!(!bed.server().exists(TICKETS));
     }
 }
+
+#[test(paused)]
+async fn readers_wait_longer_than_a_turn_for_a_distant_writer() {
+    let bed = Bed::new(Layout::Redisson);
+    for _ in 0..3 {
+        let lock = bed.client().rwlock("a");
+        spawn(async move {
+            for _ in 0..10_000 {
+                let _guard = lock.read().await.unwrap();
+                sleep(ms(900)).await;
+            }
+        });
+        sleep(ms(10)).await;
+    }
+
+    let writer = bed.client();
+    writer.link.set_latency(ms(200));
+    drop(writer.rwlock("a").max_wait(secs(4)).write().await.unwrap());
+}

@@ -190,12 +190,12 @@ async fn a_clock_that_steps_back_starves_nobody(subject: Subject) {
 
 #[test(paused)]
 async fn a_slow_poller_is_served_beside_a_crowd() {
-    let crowd = Crowd::start(Subject::Writers, 8).await;
-    let lock = crowd.bed.client().rwlock("a").polling(Polling::every(ms(700)));
+    let crowd = Crowd::start(Subject::Writers, 32).await;
+    let lock = crowd.bed.client().rwlock("a").polling(Polling::every(secs(1)));
     sleep(ms(100)).await;
 
-    assert!(timed(lock.read()).await.1 < secs(3));
-    assert!(timed(lock.write()).await.1 < secs(3));
+    assert!(timed(lock.read()).await.1 < secs(2));
+    assert!(timed(lock.write()).await.1 < secs(2));
 }
 
 #[test(paused)]
@@ -237,4 +237,32 @@ async fn a_keeper_returns_its_ticket_before_it_has_closed(subject: Subject) {
 
     assert!(matches!(soon("the error", waiter).await.unwrap(), Err(Error::Closed)));
     assert!(crowd.measure(ms(500)).await.gap < SIGNAL_TIMEOUT);
+}
+
+#[test(paused)]
+async fn overlapping_calls_for_too_many_permits_block_nobody_for_longer_than_they_wait() {
+    let bed = Bed::new(Layout::Redisson);
+    let [modest, greedy] = [(); 2].map(|()| bed.client().semaphore("a").permits(3));
+    let _kept = modest.acquire().await.unwrap();
+    for start in 0..60 {
+        let greedy = greedy.clone().max_wait(secs(2));
+        spawn(async move {
+            sleep(secs(start)).await;
+            greedy.acquire_many(3).await
+        });
+    }
+    sleep(ms(500)).await;
+
+    assert!(timed(modest.acquire()).await.1 < secs(3));
+}
+
+#[test(paused)]
+async fn the_next_waiter_goes_on_as_soon_as_a_call_for_many_permits_gives_up() {
+    let bed = Bed::new(Layout::Redisson);
+    let [modest, greedy] = [(); 2].map(|()| bed.client().semaphore("a").permits(100));
+    let _kept = modest.acquire_many(97).await.unwrap();
+    spawn(async move { greedy.max_wait(ms(300)).acquire_many(100).await });
+    sleep(ms(100)).await;
+
+    assert!(timed(modest.acquire()).await.1 < ms(210));
 }
