@@ -74,7 +74,8 @@ async fn a_replica_serves_only_inspections_until_it_is_promoted() {
 
     assert_refused(keeper.optimistic().unwrap().update(&["stock"], |_, _| ()).await);
     assert_refused(keeper.force_unlock("a").await);
-    assert!(!keeper.inspect("a").await.unwrap().is_held());
+    let found = keeper.inspect("a").await.unwrap();
+    assert_refused(keeper.force_unlock_inspected(&found).await);
 
     let () = replica.query(cmd("REPLICAOF").arg("NO").arg("ONE")).await;
     drop(keeper.mutex("a").try_lock().await.unwrap());
