@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use crate::fixture::fleet::{Fleet, STORES, Store};
 use crate::fixture::{Bed, Warnings, hourly, locking, ms, runs, secs, spawn, succeeding, timed};
 
-const ADVICE: &str = "if this caller already holds it, use a `Scope`";
+const ADVICE: &str = "if this caller already holds it, use a Scope";
 
 async fn blames_own_process<T>(call: impl Future<Output = Result<T, Error>>) -> bool {
     let error = timed(call).await.0.err().expect("the lock is held");

@@ -51,7 +51,7 @@ impl WaitQueue {
             tracing::warn!(
                 %name,
                 ?waited,
-                "waiting for a lock that this process holds; if this caller already holds it, use a `Scope`"
+                "waiting for a lock that this process holds; if this caller already holds it, use a Scope"
             );
         }
     }

@@ -59,7 +59,9 @@ fn enqueue_reader(store: &mut Store<'_>, target: &Target, ticket: &Ticket, lock:
         store.extend(&readers, READERS_TTL_MS);
     }
 
-    let writers_ahead = numbers(store, writers).filter(|writer| *writer < number).count();
+    let writers_ahead = store
+        .sorted(writers)
+        .partition_point(|(writer, _)| *writer < signed(number));
     Some(rank(store, number, signed(writers_ahead) + i64::from(lock.is_some())))
 }
 

@@ -96,6 +96,13 @@ async fn server_states_have_distinct_errors() {
     stage.ask::<()>(&["REPLICAOF", "127.0.0.1", "1"]).await;
     let (class, effect, _) = refusal(&stage, "a").await;
     assert_eq!((class, effect), (Refusal::ReadOnly, Effect::None));
+
+    // Only a connection from before the demotion sends a replica anything.
+    stage.ask::<()>(&["REPLICAOF", "NO", "ONE"]).await;
+    stage
+        .granted(&asking(&target(Layout::Redisson, "while master"), &owner()))
+        .await;
+    stage.ask::<()>(&["REPLICAOF", "127.0.0.1", "1"]).await;
     stage
         .ask::<()>(&["CONFIG", "SET", "replica-serve-stale-data", "no"])
         .await;
