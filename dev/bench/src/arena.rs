@@ -58,7 +58,7 @@ impl<'a> Arena<'a> {
         let mut turns = Vec::new();
         for contender in Vec::from_iter(self.workers.keys().copied()) {
             if contender.needs_jvm() || self.deployment.is_zookeeper() {
-                self.connect(contender, 1, &self.server.url(None)).await;
+                self.connect(contender, &JVM_WARM_UP, &self.server.url(None)).await;
                 turns.extend(
                     lines
                         .iter()
@@ -75,6 +75,7 @@ impl<'a> Arena<'a> {
 
     /// Runs all rounds of a line, each starting with a different contender.
     pub(crate) async fn measure(&mut self, line: &Line) -> Vec<Round> {
+        eprintln!("{:?}: {}", self.deployment, line.title);
         let mut contenders = Vec::from_iter(self.workers.keys().copied());
         contenders.retain(|&contender| line.admits(contender));
         let _shared_core = line.shares_core.then(|| {
@@ -85,7 +86,7 @@ impl<'a> Arena<'a> {
         let (url, length) = (self.server.url(line.delay), self.pace.turn * line.turn_factor);
         for &contender in &contenders {
             let starts_jvms = contender.needs_jvm() && self.workers[&contender].len() < line.processes;
-            self.connect(contender, line.processes, &url).await;
+            self.connect(contender, line, &url).await;
             if starts_jvms {
                 self.turn(contender, &JVM_WARM_UP, self.pace.jvm_warm_up).await;
                 self.turn(contender, line, length).await;
@@ -104,12 +105,12 @@ impl<'a> Arena<'a> {
         rounds
     }
 
-    /// Gives the contender exactly `processes` workers, each with a new client.
-    async fn connect(&mut self, contender: Contender, processes: usize, url: &str) {
+    /// Gives the contender exactly the workers that the line needs, each with new clients.
+    async fn connect(&mut self, contender: Contender, line: &Line, url: &str) {
         let workers = self.workers.entry(contender).or_default();
-        workers.resize_with(processes, || Worker::start(contender));
+        workers.resize_with(line.processes, || Worker::start(contender));
         for worker in workers {
-            worker.connect(url).await;
+            worker.connect(url, line.clients()).await;
         }
     }
 
@@ -147,7 +148,12 @@ impl<'a> Arena<'a> {
         for (figure, total) in &mut figures {
             *total = (*total - before[figure]).max(0.0) / pairs;
         }
-        figures.extend([(Figure::Rate, rate), (Figure::LongestWait, longest_wait / 1e6)]);
+        if line.load.object.opens() {
+            figures.insert(Figure::WakeTime, longest_wait / 1e6);
+            figures.insert(Figure::WakeTimeEach, longest_wait / 1e3 / f64::from(line.load.tasks));
+        } else {
+            figures.extend([(Figure::Rate, rate), (Figure::LongestWait, longest_wait / 1e6)]);
+        }
         // Keys from this turn would slow the next contender down. What the flush frees also leaves out the buffers.
         figures.extend(
             self.server

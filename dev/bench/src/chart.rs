@@ -1,11 +1,10 @@
-//! Shows the main workloads on each store: as the chart of the repository's README, and as a short table.
-//!
-//! The background is transparent, and the colours have enough contrast on both white and black.
+//! Shows the main workloads on each store: as a chart, and as a short table.
 
 use crate::arena::Round;
 use crate::contender::Contender;
 use crate::figure::Figure::{self, LongestWait, Rate};
 use crate::server::Deployment;
+use crate::svg::{self, GREY, Panel, rule, text};
 use crate::table::{result, rounded};
 
 /// A workload with one panel for each of its figures.
@@ -44,9 +43,6 @@ const ROWS: [(Deployment, &str); 4] = [
     (Deployment::EtcdThree, "etcd"),
     (Deployment::ZooKeeperThree, "ZooKeeper"),
 ];
-
-const GREY: &str = "#737b85";
-const BLUE: &str = "#2f7de1";
 
 // In pixels.
 const LABEL_WIDTH: f64 = 110.0;
@@ -123,48 +119,32 @@ impl Chart {
             }
         }
         for (deployment, heading) in ROWS {
-            shapes += &format!(
-                "<path d='M0 {}h{width}' stroke='{GREY}' opacity='.4'/>\n",
-                y + LINE_HEIGHT / 2.0
-            );
+            shapes += &rule(y + LINE_HEIGHT / 2.0, width);
             y += 1.5 * LINE_HEIGHT;
             shapes += &text(0.0, y, GREY, "bold", heading);
             for contender in libraries(deployment) {
                 y += LINE_HEIGHT;
-                let colour = if contender.is_ours() { BLUE } else { GREY };
+                let colour = svg::colour(contender);
                 shapes += &text(0.0, y, colour, "normal", contender.title());
                 for &(x, line, figure) in &panels {
                     let value = |contender| self.value(deployment, line, contender, figure);
-                    let panel = Vec::from_iter(libraries(deployment).filter_map(value));
-                    shapes.extend(value(contender).map(|value| bar(x, y, colour, figure, value, &panel)));
+                    let panel = Panel {
+                        x,
+                        longest_bar: LONGEST_BAR,
+                        figure,
+                        values: libraries(deployment).filter_map(value).collect(),
+                    };
+                    shapes.extend(value(contender).map(|value| panel.bar(y, colour, value)));
                 }
             }
         }
-        let height = y + LINE_HEIGHT / 2.0;
-        format!(
-            "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' viewBox='0 0 {width} {height}' \
-             font-family='system-ui, sans-serif' font-size='14'>\n{shapes}</svg>\n"
-        )
+        svg::document(width, y + LINE_HEIGHT / 2.0, &shapes)
     }
 }
 
 fn libraries(deployment: Deployment) -> impl Iterator<Item = Contender> {
     let contenders = Contender::on(deployment).iter().copied();
     contenders.filter(|&contender| contender != Contender::Plain)
-}
-
-/// A bar that starts at zero, and its value.
-fn bar(x: f64, baseline: f64, colour: &str, figure: Figure, value: f64, panel: &[f64]) -> String {
-    let largest = panel.iter().copied().fold(value, f64::max);
-    let (top, length) = (baseline - 12.0, (LONGEST_BAR * value / largest).round().max(1.0));
-    let is_best = panel.iter().all(|&other| figure.better(value, other) == value);
-    let weight = if is_best { "bold" } else { "normal" };
-    let value = text(x + length + 6.0, baseline, colour, weight, &rounded(value));
-    format!("<rect x='{x}' y='{top}' width='{length}' height='14' fill='{colour}'/>\n{value}")
-}
-
-fn text(x: f64, baseline: f64, colour: &str, weight: &str, content: &str) -> String {
-    format!("<text x='{x}' y='{baseline}' fill='{colour}' font-weight='{weight}'>{content}</text>\n")
 }
 
 #[cfg(test)]

@@ -42,7 +42,10 @@ impl Contender {
                 Self::Redsync,
                 Self::Rueidislock,
             ],
-            Deployment::Cluster | Deployment::ChecksSlots => &[Self::Lockkeeper, Self::Plain, Self::Rslock],
+            Deployment::Cluster => &[Self::Lockkeeper, Self::Plain, Self::Rslock, Self::Redisson],
+            Deployment::Replicated => &[Self::Lockkeeper],
+            Deployment::Quorum => &[Self::Lockkeeper, Self::Rslock],
+            Deployment::ChecksSlots => &[Self::Lockkeeper, Self::Plain, Self::Rslock],
             Deployment::Postgres | Deployment::PostgresSlow => &[Self::Lockkeeper, Self::Advisory, Self::LeaseRow],
             // An advisory lock would stay with a connection that the pooler gives to others.
             Deployment::PgBouncer => &[Self::Lockkeeper, Self::LeaseRow],
@@ -90,8 +93,16 @@ impl Contender {
         match object {
             Object::Mutex => true,
             Object::DroppedMutex => self.is_ours() || matches!(self, Self::Rslock),
-            Object::FairMutex => matches!(self, Self::Lockkeeper | Self::Redisson),
-            Object::TenMutexes => matches!(self, Self::Lockkeeper),
+            Object::FairMutex
+            | Object::SmallSemaphore
+            | Object::CountingSemaphore
+            | Object::TwoOfTen
+            | Object::ReadLock
+            | Object::WriteLock
+            | Object::OneReader
+            | Object::MostlyRead
+            | Object::Latch => matches!(self, Self::Lockkeeper | Self::Redisson),
+            Object::TenMutexes | Object::Barrier => matches!(self, Self::Lockkeeper),
             Object::Semaphore => matches!(self, Self::Lockkeeper | Self::Redisson | Self::Curator),
         }
     }

@@ -7,6 +7,10 @@ use std::collections::BTreeMap;
 pub(crate) enum Figure {
     Rate,
     LongestWait,
+    /// The time from the call that opens a latch or barrier until its last waiter has returned.
+    WakeTime,
+    /// The same, divided by the number of waiters.
+    WakeTimeEach,
     /// The time from one release to the next, while a crowd disperses.
     ReleaseTime,
     /// The time of a pair on a name that has had many holds, in percent of that on a new name.
@@ -24,6 +28,8 @@ pub(crate) enum Figure {
     /// What the server still stores after the last unlock.
     BytesLeft,
     Requests,
+    /// The scripts that each Redis server with the lock runs.
+    Scripts,
     /// The writes that the server commits to its log.
     Writes,
 }
@@ -36,6 +42,8 @@ impl Figure {
         match self {
             Self::Rate => "pairs/s",
             Self::LongestWait => "longest wait, ms",
+            Self::WakeTime => "all awake, ms",
+            Self::WakeTimeEach => "waking each, µs",
             Self::ReleaseTime => "each turn, µs",
             Self::HistoryCost => "time, % of a new name's",
             Self::ClientTime => "client, µs",
@@ -45,8 +53,14 @@ impl Figure {
             Self::KeysLeft => "keys left",
             Self::BytesLeft => "bytes left",
             Self::Requests => "requests",
+            Self::Scripts => "scripts",
             Self::Writes => "writes",
         }
+    }
+
+    /// Whether it is the cost of one hold or waiter, which should not grow with their number.
+    pub(crate) const fn is_cost(self) -> bool {
+        !matches!(self, Self::Rate | Self::LongestWait | Self::WakeTime)
     }
 
     /// The better of two values.

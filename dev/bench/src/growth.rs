@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use crate::arena::Arena;
 use crate::contender::Contender;
 use crate::crowd::{Members, RENEWAL_PERIOD};
 use crate::figure::Figure::{
@@ -9,9 +10,10 @@ use crate::figure::Figure::{
 };
 use crate::figure::{Figures, median};
 use crate::history::History;
+use crate::line::Line;
 use crate::server::Deployment::{self, Etcd, Postgres, Redis, ZooKeeper};
 use crate::server::Server;
-use crate::table::Table;
+use crate::table::{Table, result};
 use crate::usage::{processor_time, resident_bytes};
 use crate::worker::Worker;
 
@@ -101,11 +103,44 @@ pub(crate) async fn measure(deployment: Deployment, server: &Server, series: &[&
     table
 }
 
+/// Runs each line in each of its sizes, and returns a table with a column for each size.
+pub(crate) async fn measure_lines(arena: &mut Arena<'_>, title: &str, lines: &[&Line]) -> Table {
+    let mut sizes: Vec<u32> = lines.iter().flat_map(|line| line.sizes).copied().collect();
+    sizes.sort_unstable();
+    sizes.dedup();
+
+    let mut table = Table::of_sizes(title, &sizes);
+    for &line in lines {
+        let mut columns = vec![Vec::new(); sizes.len()];
+        for (rounds, size) in columns.iter_mut().zip(&sizes) {
+            if line.sizes.contains(size) {
+                let mut sized = *line;
+                sized.load.tasks = *size;
+                *rounds = arena.measure(&sized).await;
+            }
+        }
+
+        for &figure in line.figures {
+            let results: Vec<_> = columns
+                .iter()
+                .map(|rounds| result(rounds, Contender::Lockkeeper, figure))
+                .collect();
+            table.add_row(
+                line.title,
+                figure,
+                &results,
+                growth(&results).filter(|_| figure.is_cost()),
+            );
+        }
+    }
+    table
+}
+
 /// Measures crowds of one size.
 async fn crowd_rounds(server: &Server, series: &str, members: Members, size: u32) -> Vec<Figures> {
     // The memory of an earlier crowd would hide that of this one.
     let mut worker = Worker::start(Contender::Lockkeeper);
-    worker.connect(&server.url(None)).await;
+    worker.connect(&server.url(None), 1).await;
     let mut rounds = Vec::new();
     for round in 0..if size <= SMALL_SIZE { 5 } else { 1 } {
         rounds.push(run(server, &mut worker, &format!("{series}:{size}:{round}"), members, size).await);

@@ -26,7 +26,7 @@ pub(crate) struct History {
 impl History {
     pub(crate) async fn begin(server: &Server) -> Self {
         let mut worker = Worker::start(Contender::Lockkeeper);
-        worker.connect(&server.url(None)).await;
+        worker.connect(&server.url(None), 1).await;
         Self {
             worker,
             holds: 0.0,

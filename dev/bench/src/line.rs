@@ -1,4 +1,6 @@
 //! The benchmark's workloads, each described by a [`Line`]. To add one, add an entry to [`LINES`].
+//!
+//! Those that compare each object on Redis with its peer are in [`objects`](crate::objects).
 
 use std::time::Duration;
 
@@ -10,7 +12,7 @@ use crate::server::Deployment::{
 };
 
 /// One workload, and what its rows in the tables show.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Line {
     /// The name for `--only`.
     pub(crate) name: &'static str,
@@ -19,6 +21,12 @@ pub(crate) struct Line {
     /// What each process runs.
     pub(crate) load: Load,
     pub(crate) processes: usize,
+    /// The most clients in each process. The tasks are spread evenly over them.
+    pub(crate) max_clients: u32,
+    /// The only contenders beside Lockkeeper. `None` admits all that have the object.
+    pub(crate) peers: Option<&'static [Contender]>,
+    /// If there are any, the line runs with each of these numbers of tasks, and shows Lockkeeper's growth.
+    pub(crate) sizes: &'static [u32],
     /// How many times as long as `--turn` its turns are.
     pub(crate) turn_factor: u32,
     /// Whether the clients and the server share one core.
@@ -33,20 +41,23 @@ const SINGLE_SERVERS: &[Deployment] = &[Redis, Etcd, ZooKeeper];
 const ROUND_TRIP: Option<Duration> = Some(Duration::from_micros(500));
 
 /// The values that most lines share.
-const USUAL: Line = Line {
+pub(crate) const USUAL: Line = Line {
     name: "",
     title: "",
     deployments: &[Redis],
     load: Load::new(1, Names::One, Section::Empty),
     processes: 1,
+    max_clients: 1,
+    peers: None,
+    sizes: &[],
     turn_factor: 1,
     shares_core: false,
     delay: None,
     figures: &[Rate, LongestWait],
 };
 
-const MANY_NAMES: Load = Load::new(64, Names::PerTask, Section::Empty);
-const NEW_NAMES: Load = Load::new(64, Names::Fresh, Section::Empty);
+pub(crate) const MANY_NAMES: Load = Load::new(64, Names::PerTask, Section::Empty);
+pub(crate) const NEW_NAMES: Load = Load::new(64, Names::Fresh, Section::Empty);
 const ONE_NAME: Load = Load::new(32, Names::One, Section::Yield);
 
 /// Their turns are longer, because they have few pairs in a second.
@@ -280,9 +291,16 @@ pub(crate) const JVM_WARM_UP: Line = Line {
 };
 
 impl Line {
+    /// The clients in each process.
+    pub(crate) fn clients(&self) -> u32 {
+        self.max_clients.min(self.load.tasks)
+    }
+
     /// Whether a contender takes part. Several JVMs would take minutes to warm up, which only work in the lock hides.
     pub(crate) fn admits(&self, contender: Contender) -> bool {
         let has_work = matches!(self.load.section, Section::Work | Section::WorkThenPause);
-        contender.has(self.load.object) && (self.processes == 1 || has_work || !contender.needs_jvm())
+        let is_invited =
+            contender == Contender::Lockkeeper || self.peers.is_none_or(|peers| peers.contains(&contender));
+        is_invited && contender.has(self.load.object) && (self.processes == 1 || has_work || !contender.needs_jvm())
     }
 }

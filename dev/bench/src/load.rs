@@ -8,6 +8,9 @@ use clap::{Args, ValueEnum};
 /// The size of a semaphore. The Java worker has the same number.
 pub(crate) const PERMITS: u32 = 128;
 
+/// The size of a small or counting semaphore. The Java worker has the same number.
+pub(crate) const FEW_PERMITS: u32 = 4;
+
 /// The length of [`Section::Sleep`]. The Java worker has the same number.
 pub(crate) const SLEEP: Duration = Duration::from_millis(20);
 
@@ -16,6 +19,9 @@ pub(crate) const WORK: Duration = Duration::from_millis(5);
 
 /// The longest pause of [`Section::WorkThenPause`]. The other workers have the same number.
 pub(crate) const LONGEST_PAUSE: Duration = Duration::from_millis(80);
+
+/// The longest pause of [`Section::WorkThenShortPause`]. The Java worker has the same number.
+pub(crate) const LONGEST_SHORT_PAUSE: Duration = Duration::from_millis(20);
 
 /// The parameters of a load. It displays as the words of a worker's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Args)]
@@ -39,6 +45,27 @@ pub(crate) enum Object {
     TenMutexes,
     /// A semaphore with [`PERMITS`] leased permits.
     Semaphore,
+    /// A semaphore with [`FEW_PERMITS`] leased permits.
+    SmallSemaphore,
+    /// A semaphore with [`FEW_PERMITS`] permits that have no lease.
+    CountingSemaphore,
+    /// A multi lock of two among ten names, drawn for each pair. Its holders are not counted.
+    TwoOfTen,
+    ReadLock,
+    WriteLock,
+    /// A read-write lock that the first task reads and the others write. Only the reader's waits count.
+    OneReader,
+    /// A read-write lock on which a random tenth of the pairs write.
+    MostlyRead,
+    Latch,
+    Barrier,
+}
+
+impl Object {
+    /// Whether the tasks wait for its [opening](crate::opening), instead of holding it.
+    pub(crate) const fn opens(self) -> bool {
+        matches!(self, Self::Latch | Self::Barrier)
+    }
 }
 
 /// Which names the tasks lock.
@@ -64,10 +91,12 @@ pub(crate) enum Section {
     TwoRoundTrips,
     /// Sleeps for [`SLEEP`].
     Sleep,
-    /// Blocks its thread for [`WORK`].
+    /// Blocks a thread for [`WORK`].
     Work,
     /// Like `Work`. After the release, the task pauses for a random time up to [`LONGEST_PAUSE`].
     WorkThenPause,
+    /// The same, with pauses up to [`LONGEST_SHORT_PAUSE`].
+    WorkThenShortPause,
 }
 
 impl Load {
@@ -81,12 +110,14 @@ impl Load {
         }
     }
 
+    /// The same load on another object.
+    pub(crate) const fn on(self, object: Object) -> Self {
+        Self { object, ..self }
+    }
+
     /// The same load, with guards that are dropped.
     pub(crate) const fn dropping(self) -> Self {
-        Self {
-            object: Object::DroppedMutex,
-            ..self
-        }
+        self.on(Object::DroppedMutex)
     }
 }
 

@@ -3,6 +3,8 @@
 //! A [`line`](mod@line) describes one workload. The [`arena`] runs it with each [`contender`], in [`worker`]
 //! processes, and a [`table`] shows the resulting [`figure`]s. The [`chart`] draws the main ones. [`growth`]
 //! measures Lockkeeper alone, with ever larger [`crowd`]s and an ever longer [`history`].
+//!
+//! The lines of [`objects`] have tables of their own in the [`readme`], from which the [`object_chart`] is drawn.
 
 mod arena;
 mod chart;
@@ -13,10 +15,15 @@ mod growth;
 mod history;
 mod line;
 mod load;
+mod object_chart;
+mod objects;
+mod opening;
 mod postgres;
+mod readme;
 mod rust_worker;
 mod server;
 mod shared_core;
+mod svg;
 mod table;
 mod usage;
 mod worker;
@@ -32,11 +39,13 @@ use self::chart::Chart;
 use self::contender::Contender;
 use self::growth::SERIES;
 use self::line::{LINES, Line};
+use self::objects::OBJECT_LINES;
+use self::readme::Part;
 use self::server::{Deployment, Server};
 use self::table::Table;
 
-const README: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/README.md");
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/chart.svg");
+const OBJECT_CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/objects.svg");
 
 /// Compares Lockkeeper with other lock libraries, and prints the results as Markdown.
 #[derive(Debug, Parser)]
@@ -49,6 +58,10 @@ struct Arguments {
     /// Run only these workloads.
     #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(workloads()))]
     only: Vec<String>,
+
+    /// Run only the workloads that compare each object on Redis with its peer.
+    #[arg(long)]
+    objects: bool,
 
     /// Run only these contenders.
     #[arg(long, value_delimiter = ',')]
@@ -66,13 +79,17 @@ struct Arguments {
     #[arg(long, value_name = "DURATION", default_value = "35s", value_parser = humantime::parse_duration)]
     jvm_warm_up: Duration,
 
-    /// Also write the results into `dev/bench/README.md`, and without `--stores` into `dev/bench/chart.svg`.
+    /// Also write the results into `dev/bench/README.md`, and draw `objects.svg`. A full run also draws `chart.svg`.
     #[arg(long, conflicts_with_all = ["only", "contenders"])]
     write: bool,
 
-    /// Run only the workloads of the chart, and write it and the short table in `dev/bench/README.md`.
-    #[arg(long, conflicts_with_all = ["stores", "only", "contenders", "write"])]
+    /// Run only the workloads of `chart.svg`, and write it and the short table in `dev/bench/README.md`.
+    #[arg(long, conflicts_with_all = ["stores", "only", "objects", "contenders", "write"])]
     chart: bool,
+
+    /// Measure nothing, and draw `objects.svg` from the tables in `dev/bench/README.md`.
+    #[arg(long, exclusive = true)]
+    redraw: bool,
 
     /// Serve as a worker for this contender.
     #[arg(long, hide = true)]
@@ -80,7 +97,7 @@ struct Arguments {
 }
 
 fn workloads() -> impl Iterator<Item = &'static str> {
-    let lines = LINES.iter().map(|line| line.name);
+    let lines = LINES.iter().chain(OBJECT_LINES).map(|line| line.name);
     lines.chain(SERIES.iter().map(|series| series.name))
 }
 
@@ -89,50 +106,61 @@ fn main() {
     if let Some(contender) = arguments.worker {
         return rust_worker::serve(contender);
     }
+    if arguments.redraw {
+        return draw_objects();
+    }
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime can be made");
     let mut chart = Chart::default();
+    let parts: &[Part] = if arguments.objects {
+        &[Part::Objects]
+    } else {
+        &[Part::Stores, Part::Objects]
+    };
     for &deployment in Deployment::value_variants() {
-        if arguments.stores.is_empty() || arguments.stores.contains(&deployment) {
-            let tables = runtime.block_on(measure_on(deployment, &arguments, &mut chart));
+        if !arguments.stores.is_empty() && !arguments.stores.contains(&deployment) {
+            continue;
+        }
+        for &part in parts {
+            let tables = runtime.block_on(measure_on(deployment, part, &arguments, &mut chart));
             let tables = String::from_iter(tables.iter().map(|table| format!("{table}\n")));
             print!("{tables}");
-            if arguments.write {
-                write_section(&format!("{deployment:?}"), &tables);
+            if arguments.write && !tables.is_empty() {
+                readme::write_section(&part.section(deployment), &tables);
             }
         }
     }
-    if arguments.chart || arguments.write && arguments.stores.is_empty() {
+
+    if arguments.write {
+        draw_objects();
+    }
+    if arguments.chart || arguments.write && arguments.stores.is_empty() && !arguments.objects {
         fs::write(CHART, chart.draw()).expect("the chart is writable");
-        write_section("Summary", &(chart.summary() + "\n"));
+        readme::write_section("Summary", &(chart.summary() + "\n"));
     }
 }
 
-fn write_section(section: &str, tables: &str) {
-    let page = fs::read_to_string(README).expect("the README is readable");
-    fs::write(README, with_tables(&page, section, tables)).expect("the README is writable");
+fn draw_objects() {
+    fs::write(OBJECT_CHART, object_chart::draw()).expect("the chart is writable");
 }
 
-/// Replaces the text between the section's marker and the next one.
-fn with_tables(page: &str, section: &str, tables: &str) -> String {
-    let marker = format!("<!-- {section} -->\n");
-    let (before, rest) = page.split_once(&marker).expect("a marker before the tables");
-    let end = rest.find("<!--").expect("a marker after the tables");
-    [before, &marker, tables, &rest[end..]].concat()
-}
-
-/// Runs the selected workloads on one deployment.
-async fn measure_on(deployment: Deployment, arguments: &Arguments, chart: &mut Chart) -> Vec<Table> {
+/// Runs the selected workloads of one part on one deployment.
+async fn measure_on(deployment: Deployment, part: Part, arguments: &Arguments, chart: &mut Chart) -> Vec<Table> {
     let is_selected = |name: &str, deployments: &[Deployment]| {
         deployments.contains(&deployment)
             && (!arguments.chart || Chart::needs(deployment, name))
             && (arguments.only.is_empty() || arguments.only.iter().any(|only| only == name))
     };
-    let lines = Vec::from_iter(LINES.iter().filter(|line| is_selected(line.name, line.deployments)));
+    let lines = Vec::from_iter(
+        part.lines()
+            .iter()
+            .filter(|line| is_selected(line.name, line.deployments)),
+    );
     let series = Vec::from_iter(
         SERIES
             .iter()
-            .filter(|series| is_selected(series.name, series.deployments)),
+            .filter(|series| part == Part::Stores && is_selected(series.name, series.deployments)),
     );
     let mut tables = Vec::new();
     if lines.is_empty() && series.is_empty() {
@@ -140,7 +168,7 @@ async fn measure_on(deployment: Deployment, arguments: &Arguments, chart: &mut C
     }
     let server = Server::start(deployment).await;
     if !lines.is_empty() {
-        tables.push(compare(deployment, &server, &lines, arguments, chart).await);
+        tables.extend(compare(deployment, &server, &lines, arguments, chart).await);
     }
     if !series.is_empty() {
         tables.push(growth::measure(deployment, &server, &series).await);
@@ -155,12 +183,11 @@ async fn compare(
     lines: &[&Line],
     arguments: &Arguments,
     chart: &mut Chart,
-) -> Table {
+) -> Vec<Table> {
     let mut contenders = Contender::on(deployment).to_vec();
     contenders.retain(|contender| arguments.contenders.is_empty() || arguments.contenders.contains(contender));
     contenders.retain(|&contender| lines.iter().any(|line| line.admits(contender)) && worker::build(contender));
 
-    let mut table = Table::of_contenders(&server.title().await, &contenders);
     let pace = Pace {
         rounds: arguments.rounds,
         turn: arguments.turn,
@@ -168,29 +195,21 @@ async fn compare(
     };
     let mut arena = Arena::new(deployment, server, &contenders, pace);
     arena.warm_up_jvms(lines).await;
-    for line in lines {
-        eprintln!("{deployment:?}: {}", line.title);
-        let rounds = arena.measure(line).await;
-        table.add_line(line, &contenders, &rounds);
-        chart.add(deployment, line.name, rounds);
-    }
-    table
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_tables_of_one_deployment_are_replaced() {
-        let mut page = include_str!("../README.md").to_owned();
-        for &deployment in Deployment::value_variants() {
-            page = with_tables(&page, &format!("{deployment:?}"), "new\n");
+    let title = server.title().await;
+    let (compared, growing): (Vec<&Line>, Vec<&Line>) = lines.iter().copied().partition(|line| line.sizes.is_empty());
+    let mut tables = Vec::new();
+    if !compared.is_empty() {
+        let mut table = Table::of_contenders(&title, &contenders);
+        for line in compared {
+            let rounds = arena.measure(line).await;
+            table.add_line(line, &contenders, &rounds);
+            chart.add(deployment, line.name, rounds);
         }
-        assert!(page.starts_with("# Benchmark\n") && page.contains("## Method") && !page.contains("pairs/s |"));
-        assert_eq!(
-            page.matches("-->\nnew\n<!--").count(),
-            Deployment::value_variants().len()
-        );
+        tables.push(table);
     }
+    if !growing.is_empty() {
+        tables.push(growth::measure_lines(&mut arena, &title, &growing).await);
+    }
+    tables
 }

@@ -6,27 +6,34 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use crc::{CRC_16_XMODEM, Crc};
-use lockkeeper::{Keeper, Layout, MultiLock, Mutex, Semaphore};
+use lockkeeper::{CountingSemaphore, Keeper, Layout, MultiLock, Mutex, RwLock, Semaphore};
 use redis::aio::MultiplexedConnection;
 use redis::io::tcp::TcpSettings;
 use redis::{AsyncCommands, IntoConnectionInfo};
 use rslock::LockManager;
 use tokio::runtime::{Builder, Runtime};
-use tokio::task::{JoinSet, yield_now};
+use tokio::task::{JoinSet, spawn_blocking, yield_now};
 
 use crate::contender::Contender;
 use crate::crowd::{Crowd, Members};
-use crate::load::{LONGEST_PAUSE, Load, Names, Object, PERMITS, SLEEP, Section, WORK};
+use crate::load::{
+    FEW_PERMITS, LONGEST_PAUSE, LONGEST_SHORT_PAUSE, Load, Names, Object, PERMITS, SLEEP, Section, WORK,
+};
+use crate::opening;
 use crate::postgres::{Pool, SqlLock};
 
 /// The lease of rslock's locks. Equals Lockkeeper's default.
 const LEASE: Duration = Duration::from_secs(30);
+
+/// The shares of a lock, which its holders divide among them. The Java worker has the same number.
+const ALL_SHARES: u32 = 1 << 16;
 
 #[derive(Debug, Parser)]
 #[command(multicall = true)]
 enum Request {
     Connect {
         url: String,
+        clients: u32,
     },
     Load {
         name: String,
@@ -49,16 +56,22 @@ pub(crate) fn serve(contender: Contender) {
         eprintln!("the worker {panic}");
         std::process::exit(1);
     }));
-    let mut connected: Option<(Client, String, Runtime)> = None;
+    let mut connected: Option<(Vec<Client>, String, Runtime)> = None;
     let mut crowd = None;
     for request in std::io::stdin().lines().map_while(Result::ok) {
         match Request::parse_from(request.split(' ')) {
-            Request::Connect { url } => {
-                if let Some((Client::Lockkeeper(keeper) | Client::Plain(keeper), _, runtime)) = &connected {
-                    let _ = runtime.block_on(keeper.close());
+            Request::Connect { url, clients } => {
+                if let Some((clients, _, runtime)) = &connected {
+                    for keeper in clients.iter().filter_map(Client::keeper) {
+                        let _ = runtime.block_on(keeper.close());
+                    }
                 }
+
                 let runtime = runtime();
-                connected = Some((runtime.block_on(Client::connect(contender, &url)), url, runtime));
+                let clients = (0..clients)
+                    .map(|_| runtime.block_on(Client::connect(contender, &url)))
+                    .collect();
+                connected = Some((clients, url, runtime));
                 println!("ok");
             }
             Request::Load {
@@ -66,14 +79,19 @@ pub(crate) fn serve(contender: Contender) {
                 milliseconds,
                 load,
             } => {
-                let (client, url, runtime) = connected.as_ref().expect("`connect` comes first");
+                let (clients, url, runtime) = connected.as_ref().expect("`connect` comes first");
                 let length = Duration::from_millis(milliseconds);
-                println!("ok {}", runtime.block_on(run(client, url, &name, length, load)));
+                let outcome = if load.object.opens() {
+                    let keepers: Vec<_> = clients.iter().filter_map(Client::keeper).collect();
+                    runtime.block_on(opening::run(&keepers, &name, length, load))
+                } else {
+                    runtime.block_on(run(clients, url, &name, length, load))
+                };
+                println!("ok {outcome}");
             }
             Request::Gather { name, members, size } => {
-                let Some((Client::Lockkeeper(keeper), _, runtime)) = &connected else {
-                    panic!("a crowd needs a keeper");
-                };
+                let (clients, _, runtime) = connected.as_ref().expect("`connect` comes first");
+                let keeper = clients[0].keeper().expect("a crowd needs a keeper");
                 crowd = Some(runtime.block_on(Crowd::gather(keeper, &name, members, size)));
                 println!("ok");
             }
@@ -102,7 +120,7 @@ fn runtime() -> Runtime {
 enum Client {
     Lockkeeper(Keeper),
     Plain(Keeper),
-    /// A manager for each master.
+    /// A manager for each master of a cluster, or one for all nodes of a quorum.
     Rslock(Vec<LockManager>),
     Sql(Arc<Pool>),
 }
@@ -113,6 +131,9 @@ enum Lock {
     Dropped(Mutex),
     Multi(MultiLock),
     Semaphore(Semaphore),
+    Counting(CountingSemaphore),
+    Read(RwLock),
+    Write(RwLock),
     Rslock(LockManager, String),
     Sql(SqlLock),
 }
@@ -124,12 +145,24 @@ impl Client {
             Contender::Lockkeeper => Self::Lockkeeper(keeper().await),
             Contender::Plain => Self::Plain(keeper().await),
             Contender::Rslock => {
-                let (_, hosts) = url.split_once("://").expect("a URL");
-                let manager = |host| LockManager::new(vec![format!("redis://{host}")]);
-                Self::Rslock(hosts.split(',').map(manager).collect())
+                let (scheme, rest) = url.split_once("://").expect("a URL");
+                let hosts = rest.split_once('?').map_or(rest, |(hosts, _)| hosts);
+                let nodes = hosts.split(',').map(|host| format!("redis://{host}"));
+                if scheme == "quorum" {
+                    Self::Rslock(vec![LockManager::new(nodes.collect::<Vec<_>>())])
+                } else {
+                    Self::Rslock(nodes.map(|node| LockManager::new(vec![node])).collect())
+                }
             }
             Contender::Advisory | Contender::LeaseRow => Self::Sql(Pool::new(contender == Contender::Advisory, url)),
             _ => panic!("{} is not written in Rust", contender.title()),
+        }
+    }
+
+    const fn keeper(&self) -> Option<&Keeper> {
+        match self {
+            Self::Lockkeeper(keeper) | Self::Plain(keeper) => Some(keeper),
+            Self::Rslock(_) | Self::Sql(_) => None,
         }
     }
 
@@ -142,6 +175,17 @@ impl Client {
                 Lock::Multi(keeper.multi_lock((0..10).map(|member| format!("{name}:{member}"))))
             }
             (Self::Lockkeeper(keeper), Object::Semaphore) => Lock::Semaphore(keeper.semaphore(&name).permits(PERMITS)),
+            (Self::Lockkeeper(keeper), Object::SmallSemaphore) => {
+                Lock::Semaphore(keeper.semaphore(&name).permits(FEW_PERMITS))
+            }
+            (Self::Lockkeeper(keeper), Object::CountingSemaphore) => Lock::Counting(keeper.counting_semaphore(&name)),
+            (Self::Lockkeeper(keeper), Object::TwoOfTen) => {
+                let one = fastrand::u32(0..10);
+                let other = (one + fastrand::u32(1..10)) % 10;
+                Lock::Multi(keeper.multi_lock([format!("{name}:{one}"), format!("{name}:{other}")]))
+            }
+            (Self::Lockkeeper(keeper), Object::ReadLock) => Lock::Read(keeper.rwlock(&name)),
+            (Self::Lockkeeper(keeper), Object::WriteLock) => Lock::Write(keeper.rwlock(&name)),
             (Self::Plain(keeper), Object::Mutex) => Lock::Mutex(keeper.mutex(&name).layout(Layout::Plain)),
             (Self::Plain(keeper), Object::DroppedMutex) => Lock::Dropped(keeper.mutex(&name).layout(Layout::Plain)),
             (Self::Rslock(managers), Object::Mutex | Object::DroppedMutex) => {
@@ -186,6 +230,21 @@ impl Lock {
                 section.await;
                 permit.unlock().await.expect("the permit is released");
             }
+            Self::Counting(semaphore) => {
+                semaphore.acquire().await.expect("a permit is granted");
+                section.await;
+                semaphore.release(1).await.expect("the permit is released");
+            }
+            Self::Read(lock) => {
+                let guard = lock.read().await.expect("the lock is granted");
+                section.await;
+                guard.unlock().await.expect("the lock is released");
+            }
+            Self::Write(lock) => {
+                let guard = lock.write().await.expect("the lock is granted");
+                section.await;
+                guard.unlock().await.expect("the lock is released");
+            }
             Self::Rslock(manager, name) => {
                 let guard = manager.acquire(name.as_bytes(), LEASE).await;
                 let guard = guard.expect("the lock is granted");
@@ -200,35 +259,33 @@ impl Lock {
 /// What the tasks of a load share.
 #[derive(Debug)]
 struct Shared {
-    client: Client,
     load: Load,
     /// The connection for the round trips inside the lock.
     data: Option<MultiplexedConnection>,
     is_over: AtomicBool,
-    /// The tasks that hold the name, if all use the same.
-    holders: AtomicU32,
+    /// The shares that are held, if all tasks use the same name.
+    held_shares: AtomicU32,
 }
 
 /// Runs a load, and returns the numbers of the reply.
-async fn run(client: &Client, url: &str, name: &str, length: Duration, load: Load) -> String {
+async fn run(clients: &[Client], url: &str, name: &str, length: Duration, load: Load) -> String {
     let data = match load.section {
         Section::TwoRoundTrips => Some(data_connection(url).await.expect("the server answers")),
         _ => None,
     };
     let shared = Arc::new(Shared {
-        client: client.clone(),
         load,
         data,
         is_over: AtomicBool::new(false),
-        holders: AtomicU32::new(0),
+        held_shares: AtomicU32::new(0),
     });
     let (start, mut tasks) = (Instant::now(), JoinSet::new());
-    for number in 0..load.tasks {
+    for (number, client) in (0..load.tasks).zip(clients.iter().cycle()) {
         let name = match load.names {
             Names::One => name.to_owned(),
             Names::PerTask | Names::Fresh => format!("{name}:{number}"),
         };
-        tasks.spawn(task(Arc::clone(&shared), name));
+        tasks.spawn(task(Arc::clone(&shared), client.clone(), number, name));
     }
     tokio::time::sleep(length).await;
     shared.is_over.store(true, Ordering::Relaxed);
@@ -240,46 +297,100 @@ async fn run(client: &Client, url: &str, name: &str, length: Duration, load: Loa
 }
 
 /// Returns the number of pairs that ended in time, which is all but the last, and the longest wait.
-async fn task(shared: Arc<Shared>, name: String) -> (u64, Duration) {
-    let (load, mut data, counter) = (shared.load, shared.data.clone(), format!("{name}:counter"));
-    let mut lock = shared.client.lock(load.object, name.clone());
-    let (mut pairs, mut longest_wait) = (0, Duration::ZERO);
-    let is_shared = load.names == Names::One;
-    let most_holders = if load.object == Object::Semaphore { PERMITS } else { 1 };
+async fn task(shared: Arc<Shared>, client: Client, number: u32, name: String) -> (u64, Duration) {
+    let load = shared.load;
+    let mut data = shared.data.clone();
+    let counter = format!("{name}:counter");
+    let counts_holders = load.names == Names::One && load.object != Object::TwoOfTen;
+    let counts_waits = load.object != Object::OneReader || number == 0;
+
+    let mut object = next_object(load.object, number);
+    let mut lock = client.lock(object, name.clone());
+    if let Lock::Counting(semaphore) = &lock {
+        semaphore
+            .try_set_permits(FEW_PERMITS)
+            .await
+            .expect("the server answers");
+    }
+
+    let mut pairs = 0;
+    let mut longest_wait = Duration::ZERO;
     loop {
         if load.names == Names::Fresh {
-            lock = shared.client.lock(load.object, format!("{name}:{pairs}"));
+            lock = client.lock(object, format!("{name}:{pairs}"));
+        } else if matches!(load.object, Object::TwoOfTen | Object::MostlyRead) {
+            object = next_object(load.object, number);
+            lock = client.lock(object, name.clone());
         }
+
         let requested = Instant::now();
         lock.hold_during(async {
-            longest_wait = longest_wait.max(requested.elapsed());
-            if is_shared {
-                assert!(
-                    shared.holders.fetch_add(1, Ordering::AcqRel) < most_holders,
-                    "too many holders"
-                );
+            if counts_waits {
+                longest_wait = longest_wait.max(requested.elapsed());
             }
-            if let Some(data) = &mut data {
-                increment(data, &counter).await.expect("the server answers");
-            } else if load.section == Section::Yield {
-                yield_now().await;
-            } else if load.section == Section::Sleep {
-                tokio::time::sleep(SLEEP).await;
-            } else if matches!(load.section, Section::Work | Section::WorkThenPause) {
-                // tokio's timer would add a millisecond, which those of Go and Java do not.
-                std::thread::sleep(WORK);
+            if counts_holders {
+                let others = shared.held_shares.fetch_add(shares(object), Ordering::AcqRel);
+                assert!(others + shares(object) <= ALL_SHARES, "too many holders");
             }
-            if is_shared {
-                shared.holders.fetch_sub(1, Ordering::AcqRel);
+            run_section(load, data.as_mut(), &counter).await;
+            if counts_holders {
+                shared.held_shares.fetch_sub(shares(object), Ordering::AcqRel);
             }
         })
         .await;
+
         if shared.is_over.load(Ordering::Relaxed) {
             return (pairs, longest_wait);
         }
         pairs += 1;
-        if load.section == Section::WorkThenPause {
-            tokio::time::sleep(LONGEST_PAUSE.mul_f64(fastrand::f64())).await;
+
+        let longest_pause = match load.section {
+            Section::WorkThenPause => LONGEST_PAUSE,
+            Section::WorkThenShortPause => LONGEST_SHORT_PAUSE,
+            _ => continue,
+        };
+        tokio::time::sleep(longest_pause.mul_f64(fastrand::f64())).await;
+    }
+}
+
+/// Decides whether a task reads or writes, if the load does both.
+fn next_object(object: Object, task: u32) -> Object {
+    match object {
+        Object::OneReader if task == 0 => Object::ReadLock,
+        Object::MostlyRead if fastrand::u32(0..10) > 0 => Object::ReadLock,
+        Object::OneReader | Object::MostlyRead => Object::WriteLock,
+        _ => object,
+    }
+}
+
+/// The part of [`ALL_SHARES`] that one holder takes.
+const fn shares(object: Object) -> u32 {
+    match object {
+        Object::ReadLock => 1,
+        Object::Semaphore => ALL_SHARES / PERMITS,
+        Object::SmallSemaphore | Object::CountingSemaphore => ALL_SHARES / FEW_PERMITS,
+        _ => ALL_SHARES,
+    }
+}
+
+async fn run_section(load: Load, data: Option<&mut MultiplexedConnection>, counter: &str) {
+    match load.section {
+        Section::Empty => {}
+        Section::Yield => yield_now().await,
+        Section::TwoRoundTrips => {
+            let data = data.expect("the load has a connection");
+            increment(data, counter).await.expect("the server answers");
+        }
+        Section::Sleep => tokio::time::sleep(SLEEP).await,
+        // tokio's timer would add a millisecond, which those of Go and Java do not.
+        Section::Work | Section::WorkThenPause | Section::WorkThenShortPause => {
+            if load.tasks == 1 {
+                std::thread::sleep(WORK);
+            } else {
+                spawn_blocking(|| std::thread::sleep(WORK))
+                    .await
+                    .expect("a sleep does not panic");
+            }
         }
     }
 }
@@ -299,10 +410,11 @@ async fn increment(data: &mut MultiplexedConnection, counter: &str) -> redis::Re
 mod tests {
     use super::*;
     use crate::line::LINES;
+    use crate::objects::OBJECT_LINES;
 
     #[test]
     fn the_load_of_every_line_is_parsed_as_it_was_sent() {
-        for line in LINES {
+        for line in LINES.iter().chain(OBJECT_LINES) {
             let request = Request::try_parse_from(format!("load bench:1 400 {}", line.load).split(' '));
             assert!(
                 matches!(request, Ok(Request::Load { load, .. }) if load == line.load),

@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use lockkeeper_testkit::ensemble::etcd_version;
-use lockkeeper_testkit::{Ensemble, PgBouncer, PostgresServer, RedisCluster, RedisServer, ServerBuilder, Store};
+use lockkeeper_testkit::{
+    Ensemble, PgBouncer, PostgresServer, RedisCluster, RedisServer, ReplicatedGroup, ServerBuilder, Store,
+    independent_masters,
+};
 
 use crate::figure::{Figure, Figures};
 use crate::postgres::{LEASE_TABLE, POOLED};
@@ -23,6 +26,10 @@ pub(crate) enum Deployment {
     Cluster,
     /// One address that refuses a script with keys of different slots, as rented Redis often does.
     ChecksSlots,
+    /// A Redis master with one replica, which confirms each lock.
+    Replicated,
+    /// Three independent Redis masters, for Redlock.
+    Quorum,
     /// One PostgreSQL server.
     Postgres,
     /// The same behind PgBouncer in transaction mode.
@@ -54,6 +61,9 @@ impl Deployment {
 pub(crate) enum Server {
     Redis(RedisServer),
     Cluster(RedisCluster),
+    Replicated(ReplicatedGroup),
+    /// Independent masters, and their URL.
+    Quorum(Vec<RedisServer>, String),
     /// A server that syncs each commit to the disk, and the pooler that all clients use.
     Postgres(Box<PostgresServer>, Option<PgBouncer>),
     /// Servers that sync each write to the disk, and the member that all clients use. Of several, that is a follower.
@@ -68,6 +78,13 @@ impl Server {
             Deployment::Redis => Self::Redis(RedisServer::start()),
             Deployment::Cluster => Self::Cluster(RedisCluster::start_with(3, false, configure).await),
             Deployment::ChecksSlots => Self::Cluster(RedisCluster::start(1, false).await),
+            Deployment::Replicated => {
+                Self::Replicated(ReplicatedGroup::builder().replicas(1).sentinels(0).start().await)
+            }
+            Deployment::Quorum => {
+                let (masters, url) = independent_masters(3);
+                Self::Quorum(masters, url)
+            }
             Deployment::Postgres | Deployment::PgBouncer | Deployment::PostgresSlow => {
                 Self::start_postgres(deployment).await
             }
@@ -128,6 +145,8 @@ impl Server {
             let masters = self.masters();
             let arrangement = match (self, masters.len()) {
                 (Self::Redis(_), _) => "one server",
+                (Self::Replicated(_), _) => "a master with `replicas=1`",
+                (Self::Quorum(..), _) => "Redlock on three nodes",
                 (_, 1) => "one address that checks slots",
                 _ => "cluster of three masters",
             };
@@ -141,7 +160,7 @@ impl Server {
         format!("{name}, {}", if is_single { "one server" } else { "three members" })
     }
 
-    /// The URL for clients. A cluster redirects its clients, so it takes no `delay`.
+    /// The URL for clients. A cluster redirects its clients, so it takes no `delay`. Nor does a quorum.
     pub(crate) fn url(&self, delay: Option<Duration>) -> String {
         let reach = |address: SocketAddr| delay.map_or(address, |delay| lockkeeper_testkit::delayed(address, delay));
         match (self, &self.masters()[..]) {
@@ -149,15 +168,19 @@ impl Server {
             (Self::Postgres(server, None), _) => PostgresServer::url_of(&[reach(server.address())]),
             (Self::Postgres(_, Some(pooler)), _) => PostgresServer::url_of(&[reach(pooler.address())]) + POOLED,
             (Self::Cluster(cluster), [_, _, ..]) => cluster.url(),
+            (Self::Quorum(_, url), _) => url.clone(),
+            (Self::Replicated(_), masters) => format!("redis://{}?replicas=1", reach(masters[0].address())),
             (_, masters) => format!("redis://{}", reach(masters[0].address())),
         }
     }
 
-    /// The Redis servers, if there are any.
+    /// The Redis masters, if there are any.
     pub(crate) fn masters(&self) -> Vec<&RedisServer> {
         match self {
             Self::Redis(server) => vec![server],
             Self::Cluster(cluster) => cluster.nodes().collect(),
+            Self::Replicated(group) => vec![&group.nodes()[0]],
+            Self::Quorum(masters, _) => masters.iter().collect(),
             Self::Postgres(..) | Self::Ensemble(..) => Vec::new(),
         }
     }
@@ -165,7 +188,8 @@ impl Server {
     /// What the servers have counted since their start, and what they store now.
     pub(crate) async fn totals(&self) -> Figures {
         let (ensemble, member) = match self {
-            Self::Redis(_) | Self::Cluster(_) => return redis_totals(&self.masters()).await,
+            Self::Redis(_) | Self::Cluster(_) | Self::Replicated(_) => return redis_totals(&self.masters(), 1).await,
+            Self::Quorum(masters, _) => return redis_totals(&self.masters(), masters.len()).await,
             Self::Postgres(server, _) => {
                 let time = processor_time_with_children(server.pid());
                 return Figures::from_iter(time.map(|time| (Figure::ServerTime, time)));
@@ -203,16 +227,24 @@ fn install_stores() {
     let _ = Command::new(INSTALLER).stdout(std::io::stderr()).status();
 }
 
-async fn redis_totals(masters: &[&RedisServer]) -> Figures {
+async fn redis_totals(masters: &[&RedisServer], masters_per_lock: usize) -> Figures {
+    let mut scripts = 0;
     let (mut seconds, mut keys, mut bytes) = (0.0, 0.0, 0.0);
     for master in masters {
         let info: String = master.query(&redis::cmd("INFO")).await;
         seconds += number(&info, "used_cpu_sys:") + number(&info, "used_cpu_user:");
         bytes += number(&info, "used_memory:");
         keys += master.query::<f64>(&redis::cmd("DBSIZE")).await;
+
+        for (command, statistics) in master.command_stats().await {
+            if command.starts_with("eval") {
+                scripts += statistics.calls;
+            }
+        }
     }
     Figures::from([
         (Figure::ServerTime, seconds * 1e6),
+        (Figure::Scripts, scripts as f64 / masters_per_lock as f64),
         (Figure::KeysLeft, keys),
         (Figure::BytesLeft, bytes),
     ])

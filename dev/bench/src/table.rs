@@ -79,6 +79,29 @@ impl fmt::Display for Table {
     }
 }
 
+/// Reads a contender's figure back from tables that were printed.
+pub(crate) fn printed_result(tables: &str, workload: &str, contender: Contender, figure: Figure) -> Option<f64> {
+    let mut column = None;
+    let mut current = "";
+    for row in tables.lines() {
+        let cells: Vec<_> = row.split('|').map(str::trim).collect();
+        let ["", first, second, ..] = cells[..] else {
+            continue;
+        };
+
+        if first == "workload" {
+            column = cells.iter().position(|&cell| cell == contender.title());
+        }
+        if !first.is_empty() {
+            current = first;
+        }
+        if current == workload && second == figure.title() {
+            return cells.get(column?)?.replace(',', "").parse().ok();
+        }
+    }
+    None
+}
+
 /// The median of a contender's figure over the rounds.
 pub(crate) fn result(rounds: &[Round], contender: Contender, figure: Figure) -> Option<f64> {
     median(rounds.iter().filter_map(|round| value(round, contender, figure)))
@@ -126,6 +149,19 @@ pub(crate) fn rounded(value: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_printed_table_is_read_back() {
+        let mut table = Table::of_contenders("Redis", &[Contender::Lockkeeper, Contender::Redisson]);
+        table.add_row("one", Figure::Rate, &[Some(1.0), None], None);
+        table.add_row("two", Figure::Rate, &[Some(2.0), Some(3.0)], None);
+        table.add_row("two", Figure::LongestWait, &[Some(4.0), Some(5_600.0)], None);
+
+        let read = |workload, figure| printed_result(&table.to_string(), workload, Contender::Redisson, figure);
+        assert_eq!(read("two", Figure::LongestWait), Some(5_600.0));
+        assert_eq!(read("one", Figure::LongestWait), None);
+        assert_eq!(read("one", Figure::Rate), None);
+    }
 
     #[test]
     fn values_have_three_significant_digits() {

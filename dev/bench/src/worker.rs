@@ -4,7 +4,8 @@
 //! request per line, and replies with a line that starts with `ok`. Any error ends the worker. So does a lock that has
 //! more holders than it allows.
 //!
-//! - `connect URL` closes the client, and makes a new one. Leases and sessions last 30 s.
+//! - `connect URL CLIENTS` closes the clients, and makes new ones. Leases and sessions last 30 s. The workers for Go
+//!   and Curator always make one.
 //! - `load NAME MILLISECONDS OBJECT TASKS NAMES SECTION` runs a [`Load`] on `NAME`, or on names that start with it. The
 //!   reply has the three numbers of an [`Outcome`].
 //! - `gather NAME MEMBERS SIZE` starts a [`Crowd`](crate::crowd::Crowd), and `disperse` ends it. Only the worker for
@@ -29,6 +30,7 @@ pub(crate) struct Outcome {
     /// The pairs that ended before the time was up. Each task ends one more afterwards.
     pub(crate) pairs_in_time: f64,
     pub(crate) elapsed_ns: f64,
+    /// For a latch or barrier, the median time until an opening had woken all tasks.
     pub(crate) longest_wait_ns: f64,
 }
 
@@ -58,6 +60,7 @@ pub(crate) struct Worker {
     freezes: bool,
     load_length: Duration,
     url: String,
+    clients: u32,
 }
 
 impl Worker {
@@ -75,6 +78,7 @@ impl Worker {
             freezes: contender.needs_jvm(),
             load_length: Duration::ZERO,
             url: String::new(),
+            clients: 0,
         }
     }
 
@@ -82,14 +86,15 @@ impl Worker {
         self.process.pid()
     }
 
-    pub(crate) async fn connect(&mut self, url: &str) {
+    pub(crate) async fn connect(&mut self, url: &str, clients: u32) {
+        self.clients = clients;
         url.clone_into(&mut self.url);
         self.reconnect().await;
     }
 
-    /// Closes the client, and makes a new one.
+    /// Closes the clients, and makes new ones.
     pub(crate) async fn reconnect(&mut self) {
-        self.ask(&format!("connect {}", self.url)).await;
+        self.ask(&format!("connect {} {}", self.url, self.clients)).await;
     }
 
     /// Sends a request, and waits until the worker has carried it out.

@@ -15,7 +15,7 @@ public final class CuratorWorker extends Worker {
     }
 
     @Override
-    void connect(URI url) throws InterruptedException {
+    void connect(URI url, int count) throws InterruptedException {
         if (client != null) {
             client.close();
         }
@@ -27,7 +27,7 @@ public final class CuratorWorker extends Worker {
     }
 
     @Override
-    Lock lock(String object, String name) {
+    Lock lock(int task, String object, String name) {
         if (object.equals("Semaphore")) {
             return new InterProcessSemaphoreV2(client, root + "/" + name, PERMITS)::acquire;
         }

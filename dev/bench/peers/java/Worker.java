@@ -14,27 +14,41 @@ import java.util.concurrent.atomic.AtomicInteger;
 abstract class Worker {
     static final int LEASE_MS = 30_000;
     static final int PERMITS = 128;
+    static final int FEW_PERMITS = 4;
+    private static final int ALL_SHARES = 1 << 16;
+    private static final int ARRIVAL_TIME_MS = 200;
     private static final int SLEEP_MS = 20;
     private static final int WORK_MS = 5;
     private static final int LONGEST_PAUSE_MS = 80;
+    private static final int LONGEST_SHORT_PAUSE_MS = 20;
 
     interface Lock {
         /** Returns what releases the lock. */
         AutoCloseable acquire() throws Exception;
     }
 
+    interface Step {
+        void run() throws Exception;
+    }
+
+    record Latch(Step close, Step await, Step open) {}
+
     private record Load(String name, long milliseconds, String object, int tasks, String names, String section) {}
 
     private record TaskResult(long pairsInTime, long longestWait) {}
 
     private final ExecutorService threads = Executors.newCachedThreadPool();
-    private final AtomicInteger holders = new AtomicInteger();
+    private final AtomicInteger heldShares = new AtomicInteger();
     private volatile boolean isOver;
 
-    /** Replaces the client. */
-    abstract void connect(URI url) throws Exception;
+    /** Replaces the clients. */
+    abstract void connect(URI url, int count) throws Exception;
 
-    abstract Lock lock(String object, String name);
+    abstract Lock lock(int task, String object, String name);
+
+    Latch latch(int task, String name) {
+        throw new UnsupportedOperationException("only Redisson has the latch");
+    }
 
     /** Reads and writes a counter, in two round trips. */
     void increment(String key) {
@@ -56,10 +70,48 @@ abstract class Worker {
 
     private String answer(String[] words) throws Exception {
         if (words[0].equals("connect")) {
-            connect(URI.create(words[1]));
+            connect(URI.create(words[1]), Integer.parseInt(words[2]));
             return "";
         }
-        return run(new Load(words[1], Long.parseLong(words[2]), words[3], Integer.parseInt(words[4]), words[5], words[6]));
+        Load load = new Load(
+                words[1], Long.parseLong(words[2]), words[3], Integer.parseInt(words[4]), words[5], words[6]);
+        return load.object().equals("Latch") ? openLatches(load) : run(load);
+    }
+
+    /** Does the same as dev/bench/src/opening.rs. */
+    private String openLatches(Load load) throws Exception {
+        long start = System.nanoTime();
+        List<Long> times = new ArrayList<>();
+        do {
+            times.add(wakeTime(load.name() + ":" + times.size(), load.tasks()));
+        } while (System.nanoTime() - start < load.milliseconds() * 1_000_000);
+
+        times.sort(null);
+        int last = times.size() - 1;
+        long median = (times.get(last / 2) + times.get((last + 1) / 2)) / 2;
+        return last * load.tasks() + " " + (System.nanoTime() - start) + " " + median;
+    }
+
+    private long wakeTime(String name, int tasks) throws Exception {
+        Latch opener = latch(0, name);
+        opener.close().run();
+
+        List<Future<?>> waiters = new ArrayList<>();
+        for (int task = 0; task < tasks; task++) {
+            Latch latch = latch(task, name);
+            waiters.add(threads.submit(() -> {
+                latch.await().run();
+                return null;
+            }));
+        }
+        Thread.sleep(ARRIVAL_TIME_MS);
+
+        long opened = System.nanoTime();
+        opener.open().run();
+        for (Future<?> waiter : waiters) {
+            waiter.get();
+        }
+        return System.nanoTime() - opened;
     }
 
     private String run(Load load) throws Exception {
@@ -68,9 +120,10 @@ abstract class Worker {
         List<Future<TaskResult>> results = new ArrayList<>();
         for (int number = 0; number < load.tasks(); number++) {
             String name = load.names().equals("One") ? load.name() : load.name() + ":" + number;
+            int task = number;
             results.add(threads.submit(() -> {
                 begin.await();
-                return task(load, name);
+                return task(load, task, name);
             }));
         }
         long start = System.nanoTime();
@@ -87,23 +140,54 @@ abstract class Worker {
         return pairs + " " + elapsed + " " + longestWait;
     }
 
+    /** Decides whether a task reads or writes, if the load does both. */
+    private static String nextObject(String object, int task) {
+        return switch (object) {
+            case "OneReader" -> task == 0 ? "ReadLock" : "WriteLock";
+            case "MostlyRead" -> ThreadLocalRandom.current().nextInt(10) > 0 ? "ReadLock" : "WriteLock";
+            default -> object;
+        };
+    }
+
+    /** The part of a lock's shares that one holder takes. */
+    private static int shares(String object) {
+        return switch (object) {
+            case "ReadLock" -> 1;
+            case "Semaphore" -> ALL_SHARES / PERMITS;
+            case "SmallSemaphore", "CountingSemaphore" -> ALL_SHARES / FEW_PERMITS;
+            default -> ALL_SHARES;
+        };
+    }
+
     /** Never yields inside the lock: threads are preempted anyway, and a yield could cost a whole time slice. */
-    private TaskResult task(Load load, String name) throws Exception {
-        boolean isShared = load.names().equals("One");
+    private TaskResult task(Load load, int task, String name) throws Exception {
+        boolean countsHolders = load.names().equals("One") && !load.object().equals("TwoOfTen");
+        boolean countsWaits = !load.object().equals("OneReader") || task == 0;
+        boolean isRandom = load.object().equals("TwoOfTen") || load.object().equals("MostlyRead");
         boolean isFresh = load.names().equals("Fresh");
         boolean sleeps = load.section().equals("Sleep");
-        boolean pauses = load.section().equals("WorkThenPause");
+        boolean pauses = load.section().startsWith("WorkThen");
         boolean works = pauses || load.section().equals("Work");
-        int mostHolders = load.object().equals("Semaphore") ? PERMITS : 1;
+        int longestPause = load.section().equals("WorkThenPause") ? LONGEST_PAUSE_MS : LONGEST_SHORT_PAUSE_MS;
         String counter = load.section().equals("TwoRoundTrips") ? name + ":counter" : null;
-        Lock kept = lock(load.object(), name);
+
+        String object = nextObject(load.object(), task);
+        Lock lock = lock(task, object, name);
         long longestWait = 0;
         for (long pair = 0; ; pair++) {
-            Lock lock = isFresh ? lock(load.object(), name + ":" + pair) : kept;
+            if (isFresh) {
+                lock = lock(task, object, name + ":" + pair);
+            } else if (isRandom) {
+                object = nextObject(load.object(), task);
+                lock = lock(task, object, name);
+            }
+
             long requested = System.nanoTime();
             AutoCloseable held = lock.acquire();
-            longestWait = Math.max(longestWait, System.nanoTime() - requested);
-            if (isShared && holders.incrementAndGet() > mostHolders) {
+            if (countsWaits) {
+                longestWait = Math.max(longestWait, System.nanoTime() - requested);
+            }
+            if (countsHolders && heldShares.addAndGet(shares(object)) > ALL_SHARES) {
                 throw new IllegalStateException("too many holders");
             }
             if (counter != null) {
@@ -113,15 +197,16 @@ abstract class Worker {
             } else if (works) {
                 Thread.sleep(WORK_MS);
             }
-            if (isShared) {
-                holders.decrementAndGet();
+            if (countsHolders) {
+                heldShares.addAndGet(-shares(object));
             }
             held.close();
+
             if (isOver) {
                 return new TaskResult(pair, longestWait);
             }
             if (pauses) {
-                Thread.sleep(ThreadLocalRandom.current().nextInt(LONGEST_PAUSE_MS + 1));
+                Thread.sleep(ThreadLocalRandom.current().nextInt(longestPause + 1));
             }
         }
     }

@@ -1,0 +1,76 @@
+//! Reads and writes the tables in the benchmark's `README.md`. A section reaches from its marker to the next one.
+
+use std::fs;
+use std::ops::Range;
+
+use crate::line::{LINES, Line};
+use crate::objects::OBJECT_LINES;
+use crate::server::Deployment;
+
+const README: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/README.md");
+
+/// A part of the benchmark, with a section for each of its deployments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Part {
+    /// Mostly the mutex, on every store.
+    Stores,
+    /// Every object, on Redis.
+    Objects,
+}
+
+impl Part {
+    pub(crate) const fn lines(self) -> &'static [Line] {
+        match self {
+            Self::Stores => LINES,
+            Self::Objects => OBJECT_LINES,
+        }
+    }
+
+    pub(crate) fn section(self, deployment: Deployment) -> String {
+        match self {
+            Self::Stores => format!("{deployment:?}"),
+            Self::Objects => format!("Objects on {deployment:?}"),
+        }
+    }
+}
+
+pub(crate) fn read_section(section: &str) -> String {
+    let page = fs::read_to_string(README).expect("the README is readable");
+    page[range(&page, section)].to_owned()
+}
+
+pub(crate) fn write_section(section: &str, tables: &str) {
+    let mut page = fs::read_to_string(README).expect("the README is readable");
+    page.replace_range(range(&page, section), tables);
+    fs::write(README, page).expect("the README is writable");
+}
+
+fn range(page: &str, section: &str) -> Range<usize> {
+    let marker = format!("<!-- {section} -->\n");
+    let start = page.find(&marker).expect("a marker before the tables") + marker.len();
+    let length = page[start..].find("<!--").expect("a marker after the tables");
+    start..start + length
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn only_the_tables_of_one_section_are_replaced() {
+        let mut sections = BTreeSet::new();
+        for part in [Part::Stores, Part::Objects] {
+            let deployments = part.lines().iter().flat_map(|line| line.deployments);
+            sections.extend(deployments.map(|&deployment| part.section(deployment)));
+        }
+
+        let mut page = include_str!("../README.md").to_owned();
+        for section in &sections {
+            page.replace_range(range(&page, section), "new\n");
+        }
+        assert!(page.starts_with("# Benchmark\n") && page.contains("## Method") && !page.contains("pairs/s |"));
+        assert_eq!(page.matches("-->\nnew\n<!--").count(), sections.len());
+    }
+}
