@@ -38,7 +38,7 @@ const CONTENDED: Line = Line {
 const OPENING: Line = Line {
     load: LATCH,
     turn_factor: 1,
-    figures: &[WakeTime, Scripts],
+    figures: &[WakeTime],
     ..CONTENDED
 };
 

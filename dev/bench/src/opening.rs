@@ -8,8 +8,8 @@ use tokio::task::JoinSet;
 use crate::figure::median;
 use crate::load::{Load, Object};
 
-/// The time that the waiters get to subscribe before an opening. The Java worker has the same number.
-const ARRIVAL_TIME: Duration = Duration::from_millis(200);
+/// An opening is delayed this long for each waiter, so that all have subscribed. The Java worker has the same number.
+const ARRIVAL_TIME: Duration = Duration::from_millis(10);
 
 /// Opens one object after another, and returns the numbers of the reply. Each wait counts as a pair.
 pub(crate) async fn run(keepers: &[&Keeper], name: &str, length: Duration, load: Load) -> String {
@@ -40,7 +40,7 @@ async fn wake_time(keepers: &[&Keeper], name: &str, load: Load) -> Duration {
     for (_, &keeper) in (0..load.tasks).zip(keepers.iter().cycle()) {
         waiters.spawn(wait(keeper.clone(), name.to_owned(), load));
     }
-    tokio::time::sleep(ARRIVAL_TIME).await;
+    tokio::time::sleep(ARRIVAL_TIME * load.tasks).await;
     assert!(waiters.try_join_next().is_none(), "a waiter returned early");
 
     let opened = Instant::now();

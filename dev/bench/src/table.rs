@@ -24,7 +24,7 @@ impl Table {
     }
 
     pub(crate) fn of_sizes(title: &str, sizes: &[u32]) -> Self {
-        let columns = sizes.iter().map(|&size| rounded(size.into()));
+        let columns = sizes.iter().map(|&size| rounded(size.into()).replace(".0", ""));
         Self::new(format!("{title}: the cost of each hold or waiter"), columns, "growth")
     }
 

@@ -16,7 +16,7 @@ abstract class Worker {
     static final int PERMITS = 128;
     static final int FEW_PERMITS = 4;
     private static final int ALL_SHARES = 1 << 16;
-    private static final int ARRIVAL_TIME_MS = 200;
+    private static final int ARRIVAL_TIME_MS = 10;
     private static final int SLEEP_MS = 20;
     private static final int WORK_MS = 5;
     private static final int LONGEST_PAUSE_MS = 80;
@@ -104,7 +104,7 @@ abstract class Worker {
                 return null;
             }));
         }
-        Thread.sleep(ARRIVAL_TIME_MS);
+        Thread.sleep(ARRIVAL_TIME_MS * tasks);
 
         long opened = System.nanoTime();
         opener.open().run();
