@@ -46,7 +46,7 @@ impl Snapshot {
 
     /// Checks the connections of all holders at once, and converts the inspections.
     async fn of(keeper: &Keeper, mut found: Vec<Inspection>, more: bool) -> Self {
-        keeper.check_connections(&mut found).await;
+        keeper.look_up_holder_connections(&mut found).await;
         let locks = found.iter().map(|found| (found.name.clone(), report(found))).collect();
         Self { locks, more }
     }

@@ -31,7 +31,7 @@ async fn main() -> Result<(), Error> {
         Ok(url) => (Keeper::connect(&url).await?, Keeper::connect(&url).await?),
         Err(_) => {
             let keeper = Keeper::embedded();
-            (keeper.embedded_peer().expect("an embedded engine"), keeper)
+            (keeper.embedded_peer()?, keeper)
         }
     };
     let standby = async {

@@ -5,4 +5,4 @@
 //!   first.
 
 pub use crate::backend::redis::optimistic::{Changes, Updates};
-pub use crate::backend::redis::{LuaScript, scripts};
+pub use crate::backend::redis::{LuaScript, ScriptLoad, scripts};

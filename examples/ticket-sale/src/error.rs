@@ -63,7 +63,7 @@ impl From<lockkeeper::Error> for SaleError {
     fn from(error: lockkeeper::Error) -> Self {
         use lockkeeper::Error;
         match error {
-            Error::Lost { .. } | Error::OutcomeUnknown { .. } => Self::Unreachable(error.to_string()),
+            Error::Lost { .. } | Error::ReleaseUnconfirmed { .. } => Self::Unreachable(error.to_string()),
             error if error.is_unreachable() || error.is_retryable() => Self::Unreachable(error.to_string()),
             error => Self::Refused(error.to_string()),
         }

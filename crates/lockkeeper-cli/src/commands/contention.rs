@@ -182,7 +182,7 @@ async fn find_blocked(keeper: &Keeper, names: &[String], time_allowed: Duration)
         .min_by_key(|found| found.as_ref().map(rank).map_err(drop))
         .unwrap_or_else(|| Err(no_reply("waiting", Effect::None)))?;
     // The holders are worth naming even if their connections remain unknown.
-    let _ = timeout_at(deadline, keeper.check_connections([&mut found])).await;
+    let _ = timeout_at(deadline, keeper.look_up_holder_connections([&mut found])).await;
     Ok(found)
 }
 

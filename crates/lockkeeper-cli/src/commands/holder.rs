@@ -243,9 +243,12 @@ async fn hold_until_finished(
     // If one of several locks is lost, the others may still have a whole lease.
     let left = lease_of_several.unwrap_or_else(|| acquired.view.remaining());
     let until = Instant::now() + left.clamp(CLEANUP_TIMEOUT, RELEASE_TIMEOUT);
+    let name = acquired.view.name().to_owned();
+
     // Resigning waits until all views of the term are dropped, so drop this one first.
     drop(acquired.view);
     let released = tokio::time::timeout_at(until, (acquired.release)(false)).await;
-    let released = released.unwrap_or_else(|_| Err(Error::outcome_unknown("timed out waiting for the reply")));
+    let released =
+        released.unwrap_or_else(|_| Err(Error::release_unconfirmed(name, "timed out waiting for the reply")));
     (released, until)
 }

@@ -41,13 +41,13 @@ fn load(arguments: &ServerArguments) -> Exit {
         Err(exit) => return exit,
     };
     let mut outcome = Exit::Success;
-    for (address, result) in &servers {
-        if let Err(error) = result {
-            print_error(format_args!("{address}: {error}"));
+    for load in &servers {
+        if let Err(error) = &load.result {
+            print_error(format_args!("{}: {error}", load.server));
             outcome = exit_for(error);
         }
     }
-    let loaded = servers.iter().filter(|(_, result)| result.is_ok()).count();
+    let loaded = servers.iter().filter(|load| load.result.is_ok()).count();
     let printed = writeln!(
         io::stdout().lock(),
         "loaded {} scripts on {loaded} {}",

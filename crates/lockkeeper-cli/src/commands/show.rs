@@ -41,6 +41,6 @@ pub(super) async fn inspect(keeper: &Keeper, name: &str, foreign: Foreign) -> Re
         print_error("the key may be application data; if it is a lock, a semaphore or a latch, add --foreign");
     }
     let mut found = foreign.classify(found);
-    keeper.check_connections([&mut found]).await;
+    keeper.look_up_holder_connections([&mut found]).await;
     Ok(found)
 }

@@ -32,7 +32,7 @@ pub struct Process {
     /// The configured client name, by default the file name of the executable.
     pub program: String,
     /// Whether the process is connected to the deployment. `None` if that is unknown or was not
-    /// [checked](crate::Keeper::check_connections).
+    /// [checked](crate::Keeper::look_up_holder_connections).
     pub connected: Option<bool>,
 }
 

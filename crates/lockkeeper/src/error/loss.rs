@@ -81,7 +81,10 @@ mod tests {
     #[test]
     fn equality_ignores_the_error_of_a_renewal() {
         let failed = |error| LossReason::RenewalFailed(Box::new(error));
-        assert_eq!(failed(Error::Closed), failed(Error::outcome_unknown("no reply")));
+        assert_eq!(
+            failed(Error::Closed),
+            failed(Error::release_unconfirmed("a", "no reply"))
+        );
         assert_ne!(failed(Error::Closed), LossReason::DeadlinePassed);
     }
 }

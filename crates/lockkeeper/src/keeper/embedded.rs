@@ -54,21 +54,25 @@ impl Keeper {
 
     /// Creates another keeper on the same embedded engine.
     ///
-    /// It acts like a second process on the same server, which is useful in tests. Returns `None` if this keeper is not
-    /// embedded.
+    /// It acts like a second process on the same server, which is useful in tests.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if this keeper is not embedded.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let first = lockkeeper::Keeper::embedded();
-    /// let second = first.embedded_peer().unwrap();
+    /// let second = first.embedded_peer()?;
     /// let guard = first.mutex("lock:seat:12").lock().await?;
     /// assert!(second.mutex("lock:seat:12").try_lock().await.is_err());
     /// # drop(guard); Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
-    #[must_use]
-    pub fn embedded_peer(&self) -> Option<Self> {
-        let engine = Arc::clone(&self.embedded.as_ref()?.engine);
-        Some(Self::on_embedded(engine, self.core.settings.clone()))
+    pub fn embedded_peer(&self) -> Result<Self, Error> {
+        let Some(link) = &self.embedded else {
+            let why = "only an embedded keeper has peers; use Keeper::embedded, or connect a second keeper";
+            return Err(Error::invalid(InvalidInput::Call, why));
+        };
+        Ok(Self::on_embedded(Arc::clone(&link.engine), self.core.settings.clone()))
     }
 
     /// Cuts this embedded keeper off from its engine, or restores it, so that you can test an outage.

@@ -56,18 +56,18 @@ impl Keeper {
     /// let keeper = lockkeeper::Keeper::embedded();
     /// let guard = keeper.mutex("lock:job").lock().await?;
     /// let mut found = keeper.inspect("lock:job").await?;
-    /// keeper.check_connections([&mut found]).await;
+    /// keeper.look_up_holder_connections([&mut found]).await;
     /// assert_eq!(found.holders[0].process.as_ref().unwrap().connected, Some(true));
     /// # drop(guard); Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
-    pub async fn check_connections<'a>(&self, found: impl IntoIterator<Item = &'a mut Inspection>) {
+    pub async fn look_up_holder_connections<'a>(&self, found: impl IntoIterator<Item = &'a mut Inspection>) {
         let holders = found.into_iter().flat_map(|found| &mut found.holders).collect();
         self.check_holders(holders).await;
     }
 
     #[inline]
     fn check_holders<'a>(&'a self, holders: Vec<&'a mut Holder>) -> BoxFuture<'a, ()> {
-        Box::pin(self.core.check_connections(holders))
+        Box::pin(self.core.look_up_holder_connections(holders))
     }
 
     #[inline]

@@ -6,23 +6,25 @@ use super::{Keeper, KeeperBuilder};
 use crate::backend::quorum::QuorumEngine;
 use crate::backend::redis::cluster::ClusterEngine;
 use crate::backend::redis::optimistic::Updates;
-use crate::backend::redis::{Deployment, RedisEngine, load_scripts};
+use crate::backend::redis::{Deployment, RedisEngine, ScriptLoad, load_scripts};
 use crate::base::per_server::PerServer;
 use crate::connect::url::{invalid, store_of};
 use crate::engine::Engine;
-use crate::error::Error;
+use crate::error::{Error, InvalidInput};
 
 impl Keeper {
     /// Returns the API for optimistic updates of keys on this keeper's server.
     ///
     /// These keys are the application's own, so the URL's `prefix` does not apply to them.
     ///
-    /// This needs a single Redis master, with or without Sentinel. It returns `None` on a cluster, a quorum and all
-    /// other stores.
-    #[must_use]
+    /// # Errors
+    /// [`Error::Invalid`] unless the keeper uses a single Redis master, with or without Sentinel.
     #[doc(alias("WATCH", "MULTI"))]
-    pub fn optimistic(&self) -> Option<Updates> {
-        self.optimistic.clone()
+    pub fn optimistic(&self) -> Result<Updates, Error> {
+        self.optimistic.clone().ok_or_else(|| {
+            let why = "optimistic updates need a single Redis master, with or without Sentinel; use a mutex instead";
+            Error::invalid(InvalidInput::Call, why)
+        })
     }
 }
 
@@ -60,12 +62,12 @@ impl KeeperBuilder {
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let url = "redis://127.0.0.1:1"; // no server listens there
-    /// for (server, result) in lockkeeper::Keeper::builder().load_scripts(url).await? {
-    ///     assert!(server == "127.0.0.1:1" && result.is_err());
+    /// for load in lockkeeper::Keeper::builder().load_scripts(url).await? {
+    ///     assert!(load.server == "127.0.0.1:1" && load.result.is_err());
     /// }
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
-    pub async fn load_scripts(self, url: &str) -> Result<PerServer<(String, Result<(), Error>)>, Error> {
+    pub async fn load_scripts(self, url: &str) -> Result<PerServer<ScriptLoad>, Error> {
         if store_of(url)? != "redis" {
             return Err(invalid("only Redis and Valkey run scripts; the other stores need none"));
         }

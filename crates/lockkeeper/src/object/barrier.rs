@@ -10,12 +10,14 @@ use futures_util::future::BoxFuture;
 use super::options::QueueRef;
 use crate::base::lease::Lease;
 use crate::engine::{Action, BARRIER, BarrierAction, BarrierSeat, BarrierState, Outcome};
-use crate::error::{Error, InvalidInput};
+use crate::error::{Effect, Error, InvalidInput};
 use crate::keeper::Keeper;
 use crate::service::barrier::{BarrierEvent, BarrierParticipant};
 
 /// The maximum number of participants.
 const MAX_PARTIES: u32 = 10_000;
+
+const READING: &str = "reading the state of a barrier";
 
 /// A reusable barrier that blocks its participants until all have arrived.
 ///
@@ -257,9 +259,13 @@ impl Barrier {
 
     async fn state(&self) -> Result<BarrierState, Error> {
         let query = Action::Barrier(BarrierAction::Query);
-        match self.queue.operate(query, "reading the state of a barrier").await? {
+        match self.queue.operate(query, READING).await? {
             Outcome::Barrier(found) => Ok(found),
-            _ => Err(Error::outcome_unknown("unexpected type of reply")),
+            _ => Err(Error::no_reply(
+                READING,
+                "unexpected type of reply".to_owned(),
+                Effect::None,
+            )),
         }
     }
 

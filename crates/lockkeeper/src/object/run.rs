@@ -4,7 +4,6 @@
 //! Each method acquires the lock, and then calls the guard's method of the same name. `work.rs` has the implementation.
 
 use super::any::AnyMutex;
-use super::election::Election;
 use super::hold_view::HoldView;
 use super::multi::MultiLock;
 use super::mutex::Mutex;
@@ -149,14 +148,6 @@ run_and_carry! {
         /// [`SemaphorePermit::run`](crate::SemaphorePermit::run).
         fn run;
         /// Like [`Mutex::carry`], with one permit.
-        fn carry;
-    }
-    impl Election, after campaign, with HoldView {
-        /// Like [`Mutex::run`], as the leader. It campaigns once, and resigns when the work ends.
-        fn run;
-        /// Like [`Mutex::carry`], as the leader. For an endless loop, use [`lead`](Self::lead).
-        ///
-        /// [Closing](crate::Keeper::close) the keeper ends every term at once, and so cancels this work.
         fn carry;
     }
 }

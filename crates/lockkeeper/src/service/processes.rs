@@ -154,7 +154,7 @@ impl Core {
     }
 
     /// Fills in whether the process of each holder is connected to the server, where that is not yet known.
-    pub(crate) async fn check_connections(&self, mut holders: Vec<&mut Holder>) {
+    pub(crate) async fn look_up_holder_connections(&self, mut holders: Vec<&mut Holder>) {
         holders.retain(|holder| {
             holder
                 .process

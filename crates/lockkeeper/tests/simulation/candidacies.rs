@@ -96,7 +96,7 @@ async fn a_standby_resigns_in_time_without_its_server(store: Store) {
     // Redis stores nothing for a waiting candidate.
     let is_expected = matches!(
         (store, &resigned),
-        (None, Ok(())) | (Some(_), Err(Error::OutcomeUnknown { .. }))
+        (None, Ok(())) | (Some(_), Err(Error::ReleaseUnconfirmed { .. }))
     );
     assert!(is_expected && took <= ms(2_010), "{resigned:?} after {took:?}");
 }

@@ -156,7 +156,7 @@ async fn a_holder_keeps_its_name_after_a_crash() {
     for ending in ["connected", "not connected"] {
         let operator = bed.client();
         let mut found = operator.inspect("a").await.unwrap();
-        operator.check_connections([&mut found]).await;
+        operator.look_up_holder_connections([&mut found]).await;
         let (described, expected) = (
             found.holders[0].to_string(),
             format!("model on host-0 (pid 0) for 0s, {ending}"),

@@ -80,8 +80,15 @@ pub fn scripts() -> Vec<LuaScript> {
     scripts
 }
 
-/// The address of each server, with the result of loading the scripts into it.
-type LoadResults = Vec<(String, Result<(), Error>)>;
+/// The outcome of [`load_scripts`](crate::KeeperBuilder::load_scripts) on one server.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ScriptLoad {
+    /// The server's address.
+    pub server: String,
+    /// `Ok` if the server now has all scripts.
+    pub result: Result<(), Error>,
+}
 
 /// Loads all [`scripts`] into each master and its connected replicas.
 ///
@@ -89,7 +96,7 @@ type LoadResults = Vec<(String, Result<(), Error>)>;
 /// does not stop the others. The call as a whole fails only if it cannot find the masters of a cluster, or cannot reach
 /// the master behind sentinels.
 #[inline]
-pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Result<LoadResults, Error>> {
+pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Result<Vec<ScriptLoad>, Error>> {
     Box::pin(async move {
         let masters = match &deployment {
             Deployment::Cluster(seeds) => {
@@ -106,19 +113,25 @@ pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Res
         for node in masters {
             match AdminConnection::open(&node).await {
                 Ok(master) => {
-                    results.push((master.peer().server(), load_into(&master).await));
+                    results.push(ScriptLoad {
+                        server: master.peer().server(),
+                        result: load_into(&master).await,
+                    });
                     for replica in master.replicas().await {
-                        let server = replica.server();
-                        results.push((
-                            server,
-                            async { load_into(&AdminConnection::open(&replica).await?).await }.await,
-                        ));
+                        let result = async { load_into(&AdminConnection::open(&replica).await?).await }.await;
+                        results.push(ScriptLoad {
+                            server: replica.server(),
+                            result,
+                        });
                     }
                 }
                 // Behind sentinels, the URL has no address of a server. So there is none under which the results could
                 // list this error, and no other master to continue with.
                 Err(error) if node.has_sentinels() => return Err(error),
-                Err(error) => results.push((node.server(), Err(error))),
+                Err(error) => results.push(ScriptLoad {
+                    server: node.server(),
+                    result: Err(error),
+                }),
             }
         }
         Ok(results)

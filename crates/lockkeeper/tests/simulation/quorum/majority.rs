@@ -124,7 +124,7 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(nodes: Nodes) {
     let (extended, freed) = tokio::join!(guard.extend(secs(40)), other.unlock());
     assert!(extended.unwrap_err().is_lost());
     let error = freed.unwrap_err();
-    assert!(matches!(error, Error::OutcomeUnknown { .. }), "{error:?}");
+    assert!(matches!(error, Error::ReleaseUnconfirmed { .. }), "{error:?}");
     assert_eq!(error.effect(), Effect::Possible);
     for name in ["held", "free"] {
         let error = client.mutex(name).try_lock().await.unwrap_err();

@@ -252,7 +252,8 @@ impl World {
 
     /// Checks that a fault explains the error of a call that began at `called`.
     pub(crate) fn explain(&self, called: Duration, error: &Error) -> Result<(), Finding> {
-        let is_of_a_fault = error.is_retryable() || error.is_lost() || matches!(error, Error::OutcomeUnknown { .. });
+        let is_of_a_fault =
+            error.is_retryable() || error.is_lost() || matches!(error, Error::ReleaseUnconfirmed { .. });
         if is_of_a_fault && !self.is_calm_since(called) {
             return Ok(());
         }

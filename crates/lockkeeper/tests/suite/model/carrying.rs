@@ -33,7 +33,7 @@ async fn every_object_stays_held_until_the_work_of_a_cancelled_caller_ends() {
         async { keeper.rwlock("c").carry_read(slow).await }.boxed(),
         async { keeper.rwlock("d").carry_write(slow).await }.boxed(),
         async { keeper.semaphore("e").carry(slow).await }.boxed(),
-        async { keeper.election("f").carry(slow).await }.boxed(),
+        async { keeper.election("f").campaign().await?.carry(slow).await }.boxed(),
         async { hourly(&keeper, "g").carry(slow).await.map(drop) }.boxed(),
     ];
     for (caller, name) in callers.into_iter().zip(["a", "b", "c", "d", "e", "f", "g"]) {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::poll_immediate;
 use lockkeeper::{Error, HoldState, Keeper, Lease, Scope, Unlocked};
+use lockkeeper_testkit::assert_invalid;
 use tokio::time::advance;
 
 use crate::fixture::{soon, spawn};
@@ -77,4 +78,13 @@ fn a_candidacy_ends_with_the_runtime_of_its_embedded_keeper() {
     let candidacy = runtime().block_on(async { Keeper::embedded().election("a").stand().unwrap() });
     let resigned = runtime().block_on(soon("the resignation", candidacy.resign()));
     assert!(matches!(resigned, Err(Error::Closed)));
+}
+
+#[test]
+fn calls_that_need_another_store_say_which() {
+    let remote = Keeper::connect_lazy("redis+cluster://127.0.0.1:1").unwrap();
+
+    assert_invalid(remote.embedded_peer(), "Keeper::embedded");
+    assert_invalid(remote.optimistic(), "a single Redis master");
+    assert_invalid(Keeper::embedded().optimistic(), "a single Redis master");
 }

@@ -17,7 +17,7 @@ const FREED: Result<Released, StepError> = Ok(Released::Freed { receivers: 0 });
 async fn stage() -> Stage {
     let stage = Stage::new().await;
     let loaded = crate::Keeper::builder().load_scripts(&stage.server.url()).await;
-    loaded.unwrap()[0].1.as_ref().unwrap();
+    loaded.unwrap()[0].result.as_ref().unwrap();
     stage.inspect(&target(Layout::Plain, "other")).await;
     stage
 }

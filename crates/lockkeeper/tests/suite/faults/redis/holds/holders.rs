@@ -28,7 +28,7 @@ async fn plant_dead_holder(server: &RedisServer) {
 async fn seen(url: &str, name: &str) -> Holder {
     let operator = Keeper::builder().record_process(false).connect(url).await.unwrap();
     let mut found = operator.inspect(name).await.unwrap();
-    operator.check_connections([&mut found]).await;
+    operator.look_up_holder_connections([&mut found]).await;
     found.holders.remove(0)
 }
 

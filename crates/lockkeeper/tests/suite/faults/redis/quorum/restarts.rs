@@ -81,7 +81,7 @@ async fn a_renewed_hold_outlives_a_rolling_restart() {
     // The connection to the last node may still be the broken one.
     let unlocked = guard.unlock().await;
     assert!(
-        matches!(unlocked, Ok(_) | Err(Error::OutcomeUnknown { .. })),
+        matches!(unlocked, Ok(_) | Err(Error::ReleaseUnconfirmed { .. })),
         "{unlocked:?}"
     );
     soon("the rival", rival).await.unwrap().unlock().await.unwrap();

@@ -22,7 +22,7 @@ fn url(server: &RedisServer) -> String {
     format!("redis://app:hunter2@{}", server.address())
 }
 
-async fn load_scripts(url: &str) -> Vec<(String, Result<(), Error>)> {
+async fn load_scripts(url: &str) -> Vec<lockkeeper::redis::ScriptLoad> {
     Keeper::builder().load_scripts(url).await.unwrap().into_vec()
 }
 
@@ -35,7 +35,7 @@ async fn evals(server: &RedisServer) -> u64 {
 #[test(wire)]
 async fn with_loaded_scripts_everything_works_without_sending_one() {
     let server = server();
-    load_scripts(&server.url()).await[0].1.as_ref().unwrap();
+    load_scripts(&server.url()).await[0].result.as_ref().unwrap();
     let loaded = evals(&server).await;
     let clock = SteeredClock::running();
     let keeper = Keeper::builder()
@@ -113,7 +113,7 @@ async fn a_missing_script_error_names_the_remedy() {
 #[test(wire)]
 async fn loading_without_permission_is_reported() {
     let server = server();
-    let error = load_scripts(&url(&server)).await.remove(0).1.unwrap_err();
+    let error = load_scripts(&url(&server)).await.remove(0).result.unwrap_err();
     assert!(
         matches!(
             &error,
@@ -138,7 +138,7 @@ async fn scripts_are_loaded_into_replicas_too() {
     ] {
         let loaded = load_scripts(&url).await;
         assert_eq!(loaded.len(), servers.len(), "{loaded:?}");
-        assert!(loaded.iter().all(|(_, result)| result.is_ok()), "{loaded:?}");
+        assert!(loaded.iter().all(|load| load.result.is_ok()), "{loaded:?}");
         for server in servers {
             let hashes: Vec<String> = lockkeeper::redis::scripts().into_iter().map(|one| one.hash).collect();
             let there: Vec<bool> = server.query(redis::cmd("SCRIPT").arg("EXISTS").arg(&hashes)).await;
@@ -148,7 +148,7 @@ async fn scripts_are_loaded_into_replicas_too() {
     // An unreachable replica is reported, and the other servers still get the scripts.
     cluster.replica(0).freeze();
     let loaded = load_scripts(&format!("{}?connect-timeout=1s", cluster.url())).await;
-    let failed: Vec<_> = loaded.iter().filter(|(_, result)| result.is_err()).collect();
+    let failed: Vec<_> = loaded.iter().filter(|load| load.result.is_err()).collect();
     assert_eq!(failed.len(), 1, "{loaded:?}");
-    assert_eq!(failed[0].0, cluster.replica(0).address().to_string());
+    assert_eq!(failed[0].server, cluster.replica(0).address().to_string());
 }

@@ -40,7 +40,7 @@ fn assert_no_retry(bed: &Bed) {
 /// Loads all scripts, so that no request is retried because its script was missing.
 async fn load_scripts(bed: &Bed) {
     let loaded = Keeper::builder().load_scripts(&bed.server().url()).await;
-    loaded.unwrap()[0].1.as_ref().unwrap();
+    loaded.unwrap()[0].result.as_ref().unwrap();
 }
 
 fn refusal_of(error: &Error) -> Refusal {
