@@ -7,7 +7,7 @@ use crate::buyer::{Buyer, MAX_WAIT};
 use crate::error::SaleError;
 use crate::stock::Stock;
 use crate::tally::PurchaseOutcome;
-use lockkeeper::Mutex;
+use lockkeeper::{Error, Mutex};
 use std::time::Instant;
 
 /// A purchase gives up after it has acquired and lost the lock this many times.
@@ -19,16 +19,18 @@ pub(crate) async fn buy<S: Stock>(stock: &S, mutex: &Mutex, buyer: &mut Buyer) -
     let mut backoff = Backoff::new();
     let mut acquisitions = 0;
     while acquisitions < MAX_ACQUISITIONS {
-        // On a timeout, dropping the future removes the waiter from the queue.
-        let left = MAX_WAIT.saturating_sub(started.elapsed());
-        let guard = match tokio::time::timeout(left, mutex.lock()).await {
-            Ok(Ok(guard)) => guard,
-            Ok(Err(error)) => {
+        let Some(left) = MAX_WAIT.checked_sub(started.elapsed()) else {
+            break;
+        };
+        let guard = match mutex.clone().max_wait(left).lock().await {
+            Ok(guard) => guard,
+            Err(Error::TimedOut { .. }) => break,
+            Err(error) => {
                 backoff.wait_after(error.into()).await?;
                 continue;
             }
-            Err(_) => break,
         };
+
         acquisitions += 1;
         let work = with_token(stock, buyer, guard.token().get()).await;
         // The result can be ignored, because the stock has checked the fencing token. An unanswered release is retried
