@@ -113,7 +113,7 @@ pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// The system's clock. The guide lists the [platforms](crate::guide::choosing#platforms) on which it includes suspend.
+/// The system's clock. The guide lists the [platforms](crate::guide::leases#platforms) on which it includes suspend.
 #[derive(Debug, Default)]
 pub(crate) struct SystemClock;
 

@@ -18,8 +18,8 @@ macro_rules! chapters {
 }
 
 chapters! {
-    tutorial choosing reading semaphores fleets recipes fencing cancellation testing failover managed postgres consensus
-    kubernetes redisson switching moving security observing
+    tutorial connecting leases mutexes reading semaphores fleets recipes fencing cancellation testing failover managed
+    postgres consensus kubernetes redisson switching moving security observing
 }
 
 #[cfg(test)]

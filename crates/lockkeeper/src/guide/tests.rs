@@ -186,3 +186,15 @@ fn links_between_chapters_work_on_a_code_host_and_in_rustdoc() {
     let overrides = read("rustdoc-links.txt");
     assert_eq!(expected, overrides.trim().lines().map(str::to_owned).collect());
 }
+
+/// The README leads newcomers to these chapters, as Markdown files.
+#[test]
+fn the_first_chapters_use_nothing_that_only_rustdoc_renders() {
+    for chapter in [include_str!("tutorial.md"), include_str!("redisson.md")] {
+        for (index, part) in chapter.split("```").enumerate() {
+            let is_code = index % 2 == 1;
+            let rustdoc_only = if is_code { "\n# " } else { "`]" };
+            assert!(!part.contains(rustdoc_only), "{part}");
+        }
+    }
+}

@@ -16,7 +16,7 @@ use crate::service::{HandoffBudget, Settings};
 
 /// Configures and creates a [`Keeper`].
 ///
-/// The builder sets how the client behaves. The [URL](crate::guide::choosing#connecting) says where and how to connect.
+/// The builder sets how the client behaves. The [URL](crate::guide::connecting) says where and how to connect.
 ///
 /// ```
 /// use std::time::Duration;
@@ -48,7 +48,7 @@ impl KeeperBuilder {
     ///
     /// Operations, such as counting a latch down, do not retry an overloaded server forever. If the requests of an
     /// operation keep timing out while others get replies, the operation fails 30 seconds after the first such timeout.
-    /// That includes a wait at a latch, or at a barrier. The [guide](crate::guide::choosing#timeouts) has all the
+    /// That includes a wait at a latch, or at a barrier. The [guide](crate::guide::leases#timeouts) has all the
     /// rules.
     pub const fn unreachable_after(mut self, timeout: Duration) -> Self {
         self.settings.unreachable_after = timeout;
@@ -182,7 +182,7 @@ impl KeeperBuilder {
     /// [blocking API](crate::KeeperBuilder::blocking_connect). If it blocks, it delays only new connections.
     ///
     /// An attempt fails if the function returns an error, panics, or exceeds the
-    /// [`connect-timeout`](crate::guide::choosing#connecting), which cancels it. The keeper treats that like an
+    /// [`connect-timeout`](crate::guide::connecting), which cancels it. The keeper treats that like an
     /// [unreachable](crate::Error::is_unreachable) server. It never logs the credentials. It does report the
     /// function's error, so keep secrets out of that.
     ///

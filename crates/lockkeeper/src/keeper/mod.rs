@@ -80,7 +80,7 @@ impl Keeper {
     /// - etcd and ZooKeeper: `etcd://host1,host2,host3/path`, `zookeeper://host1,host2,host3/path`
     /// - [Kubernetes](crate::guide::kubernetes), for elections only: `kubernetes://` in a pod
     ///
-    /// The [guide](crate::guide::choosing#connecting) has the full syntax and the parameters, such as timeouts and
+    /// The [guide](crate::guide::connecting) has the full syntax and the parameters, such as timeouts and
     /// certificates. [`KeeperBuilder`] sets how the client behaves.
     ///
     /// A service that may start before its server uses [`connect_lazy`](Self::connect_lazy).

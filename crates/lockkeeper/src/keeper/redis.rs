@@ -31,7 +31,7 @@ impl Keeper {
 impl KeeperBuilder {
     /// Connects with the address, certificates and credentials of an existing `redis::Client`.
     ///
-    /// `parameters` is empty, or has [parameters](crate::guide::choosing#connecting) as in a URL:
+    /// `parameters` is empty, or has [parameters](crate::guide::connecting) as in a URL:
     /// `replicas=1&response-timeout=500ms`. This needs the cargo feature `redis-1`, and version 1 of the `redis` crate.
     ///
     /// # Errors

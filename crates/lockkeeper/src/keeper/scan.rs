@@ -43,7 +43,7 @@ impl Keeper {
     /// pages, never `KEYS`. It works on every deployment, covering all masters of a cluster and all nodes of a quorum
     /// (a minority may be down). Each name is returned once, in no particular order.
     ///
-    /// A keeper with a [prefix](crate::guide::choosing#lock-names) lists only the names under it. Neither the pattern
+    /// A keeper with a [prefix](crate::guide::connecting#lock-names) lists only the names under it. Neither the pattern
     /// nor the results contain the prefix.
     ///
     /// # What it promises

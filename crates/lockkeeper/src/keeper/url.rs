@@ -17,7 +17,7 @@ use crate::connect::ConnectOptions;
 use crate::connect::url::{missing_feature, printable, store_of, without_passwords};
 use crate::error::Error;
 
-/// A valid [URL](crate::guide::choosing#connecting) of a deployment. `Display` and `Debug` leave out its passwords.
+/// A valid [URL](crate::guide::connecting) of a deployment. `Display` and `Debug` leave out its passwords.
 ///
 /// Use it to check a URL before connecting, and to log where a keeper connects. A Redis login without a colon is left
 /// out too: Lockkeeper reads `redis://NAME@host` as having a user, but `redis-cli` takes `NAME` for the password.

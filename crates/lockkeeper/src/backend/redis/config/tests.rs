@@ -351,7 +351,7 @@ fn a_local_server_needs_no_credentials() {
 /// The guide lists the parameters of all stores in one table.
 #[test]
 fn every_parameter_is_documented() {
-    let guide = include_str!("../../../guide/choosing.md");
+    let guide = include_str!("../../../guide/connecting.md");
     let table = guide[guide.find("| parameter |").expect("a table")..].lines().skip(2);
     let documented: Vec<_> = table
         .map_while(|row| row.strip_prefix('|')?.split('|').next())
