@@ -128,7 +128,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: docker://rhysd/actionlint:1.7.12
 
-  # The test kit needs Linux. The packaged library does not, so its doctests and examples run on every system.
+  # The tests with servers need Linux. The packaged library does not, so its doctests and examples run on every system.
   packages:
     strategy:
       fail-fast: false
@@ -140,5 +140,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: Swatinem/rust-cache@v2
       - run: .ci/package
+      - if: runner.os == 'macOS'
+        run: cargo test --locked
       - if: runner.os != 'Windows'
         run: cargo package --locked -p lockkeeper -p lockkeeper-cli
