@@ -16,12 +16,13 @@
 //! - A participant sends all its operations with the same idempotency key, which therefore serves as its id.
 //! - `draft.waiters.seats` has the seats of this keeper's own participants, by their ids. It exists only in memory.
 //! - An arrival is *in doubt* if the keeper cannot find out whether it was stored, because both the reply and the
-//!   session were lost. Its `LocalSeat` then has `entry: None`.
+//!   session were lost. Its `LocalSeat` then has `SeatArrival::InDoubt`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::draft::{DraftOutcome, LocalSeat, LocalWaiters, RecordDraft};
+use super::draft::DraftProgress::{Done, RunAgain};
+use super::draft::{DraftOutcome, LocalSeat, LocalWaiters, RecordDraft, RecordLifetime, SeatArrival};
 use super::record::RecordFields;
 use super::snapshot::{Entry, Role, Snapshot, malformed};
 use super::store::MAX_ENTRIES_PER_COMMIT;
@@ -58,12 +59,14 @@ pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> 
     let Some(mut record) = draft.record.take() else {
         return Ok(operations.iter().map(|operation| create(draft, operation)).collect());
     };
+
     let mut round = CurrentRound::of(&record, draft.snapshot)?;
     let before = (round.barrier.fields(), round.arrived);
     let outcomes = operations.iter().map(|operation| round.apply(draft, operation));
     let outcomes = outcomes.collect();
 
     let is_vacant = round.arrived == 0 && !round.barrier.broken && !draft.has_participants();
+
     // The record expires after `BARRIER_IDLE_TTL` without a write, but must not expire under participants that still
     // wait. So while this keeper has any, it rewrites even an unchanged record once half of that time has passed.
     let is_ageing = record.time_left(draft.now) < Some(Duration::from_millis(BARRIER_IDLE_TTL / 2));
@@ -80,6 +83,7 @@ pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> 
             vacate(draft, &mut record);
         }
     }
+
     draft.record = Some(record);
     Ok(outcomes)
 }
@@ -89,7 +93,7 @@ pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> 
 fn vacate(draft: &mut RecordDraft<'_>, record: &mut RecordFields) {
     record.set("vacant", 1);
     record.expire_after(VACANT_TTL, draft.now);
-    draft.is_ephemeral = true;
+    draft.lifetime = RecordLifetime::Ephemeral;
 }
 
 /// Applies an operation to a barrier that has no record.
@@ -97,21 +101,24 @@ fn vacate(draft: &mut RecordDraft<'_>, record: &mut RecordFields) {
 /// An arrival or a reset only creates the record, and runs again after that is stored. It needs the record's version,
 /// which becomes the number of the first round.
 fn create(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
-    let (action, participant) = (action_of(operation)?, &operation.idempotency_key);
+    let action = action_of(operation)?;
+    let participant = &operation.idempotency_key;
     let seats = &mut draft.waiters.seats;
+
     // Without a record, the participant's seat is normally dropped. The exception is an arrival in doubt, which must
     // break the barrier unless the participant is leaving. A break can only be stored in a record. So the seat stays,
     // the retried arrival creates the record below, and its second run reaches `end_doubt`.
-    let is_in_doubt = seats.get(participant).is_some_and(|local| local.entry.is_none());
+    let is_in_doubt = seats.get(participant).is_some_and(LocalSeat::is_in_doubt);
     let must_break = is_in_doubt && !matches!(action, BarrierAction::Leave { .. });
     let had_seat = !must_break && seats.remove(participant).is_some();
-    Ok(Some(match action {
+
+    Ok(Done(match action {
         BarrierAction::Arrive { parties, .. } | BarrierAction::Reset { parties } if !had_seat => {
             let mut record = RecordFields::new(ObjectKind::Barrier);
             record.set("parties", parties);
             vacate(draft, &mut record);
             draft.record.get_or_insert(record);
-            return Ok(None);
+            return Ok(RunAgain);
         }
         BarrierAction::Query => Outcome::Barrier(BarrierState::default()),
         BarrierAction::Leave { .. } if !had_seat => Outcome::ParticipantState(ParticipantState::Left),
@@ -137,6 +144,7 @@ impl CurrentRound {
             // the version at which the record was first written.
             (BarrierRecord::new(record.get("parties")?, record.get("created")?), 0)
         };
+
         Ok(Self {
             has_lost_participant: (participants(snapshot, barrier.round).count() as u64) < arrived,
             is_new: false,
@@ -151,7 +159,9 @@ impl CurrentRound {
     }
 
     fn apply(&mut self, draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
-        let (action, participant) = (action_of(operation)?, &operation.idempotency_key);
+        let action = action_of(operation)?;
+        let participant = &operation.idempotency_key;
+
         // A participant has crashed, so the round is broken. The break must be written to the record. If it were only
         // reported, the participants could disagree:
         //
@@ -164,11 +174,12 @@ impl CurrentRound {
         if self.has_lost_participant && action != BarrierAction::Query {
             self.break_round();
         }
+
         // One write can start only one round, and add only a limited number of entries.
-        let is_draft_full = self.is_new || draft.joining.len() >= MAX_ENTRIES_PER_COMMIT;
+        let is_draft_full = self.is_new || draft.new_participants.len() >= MAX_ENTRIES_PER_COMMIT;
         let state = match (action, draft.waiters.seats.get(participant)) {
-            (BarrierAction::Query, _) => return Ok(Some(Outcome::Barrier(self.state()))),
-            (BarrierAction::Reset { .. } | BarrierAction::Arrive { .. }, None) if is_draft_full => return Ok(None),
+            (BarrierAction::Query, _) => return Ok(Done(Outcome::Barrier(self.state()))),
+            (BarrierAction::Reset { .. } | BarrierAction::Arrive { .. }, None) if is_draft_full => return Ok(RunAgain),
             (BarrierAction::Reset { parties }, _) => {
                 if self.arrived > 0 {
                     self.break_round();
@@ -176,20 +187,20 @@ impl CurrentRound {
                 self.start_next_round(draft);
                 self.barrier.parties = parties;
                 // A reset always succeeds, and replies with 1.
-                return Ok(Some(Outcome::Number(1)));
+                return Ok(Done(Outcome::Number(1)));
             }
             (BarrierAction::Arrive { parties, acts, .. }, None) => self.arrive(draft, operation, parties, acts),
             (BarrierAction::Leave { .. }, None) => ParticipantState::Left,
             // Any other operation needs a seat, and this keeper has none for the participant.
             (_, None) => ParticipantState::Broken,
-            // The participant's arrival is in doubt.
-            (_, Some(LocalSeat { seat, entry: None, .. })) => self.end_doubt(action, *seat),
+            (_, Some(local)) if local.is_in_doubt() => self.end_doubt(action, local.seat),
             (_, Some(local)) => self.proceed(draft, action, participant, local.seat),
         };
+
         if has_ended(state) {
             draft.waiters.seats.remove(participant);
         }
-        Ok(Some(Outcome::ParticipantState(state)))
+        Ok(Done(Outcome::ParticipantState(state)))
     }
 
     /// Applies the arrival of a new participant. `acts` says whether it runs an action if it is the last to arrive.
@@ -201,18 +212,29 @@ impl CurrentRound {
         } else if self.barrier.acting.is_some() {
             return ParticipantState::Full { time_left: None };
         }
-        let (participant, round, index) = (&step.idempotency_key, self.barrier.round, self.arrived);
-        let (seat, is_last) = (BarrierSeat { round, index }, index + 1 >= parties);
+
+        let participant = &step.idempotency_key;
+        let round = self.barrier.round;
+        let seat = BarrierSeat {
+            round,
+            index: self.arrived,
+        };
+        let is_last = seat.index + 1 >= parties;
         if is_last && !acts {
             self.start_next_round(draft);
             return ParticipantState::Opened(seat);
         }
+
         self.arrived += 1;
         let entry = Owner::from_text(&format!("{}:{round}", participant.as_str()));
-        draft.joining.push(entry.clone());
-        let (entry, caller) = (Some(entry), Arc::downgrade(&step.requests));
-        let local = LocalSeat { seat, entry, caller };
+        draft.new_participants.push(entry.clone());
+        let local = LocalSeat {
+            seat,
+            arrival: SeatArrival::Certain { entry },
+            caller: Arc::downgrade(&step.requests),
+        };
         draft.waiters.seats.insert(participant.clone(), local);
+
         if !is_last {
             return ParticipantState::Waiting { seat, time_left: None };
         }
@@ -228,8 +250,12 @@ impl CurrentRound {
         participant: &Owner,
         seat: BarrierSeat,
     ) -> ParticipantState {
+        if let Some(end) = self.barrier.end_of(seat) {
+            return end;
+        }
+
         let is_acting = self.barrier.acting.as_deref() == Some(participant.as_str());
-        self.barrier.end_of(seat).unwrap_or_else(|| match action {
+        match action {
             BarrierAction::Leave { .. } => {
                 self.break_round();
                 ParticipantState::Left
@@ -240,7 +266,7 @@ impl CurrentRound {
             }
             _ if is_acting => ParticipantState::Acting(seat),
             _ => ParticipantState::Waiting { seat, time_left: None },
-        })
+        }
     }
 
     /// Ends the wait of a participant whose arrival is in doubt. The participant is always told that the round broke.
@@ -266,7 +292,7 @@ impl CurrentRound {
     }
 
     fn start_next_round(&mut self, draft: &RecordDraft<'_>) {
-        self.barrier.round = self.barrier.round.max(draft.version()) + 1;
+        self.barrier.round = self.barrier.round.max(draft.stored_version()) + 1;
         self.is_new = true;
         self.barrier.broken = false;
         self.dismiss();
@@ -275,7 +301,8 @@ impl CurrentRound {
     /// Clears the arrivals of a round that has ended.
     fn dismiss(&mut self) {
         self.barrier.acting = None;
-        (self.arrived, self.has_lost_participant) = (0, false);
+        self.arrived = 0;
+        self.has_lost_participant = false;
     }
 }
 
@@ -286,9 +313,12 @@ impl CurrentRound {
 pub(super) fn doubt_arrival(waiters: &mut LocalWaiters, arrival: &Operation, state: ParticipantState) {
     use ParticipantState::{Acting, Opened, Waiting};
     if let Waiting { seat, .. } | Acting(seat) | Opened(seat) = state {
-        let (entry, caller) = (None, Arc::downgrade(&arrival.requests));
         let seats = waiters.seats.entry(arrival.idempotency_key.clone());
-        seats.or_insert(LocalSeat { seat, entry, caller });
+        seats.or_insert(LocalSeat {
+            seat,
+            arrival: SeatArrival::InDoubt,
+            caller: Arc::downgrade(&arrival.requests),
+        });
     }
 }
 
@@ -300,8 +330,10 @@ pub(super) const fn has_ended(state: ParticipantState) -> bool {
 
 /// The entries of the participants that have arrived in this round.
 fn participants(snapshot: &Snapshot, round: u64) -> impl Iterator<Item = &Entry> {
-    let (entries, suffix) = (snapshot.with_role(Role::Participant), format!(":{round}"));
-    entries.filter(move |entry| entry.owner.as_str().ends_with(&suffix))
+    let suffix = format!(":{round}");
+    snapshot
+        .with_role(Role::Participant)
+        .filter(move |entry| entry.owner.as_str().ends_with(&suffix))
 }
 
 /// Adds the barrier's counts and waiting participants to an inspection.

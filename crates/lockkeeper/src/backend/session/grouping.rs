@@ -62,7 +62,9 @@ impl<C> Grouping<C> {
         let mut passed = 0;
         while let Some(next) = self.waiting.get(passed) {
             if group.has_room_for(next) {
-                self.waiting.remove(passed).into_iter().for_each(|call| group.add(call));
+                if let Some(call) = self.waiting.remove(passed) {
+                    group.add(call);
+                }
             } else if passed < MAX_PASSED && group.may_skip(next) {
                 passed += 1;
             } else {

@@ -31,6 +31,7 @@ impl SessionEngine {
     pub(super) async fn refresh_after_opening(&self, session: &dyn Session) {
         let proof = session.proof();
         let is_old = || proof.since().plus(proof.timeout / 2) < self.now();
+
         // This is a loop because ZooKeeper needs two heartbeats to renew the proof.
         let refreshing = async { while is_old() && session.heartbeat().await.is_ok() {} };
         drop(timeout(proof.timeout / 2, refreshing).await);
@@ -50,6 +51,7 @@ impl SessionEngine {
             }
             never = self.undo_restores(session) => match never {},
         }
+
         // Close even a lost session. "Lost" may only mean that this client cannot be sure of it, while the servers
         // still have its entries, which block other callers. Two examples:
         //
@@ -67,8 +69,10 @@ impl SessionEngine {
     async fn retire_when_idle(&self, slot: &SessionSlot, session: &dyn Session) {
         let is_idle = || slot.closes_in(self.now()).is_zero();
         let first_sweep = self.now().plus(FIRST_SWEEP_DELAY);
+
         while !self.retire_if(slot, is_idle) {
             sleep(slot.closes_in(self.now())).await;
+
             // A sweep needs a session. So offer one just before an idle session closes. A session in constant use never
             // gets there, so after `FIRST_SWEEP_DELAY`, offer one in every pass of this loop. The call does nothing
             // unless a sweep is due.
@@ -97,12 +101,14 @@ impl SessionEngine {
         let interval = proof.timeout / HEARTBEATS_PER_TIMEOUT;
         let mut backoff = Backoff::new();
         let mut due = self.now().plus(interval);
+
         loop {
             sleep(due.since(self.now())).await;
             if !self.is_alive(session) {
                 return;
             }
             due = self.now().plus(interval);
+
             // `session.heartbeat()` extends the proof by itself. The calls on `proof.heartbeats` only collect what
             // `why_lost` and the holds' errors need to explain a loss.
             proof.heartbeats.sending(self.now());

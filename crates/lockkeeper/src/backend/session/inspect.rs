@@ -27,6 +27,7 @@ use crate::engine::{Busy, Holder, Inspection, Occupied, ProcessList, StepError, 
 impl SessionEngine {
     pub(super) async fn inspect(self: &Arc<Self>, name: &Name) -> Result<Inspection, StepError> {
         let access = self.access().await?;
+
         // The name may be that of a job, whose mark is stored under a separate name.
         let (snapshot, marks) = try_join(access.inspect(name), access.inspect(&mark_name(name))).await?;
         let found = if record::has_expired(&snapshot, access.unix_time()) {
@@ -50,23 +51,27 @@ impl SessionEngine {
         target: &Target,
         owner: Option<&Owner>,
     ) -> Result<bool, StepError> {
+        let access = self.access().await?;
+
         // The role tells the read lock from the write lock, and gives the kind of object to expect.
-        let (access, role) = (self.access().await?, Role::of(target.spec));
+        let role = Role::of(target.spec);
         let snapshot = access.read(&target.name).await?;
         if record::has_expired(&snapshot, access.unix_time()) {
             return Ok(false);
         }
+
         // Fail if the name is in use for another kind of object. Otherwise a forced release of a mutex could remove the
         // permits of a semaphore, for example. The check is skipped when a lock is released by its owner id, which
         // touches only the entries of that id.
         if owner.is_none() || role == Role::Permit {
             snapshot.check_kind(role.kind())?;
         }
+
         let meant = snapshot.entries.iter().filter(|entry| match owner {
             Some(owner) => entry.belongs_to(owner),
             None => entry.role == role || !matches!(role, Role::Reader | Role::Writer),
         });
-        let holders = Vec::from_iter(meant.filter(|entry| snapshot.is_holder(entry)).cloned());
+        let holders: Vec<_> = meant.filter(|entry| snapshot.is_holder(entry)).cloned().collect();
         Ok(!holders.is_empty() && access.remove(&holders).await? > 0)
     }
 
@@ -79,6 +84,7 @@ impl SessionEngine {
             text: Some(format!("{host} {pid} {}", self.config.options.client_name).into()),
             ..NewEntry::new(&OwnerSource::of(id).next(), Role::Process)
         };
+
         match session
             .commit_one(NameChange::adding(&process_record_name(id), entry))
             .await
@@ -101,7 +107,8 @@ pub(super) fn occupied(snapshot: &Snapshot) -> Option<Occupied> {
 
 /// Builds an inspection from the name's entries and record. Fails if the record is malformed.
 fn inspect_snapshot(snapshot: &Snapshot) -> Result<Inspection, StepError> {
-    let (record, mut found) = (RecordFields::of(snapshot)?, inspect_entries(snapshot));
+    let record = RecordFields::of(snapshot)?;
+    let mut found = inspect_entries(snapshot);
     found.kind = record.as_ref().map(|record| record.kind).or(found.kind);
     match (found.kind, record.as_ref()) {
         (Some(ObjectKind::Semaphore), record) => semaphore::inspect(record, snapshot, &mut found)?,
@@ -118,6 +125,7 @@ fn inspect_entries(snapshot: &Snapshot) -> Inspection {
         kind: snapshot.entries.first().map(|first| first.role.kind()),
         ..Inspection::default()
     };
+
     for entry in &snapshot.entries {
         if snapshot.is_holder(entry) {
             // Another library may store its host's address as the entry's text, as Curator does.
@@ -129,6 +137,7 @@ fn inspect_entries(snapshot: &Snapshot) -> Inspection {
                 address: foreign_text.and_then(|text| text.parse().ok()),
                 ..entry.to_holder()
             });
+
             if matches!(entry.role, Role::Mutex | Role::Candidate) {
                 found.token = entry.token.map(|block| Token::new(block.first));
             }
@@ -147,15 +156,19 @@ fn inspect_entries(snapshot: &Snapshot) -> Inspection {
 
 /// Reads the description that the process `id` has stored with `write_process_record`.
 pub(super) async fn read_process(access: &dyn NameAccess, id: ProcessId) -> Result<ProcessList, StepError> {
-    let parse = |entry: &Entry| {
-        let mut words = entry.text.as_ref()?.split(' ');
-        let process = Process::new(words.next()?, words.next()?.parse().ok()?, words.next()?);
-        // On Redis, the server's list of connections can show if a process is still there. These stores give none.
-        let is_listable = false;
-        Some(ProcessList::of(id, process, is_listable))
-    };
     let snapshot = access.inspect(&process_record_name(id)).await?;
-    Ok(snapshot.entries.iter().find_map(parse).unwrap_or_default())
+    let Some(process) = snapshot.entries.iter().find_map(parse_process) else {
+        return Ok(ProcessList::default());
+    };
+
+    // On Redis, the server's list of connections can show if a process is still there. These stores give none.
+    let is_listable = false;
+    Ok(ProcessList::of(id, process, is_listable))
+}
+
+fn parse_process(entry: &Entry) -> Option<Process> {
+    let mut words = entry.text.as_ref()?.split(' ');
+    Some(Process::new(words.next()?, words.next()?.parse().ok()?, words.next()?))
 }
 
 /// The name under which a process stores its description.

@@ -14,6 +14,7 @@
 
 use std::time::Duration;
 
+use super::draft::DraftProgress::{Done, RunAgain};
 use super::draft::{DraftOutcome, RecordDraft, SeenLatchEnd};
 use super::record::RecordFields;
 use crate::base::kind::ObjectKind;
@@ -24,6 +25,7 @@ use crate::engine::{Action, Inspection, LatchState, Operation, Outcome, StepErro
 pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> Vec<DraftOutcome> {
     remember_end(draft);
     let outcomes = operations.iter().map(|operation| apply(draft, operation)).collect();
+
     // The latch has ended or does not exist, so this process gives up its entry. The record is deleted once no process
     // has an entry (`has_participants`).
     if count_of(draft.record.as_ref()) == Ok(0) {
@@ -39,7 +41,7 @@ pub(super) fn operate(draft: &mut RecordDraft<'_>, operations: &[Operation]) -> 
 /// and `Count` return the remaining count.
 fn apply(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
     let count = count_of(draft.record.as_ref())?;
-    Ok(Some(Outcome::Number(match operation.action {
+    Ok(Done(Outcome::Number(match operation.action {
         Action::SetCount(wanted) if count == 0 && wanted > 0 => {
             record(draft).set("count", wanted);
             // Remove the expiry that an earlier end of the latch may have left in the record.
@@ -60,14 +62,14 @@ fn apply(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
         }
         Action::Count => count,
         // A waiter's reply includes the record's version, which the waiter sends back as its next `since`. If earlier
-        // operations have changed the draft, that version is unknown until the draft is stored. `Ok(None)` makes this
+        // operations have changed the draft, that version is unknown until the draft is stored. `RunAgain` makes this
         // operation run again after that.
-        Action::AwaitLatch { .. } if draft.record != draft.stored => return Ok(None),
+        Action::AwaitLatch { .. } if draft.has_changed_record() => return Ok(RunAgain),
         Action::AwaitLatch { since } => {
-            return Ok(Some(Outcome::Latch {
+            return Ok(Done(Outcome::Latch {
                 state: wait(draft, &operation.idempotency_key, count, since)?,
                 time_left: None,
-                version: Some(draft.version()),
+                version: Some(draft.stored_version()),
             }));
         }
         _ => 0,
@@ -80,9 +82,10 @@ fn apply(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
 /// has ended since then, or else the current count.
 fn wait(draft: &mut RecordDraft<'_>, waiter: &Owner, count: i64, since: Option<u64>) -> Result<LatchState, StepError> {
     if let Some(since) = since {
-        if let Some(end) = draft.waiters.latch_end.filter(|end| end.after >= since) {
+        if let Some(end) = draft.waiters.latch_end.filter(|end| end.after_version >= since) {
             return Ok(end.how);
         }
+
         // The record that the waiter saw has been deleted, so it is unknown how that latch ended. Any record that
         // exists now belongs to a later latch: its first version, `created`, is above `since`.
         if count == 0 || record(draft).get::<u64>("created")? > since {
@@ -90,23 +93,27 @@ fn wait(draft: &mut RecordDraft<'_>, waiter: &Owner, count: i64, since: Option<u
         }
     } else if count == 0 {
         return Ok(LatchState::Opened);
-    } else if !draft.waiters.is_watched {
+    } else if !draft.waiters.has_subscribers {
         // A caller that will wait has subscribed, so this one needs no entry.
         return Ok(LatchState::Closed(count));
     }
+
     let entry = draft.waiters.latch_entry.as_ref();
-    if draft.joining.is_empty() && entry.and_then(|owner| draft.snapshot.entry_of(owner)).is_none() {
+    if draft.new_participants.is_empty() && entry.and_then(|owner| draft.snapshot.entry_of(owner)).is_none() {
         draft.waiters.latch_entry = Some(waiter.clone());
-        draft.joining.push(waiter.clone());
+        draft.new_participants.push(waiter.clone());
     }
     Ok(LatchState::Closed(count))
 }
 
 fn end(draft: &mut RecordDraft<'_>, how: LatchState) {
-    let (version, now, record) = (draft.version(), draft.now, record(draft));
+    let version = draft.stored_version();
+    let now = draft.now;
+    let record = record(draft);
     record.set("count", 0);
     record.set("end", how.code());
     record.set("end_after", version);
+
     // The last process to leave deletes the record, but that process may crash. So the record is marked as expired,
     // which lets a sweep delete it once no process has an entry.
     record.expire_after(Duration::ZERO, now);
@@ -117,9 +124,12 @@ fn end(draft: &mut RecordDraft<'_>, how: LatchState) {
 fn remember_end(draft: &mut RecordDraft<'_>) {
     if let Some(record) = &draft.record
         && let (Ok(how), Ok(after)) = (record.get("end").map(LatchState::from_code), record.get("end_after"))
-        && draft.waiters.latch_end.is_none_or(|known| known.after < after)
+        && draft.waiters.latch_end.is_none_or(|known| known.after_version < after)
     {
-        draft.waiters.latch_end = Some(SeenLatchEnd { how, after });
+        draft.waiters.latch_end = Some(SeenLatchEnd {
+            how,
+            after_version: after,
+        });
     }
 }
 

@@ -25,7 +25,9 @@ const PAUSE_AFTER_ROUNDS_MS: u64 = 10;
 impl Contender {
     /// Acquires the lock, or waits in its queue.
     pub(super) async fn enqueue(&mut self) -> Result<Standing, StepError> {
-        let (owner, mut is_queued) = (self.step.owner.clone(), self.is_queued());
+        let owner = self.step.owner.clone();
+        let mut is_queued = self.is_queued();
+
         for _ in 0..MAX_ROUNDS {
             let change = if is_queued {
                 self.checking_position()
@@ -33,6 +35,7 @@ impl Contender {
                 self.joining()
             };
             let snapshot = self.commit(&change).await?.into_snapshot();
+
             // The name may have been used for another object before, such as a semaphore, whose state is still in the
             // name's record. If that record has expired, delete it and start again. Otherwise the check of the kind
             // would reject the lock because of an object that no longer exists.
@@ -43,16 +46,21 @@ impl Contender {
                 continue;
             }
             snapshot.check_kind(Role::of(self.step.target.spec).kind())?;
+
             let own = snapshot.entry_of(&owner);
             let blockers: Vec<_> = snapshot.blockers(own).collect();
             if let ([], [entry]) = (&blockers[..], &self.entries[..]) {
                 return Ok(self.holding(entry, &snapshot));
             }
+
             // `own` is the first entry of this owner id. One entry is all that it needs, so remove any others.
-            let is_surplus = |entry: &&Entry| own.is_none_or(|own| own.key != entry.key);
-            self.remove(self.entries.iter().filter(is_surplus).cloned().collect())
-                .await?;
+            let surplus = self
+                .entries
+                .iter()
+                .filter(|entry| own.is_none_or(|own| own.key != entry.key));
+            self.remove(surplus.cloned().collect()).await?;
             is_queued = own.is_some();
+
             // No blockers, and yet no grant above: the owner id had either no entry or several. Go round again, to add
             // the missing entry or to read the queue without the surplus ones.
             let Some(&last) = blockers.last() else { continue };
@@ -60,8 +68,10 @@ impl Contender {
             if self.step.if_busy.entry.is_none() {
                 return self.give_up(busy).await;
             }
+
             if let Some(own) = own {
                 self.watch = Some(self.session.watch(&snapshot, vec![last.clone(), own.clone()]));
+
                 // With `is_next`, the contender takes the removal of the watched blocker as its grant, and saves a
                 // read. That must be the only blocker, and nothing may take its place. Nothing replaces the entry of a
                 // mutex or of an election's candidate. But a writer that downgrades, for example, leaves a reader's
@@ -70,6 +80,7 @@ impl Contender {
                 return Ok(Standing::Waiting { busy, is_next });
             }
         }
+
         self.give_up_for_now().await
     }
 
@@ -95,9 +106,11 @@ impl Contender {
     /// - If it comes before that transaction, the second check sees it, and the upgrade gives up.
     /// - If it comes afterwards, it finds the write entry ahead of its own, and waits.
     pub(super) async fn convert(&mut self, from: &Owner) -> Result<Standing, StepError> {
-        let (target, owner) = (Arc::clone(&self.step.target), self.step.owner.clone());
+        let target = Arc::clone(&self.step.target);
+        let owner = self.step.owner.clone();
         let role = Role::of(target.spec);
         let mut change = NameChange::of(&target.name);
+
         // The first pass only reads, and prepares the new entry. The second adds it, and releases the old hold.
         for _ in 0..2 {
             let snapshot = self.commit(&change).await?.into_snapshot();
@@ -106,14 +119,17 @@ impl Contender {
             if role == Role::Writer && snapshot.entries.iter().any(is_other_reader) {
                 return self.give_up(Busy::until(None)).await;
             }
+
             // `self.entries` has the entries of the new owner id, so this is the pass after the new entry was added.
             if let Some(entry) = self.entries.first() {
                 let standing = self.holding(entry, &snapshot);
+
                 // The old hold has its own contender. If this release fails, that contender keeps retrying the removal,
                 // so the error can be ignored.
                 drop(self.engine.release(Release::new(&target, from)).await);
                 return Ok(standing);
             }
+
             change.add = vec![NewEntry {
                 position: Some(old.position),
                 ..NewEntry::new(&owner, role)
@@ -137,6 +153,7 @@ impl Contender {
     fn joining(&self) -> NameChange {
         let role = Role::of(self.step.target.spec);
         let mut change = NameChange::for_owner(&self.step.target.name, &self.step.owner);
+
         // A try adds its entry only if nothing is stored under the name. Otherwise it would need a second request to
         // remove that entry from a busy lock. A reader cannot use this condition, because it may get the lock although
         // other readers have entries.

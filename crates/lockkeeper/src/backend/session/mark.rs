@@ -50,9 +50,11 @@ impl SessionEngine {
     async fn raise_mark(&self, name: &Name, start: i64, ttl: Duration) -> Result<(), StepError> {
         let session = self.any_session().await?;
         session.add_mark(name, start, ttl).await?;
+
         // The mark outlasts the session, so a sweep must delete it once it has expired. A keeper sweeps only after such
         // writes, so count this one.
         self.note_lasting_write(name);
+
         // The new mark is stored, so removing the old ones is only clean-up. It runs as a task of its own, so that it
         // can continue after this function has returned. If it fails, the job's next write removes them.
         let name = name.clone();
@@ -64,6 +66,7 @@ impl SessionEngine {
             }
             Ok(())
         });
+
         // Give that task a short time to finish. Otherwise a process that exits right after its job would leave the old
         // marks behind.
         drop(timeout(NO_REPLY_AFTER, cleaning).await);
@@ -74,7 +77,7 @@ impl SessionEngine {
     pub(super) async fn clear_mark(&self, job: &Name) -> Result<bool, StepError> {
         let access = self.access().await?;
         let snapshot = access.read(&mark_name(job)).await?;
-        let entries = Vec::from_iter(snapshot.with_role(Role::Mark).cloned());
+        let entries: Vec<_> = snapshot.with_role(Role::Mark).cloned().collect();
         Ok(mark_in(&snapshot).is_some() && access.remove(&entries).await? > 0)
     }
 }

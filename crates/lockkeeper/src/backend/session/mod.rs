@@ -189,8 +189,9 @@ impl SessionEngine {
     /// Waits for a reply, at most for `timeout`. The timer runs on the keeper's thread, so the caller needs no runtime.
     fn within<'a, T: 'a>(&'a self, timeout: Duration, reply: SessionFuture<'a, T>) -> SessionFuture<'a, T> {
         let _context = self.runtime.enter();
-        let no_reply = move |_| Err(StepError::no_answer(self.config.servers(), timeout));
-        time::timeout(timeout, reply).unwrap_or_else(no_reply).boxed()
+        time::timeout(timeout, reply)
+            .unwrap_or_else(move |_| Err(StepError::no_answer(self.config.servers(), timeout)))
+            .boxed()
     }
 
     /// Sends a step to the contender of this name and owner id. Returns `None` if there is no such contender.
@@ -210,23 +211,19 @@ impl SessionEngine {
     async fn acquire(&self, step: Acquire) -> Result<Acquired, StepError> {
         // These stores stop a late request with `Session::settle` instead of a use-by.
         let request = step.requests.acquiring(self.now(), UseBy::Never)?;
+
         let (sender, reply) = oneshot::channel();
-        let start = || {
-            let ((steps, receiver), lease_end) = (mpsc::unbounded_channel(), Arc::<LeaseEnd>::default());
-            let contender = contender::run(self.shared(), step.clone(), Arc::clone(&lease_end), receiver);
-            task::spawn(&self.runtime, contender);
-            ContenderHandle { steps, lease_end }
-        };
         let key = (step.target.name.clone(), step.owner.clone());
         let acquire = ContenderStep::Acquire(sender);
         drop(
             lock(&self.contenders)
                 .entry(key)
-                .or_insert_with(start)
+                .or_insert_with(|| self.start_contender(&step))
                 .steps
                 .send(acquire),
         );
         let result = reply_of(reply).await;
+
         // An error is *final* if the request cannot still run later: the server has replied, or the request certainly
         // had no effect. After any other error, `request` is only dropped, so it counts as unanswered.
         match &result {
@@ -237,6 +234,14 @@ impl SessionEngine {
         result
     }
 
+    fn start_contender(&self, step: &Acquire) -> ContenderHandle {
+        let (steps, receiver) = mpsc::unbounded_channel();
+        let lease_end = Arc::<LeaseEnd>::default();
+        let contender = contender::run(self.shared(), step.clone(), Arc::clone(&lease_end), receiver);
+        task::spawn(&self.runtime, contender);
+        ContenderHandle { steps, lease_end }
+    }
+
     /// Renews one hold.
     ///
     /// The servers know only the timeout of the session, whose heartbeats keep all its entries alive. The lease of a
@@ -244,14 +249,15 @@ impl SessionEngine {
     async fn renew(&self, step: Renew, timeout: Duration) -> Result<Renewed, StepError> {
         let lease = Duration::from_millis(step.lease);
         if step.kind == RenewalKind::Scheduled {
-            let (key, until) = ((step.target.name.clone(), step.owner), self.now().plus(lease));
-            let renewed = lock(&self.contenders)
-                .get(&key)
-                .map(|contender| contender.lease_end.raise(until));
-            return Ok(renewed.unwrap_or(Renewed::Gone));
+            let key = (step.target.name.clone(), step.owner);
+            let until = self.now().plus(lease);
+            return Ok(match lock(&self.contenders).get(&key) {
+                Some(contender) => contender.lease_end.raise(until),
+                None => Renewed::Gone,
+            });
         }
-        let renew = |reply| ContenderStep::Renew(lease, reply);
-        match self.send(&step.target, &step.owner, renew) {
+
+        match self.send(&step.target, &step.owner, |reply| ContenderStep::Renew(lease, reply)) {
             Some(reply) => self.within(timeout, reply).await,
             None => Ok(Renewed::Gone),
         }
@@ -261,6 +267,7 @@ impl SessionEngine {
         if let Some(reply) = self.send(&step.target, &step.owner, ContenderStep::Release) {
             return reply;
         }
+
         // No local contender has this owner id. The user may be releasing another process's hold by its owner id, so
         // look for the entries on the servers.
         self.start(async move |engine| {
@@ -308,6 +315,7 @@ impl SessionEngine {
             Step::Operate(step) => self.operate(step).map_ok(Reply::Operated).boxed(),
         };
         let reply = self.within(timeout, reply).await?;
+
         // Update `last_reply` only if this reply shows that the store is working:
         //
         // - An operation or a forced release does.
@@ -325,6 +333,7 @@ impl SessionEngine {
         let (Some(this), Ok(name)) = (this, Name::new(channel.name())) else {
             return;
         };
+
         loop {
             let changed = async {
                 let access = this.start(async |engine| engine.access().await).await?;
@@ -334,6 +343,7 @@ impl SessionEngine {
                     .await?
                     .remove(0);
                 this.note_reply();
+
                 // Mark the subscription as in effect (*live*), and wake the subscribers. They then read the name, and
                 // see a state at least as new as `seen`. The watch reports any change after `seen`, so they miss none.
                 channel.set_live(true);
@@ -364,8 +374,10 @@ impl Engine for SessionEngine {
     }
 
     fn prepare(&self, lease: Duration) -> Option<SessionFuture<'static, ()>> {
-        let open = || self.start(async move |engine| engine.session(lease).await.map(drop));
-        self.expects_opening(lease).then(open)
+        if !self.expects_opening(lease) {
+            return None;
+        }
+        Some(self.start(async move |engine| engine.session(lease).await.map(drop)))
     }
 
     fn perform(&self, _: StepOrigin, step: Step, timeout: Duration) -> StepFuture<'_> {
@@ -376,10 +388,12 @@ impl Engine for SessionEngine {
         let prefix = pattern.literal_start().to_owned();
         let page = self.start(async move |engine| {
             let (mut names, next) = engine.access().await?.list(&prefix, cursor).await?;
+
             // A job's mark is stored as a name of its own: the job's name plus a suffix. List it under the job's name.
             for name in &mut names {
                 name.truncate(name.strip_suffix(MARK_SUFFIX).unwrap_or(name).len());
             }
+
             // Hide the reserved names, under which keepers store their process records and receipts.
             names.retain(|name| check_unreserved(name).is_ok());
             Ok((names, next))
@@ -435,6 +449,7 @@ impl Engine for SessionEngine {
             }
             _ => None,
         };
+
         Support {
             unsupported,
             server_queue: ServerQueue::Session,

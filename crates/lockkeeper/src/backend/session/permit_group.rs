@@ -107,6 +107,7 @@ impl SessionEngine {
             name: change.name.clone(),
             session_timeout: session.proof().timeout,
         };
+
         let mut queues = lock(&self.merge_queues);
         let queue = queues.entry(key.clone()).or_insert_with(Grouping::new);
         let pending = PendingChange {
@@ -137,6 +138,7 @@ impl SessionEngine {
             queues.remove(key);
             return None;
         }
+
         let transaction = MergedTransaction {
             session: Arc::clone(&queue.waiting.front()?.session),
             change: NameChange {
@@ -160,7 +162,8 @@ impl Group for MergedTransaction {
     /// - The writes of both together fit into one commit. The size is not checked if either has no writes, so that an
     ///   empty transaction accepts any change.
     fn has_room_for(&self, next: &PendingChange) -> bool {
-        let (own, other) = (writes(&self.change), writes(&next.change));
+        let own = writes(&self.change);
+        let other = writes(&next.change);
         let versions = self.change.if_record.zip(next.change.if_record);
         Arc::ptr_eq(&self.session, &next.session)
             && versions.is_none_or(|(own, other)| own == other)
@@ -174,12 +177,14 @@ impl Group for MergedTransaction {
         }: PendingChange,
     ) {
         let merged = &mut self.change;
+
         // A release is always included, and new permits only while they fit into `free`. A mere read has no writes to
         // include.
         let is_included = match change.add.len() {
             0 => !change.remove.is_empty(),
             added => merged.add.len() + added <= free,
         };
+
         // `excerpt_for` is the caller's owner id, which consists of its permit ids. A store may only count the older
         // permits instead of listing them, so it must be told which permits the callers need to see.
         self.ids.extend(change.excerpt_for.iter().map(Owner::as_str));
@@ -202,6 +207,7 @@ impl MergedTransaction {
             callers,
         } = self;
         change.excerpt_for = Some(Owner::from_text(&ids));
+
         // If the only caller just removes entries, it needs no snapshot. `remove` then saves reading all other permits.
         let result: Result<MergedReply, _> = if callers.len() == 1 && change.add.is_empty() && writes(&change) > 0 {
             let removed = session.remove(&change.remove).await;
@@ -212,6 +218,7 @@ impl MergedTransaction {
         } else {
             session.commit(from_ref(&change)).await.map(MergedReply::from)
         };
+
         // The reply for the callers whose writes were not included. Nothing of theirs was applied, so even an error had
         // no effect for them.
         let read = result

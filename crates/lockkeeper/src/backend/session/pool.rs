@@ -83,10 +83,9 @@ impl SessionPool {
     fn choose(&self, lease: Duration) -> SessionChoice {
         // The servers may grant another timeout than was asked for. For a session that is still being opened, assume
         // that they grant the requested one.
-        let granted = |slot: &SessionSlot| slot.session().map_or(slot.timeout, |session| session.proof().timeout);
         let all = self.slots.iter().map(|slot| SessionTimeouts {
             asked: slot.timeout,
-            granted: granted(slot),
+            granted: slot.session().map_or(slot.timeout, |session| session.proof().timeout),
         });
         timeouts::choose(all, lease)
     }
@@ -148,11 +147,13 @@ impl SessionEngine {
     pub(crate) async fn session(&self, lease: Duration) -> Result<SessionUse, StepError> {
         let session = self.use_slot(Some(lease))?.opened().await?;
         let timeout = session.proof().timeout;
+
         // The session's timeout can exceed the lease, for example if the servers allow no shorter one. That deserves a
         // warning, because a crashed holder's lock is freed only when the session expires.
         if timeout > timeouts::rounded(lease) && !replace(&mut lock(&self.pool).has_warned, true) {
             tracing::warn!(?lease, ?timeout, "the session is longer than the lease");
         }
+
         let has_process_record = &session.users.slot.has_process_record;
         has_process_record
             .get_or_init(|| self.write_process_record(&*session))
@@ -180,6 +181,7 @@ impl SessionEngine {
         {
             return Ok(AccessUse { names, _session: None });
         }
+
         let used = self.any_session().await?;
         Ok(AccessUse {
             names: Arc::clone(&used.session) as _,
@@ -224,6 +226,7 @@ impl SessionEngine {
         if self.closed.initialized() {
             return Err(StepError::not_sent("the keeper is closed"));
         }
+
         let choice = match lease {
             Some(lease) => pool.choose(lease),
             None if pool.slots.is_empty() => SessionChoice::New { timeout: DEFAULT_LEASE },
@@ -233,13 +236,18 @@ impl SessionEngine {
             SessionChoice::Existing { index } => Arc::clone(&pool.slots[index]),
             SessionChoice::New { timeout } => self.add_slot(pool, timeout),
         };
+
         let mut known = lock(&slot.users);
-        Ok(known.upgrade().unwrap_or_else(|| {
-            let (slot, clock) = (Arc::clone(&slot), Arc::clone(&self.clock));
-            let users = Arc::new(SlotUsers { slot, clock });
-            *known = Arc::downgrade(&users);
-            users
-        }))
+        if let Some(users) = known.upgrade() {
+            return Ok(users);
+        }
+
+        let users = Arc::new(SlotUsers {
+            slot: Arc::clone(&slot),
+            clock: Arc::clone(&self.clock),
+        });
+        *known = Arc::downgrade(&users);
+        Ok(users)
     }
 
     fn add_slot(&self, pool: &mut SessionPool, timeout: Duration) -> Arc<SessionSlot> {
@@ -287,7 +295,9 @@ impl SessionEngine {
     pub(super) fn retire_if(&self, slot: &SessionSlot, is_due: impl FnOnce() -> bool) -> bool {
         let mut pool = lock(&self.pool);
         let is_due = is_due();
-        pool.slots.retain(|other| !(is_due && std::ptr::eq(&**other, slot)));
+        if is_due {
+            pool.slots.retain(|other| !std::ptr::eq(&**other, slot));
+        }
         is_due
     }
 

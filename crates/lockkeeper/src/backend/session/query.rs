@@ -24,11 +24,13 @@ impl SessionEngine {
             .look(std::slice::from_ref(name), Freshness::Current)
             .await?
             .remove(0);
+
         let now = access.unix_time();
         if record::has_expired(&snapshot, now) {
             snapshot.record = None;
             snapshot.entries.retain(|entry| entry.role != Role::Permit);
         }
+
         snapshot.check_kind(kind)?;
         apply(
             kind,

@@ -40,6 +40,7 @@ impl RecordFields {
             return Ok(None);
         };
         let mut parsed = Self::parse(&record.text).ok_or_else(malformed)?;
+
         // A client learns the version of its write only afterwards, so the first write has no `created`. A record
         // without that field is thus still in its first version, and the next write stores the field.
         if !parsed.has("created") {
@@ -50,10 +51,12 @@ impl RecordFields {
 
     fn parse(text: &str) -> Option<Self> {
         let (kind, fields) = text.split_once(' ')?;
-        let field = |field: &str| field.split_once('=').map(|(name, value)| (name.into(), value.into()));
         Some(Self {
             kind: KINDS.into_iter().find(|known| known.name() == kind)?,
-            fields: fields.split(", ").map(field).collect::<Option<_>>()?,
+            fields: fields
+                .split(", ")
+                .map(|field| field.split_once('=').map(|(name, value)| (name.into(), value.into())))
+                .collect::<Option<_>>()?,
         })
     }
 

@@ -61,6 +61,7 @@ impl SessionEngine {
         if restores == Some(*undone) {
             return Ok(());
         }
+
         // An entry may also lack a task because it was released, and its task ended, just after the servers listed it.
         // Removing it again is harmless, because a removal names the entry's key, and no later entry gets the same key.
         let entries = self.without_task(session.entries().await?);
@@ -69,6 +70,7 @@ impl SessionEngine {
         {
             tracing::warn!(count, "removed released entries that had reappeared");
         }
+
         *undone = restores.unwrap_or(0);
         Ok(())
     }
@@ -78,6 +80,7 @@ impl SessionEngine {
     /// The entry with the process record (`Role::Process`) never has a task. It stays as long as the session does.
     fn without_task(&self, mut entries: Vec<(Name, Entry)>) -> Vec<Entry> {
         let owners: Vec<_> = lock(&self.contenders).keys().map(|(_, owner)| owner.clone()).collect();
+
         // An entry is normally stored under its owner id. But a semaphore has an entry for each permit, under that
         // permit's id, and the owner id is those ids joined together. So collect both forms.
         let ids = owners.iter().flat_map(|owner| owner.permits().chain([owner.as_str()]));
@@ -86,6 +89,7 @@ impl SessionEngine {
             .keys()
             .map(|(name, _)| name.clone())
             .collect();
+
         entries.retain(|(name, entry)| match entry.role {
             Role::Process => false,
             Role::Participant => !written.contains(name),

@@ -20,6 +20,7 @@
 use std::time::Duration;
 
 use super::contender::{Contender, Standing};
+use super::draft::DraftProgress::{Done, RunAgain};
 use super::draft::{DraftOutcome, RecordDraft};
 use super::permit_group::MergedReply;
 use super::record::{self, RecordFields};
@@ -69,16 +70,16 @@ impl Contender {
     /// Each round looks at the latest snapshot, and chooses the next change.
     async fn apply_for_permits(&mut self) -> Result<Standing, StepError> {
         let ids: Vec<_> = self.step.owner.permits().map(Owner::from_text).collect();
-        let (declared, will_wait) = (
-            self.step.total_permits.map(i64::from),
-            self.step.if_busy.entry.is_some(),
-        );
+        let declared = self.step.total_permits.map(i64::from);
+        let will_wait = self.step.if_busy.entry.is_some();
         let mut change = NameChange::of(&self.step.target.name);
+
         // A caller may *declare* the semaphore's total along with its acquire. If it finds the semaphore busy, only its
         // first attempt overwrites a different total. If each retry did, two waiters with different totals would
         // overwrite the record in turn, and wake each other forever. A caller that has no entry yet is on its first
         // attempt.
         let mut must_declare = self.entries.is_empty();
+
         // A caller *respects the queue* if it will wait, or if it lets waiters go first (`yields`). The first read of
         // such a caller may be out of date (`may_lag`). That does no harm:
         //
@@ -86,6 +87,7 @@ impl Contender {
         //   them.
         // - If the read misses a release and the caller waits, the watch reports that release.
         change.may_lag = will_wait || self.step.if_busy.yields;
+
         let mut free = 0;
         for _ in 0..MAX_ROUNDS {
             // The permits that are older than the caller's matter only by their number. This lets the store leave them
@@ -93,13 +95,18 @@ impl Contender {
             change.excerpt_for = Some(self.step.owner.clone());
             let MergedReply { is_applied, snapshots } = self.commit_for_permits(&change, free).await?;
             must_declare &= !(is_applied && change.record.is_some());
-            let (snapshot, may_be_stale) = (&snapshots[0], change.may_lag);
+            let snapshot = &snapshots[0];
+            let may_be_stale = change.may_lag;
             change = NameChange::of(&snapshot.name);
+
             if record::has_expired(snapshot, self.session.unix_time()) {
                 record::purge(&*self.session, snapshot.clone()).await?;
                 continue;
             }
-            let (kind, own) = (snapshot.check_kind(ObjectKind::Semaphore), self.own_permits());
+
+            let kind = snapshot.check_kind(ObjectKind::Semaphore);
+            let own = self.own_permits();
+
             // An outdated read may show entries that are gone: those of another kind of object that has used the name,
             // or permits that this owner id has already removed. So read again before reporting a wrong kind, or before
             // relying on such permits.
@@ -107,17 +114,18 @@ impl Contender {
                 continue;
             }
             kind?;
+
             let stored = RecordFields::of(snapshot)?;
             let stored_total = total_of(stored.as_ref())?;
             let total = declared.or(stored_total).unwrap_or(0);
             let busy = declared.or(stored_total).map_or(Busy::UNSET, |_| Busy::until(None));
 
             let applicant = self.entries.iter().find(|entry| entry.role != Role::Permit).cloned();
-            let is_missing = |id: &&Owner| own.iter().all(|entry| entry.owner != **id);
             let missing = ids.len().saturating_sub(own.len());
             let ahead = applicants_ahead(snapshot, applicant.as_ref(), total);
             let wanted_ahead: i64 = ahead.iter().map(|(_, wanted)| wanted).sum();
             let permits = snapshot.with_role(Role::Permit);
+
             // How large the total must be for this caller to hold its permits:
             //
             // - If all its permits are stored, they and the older ones must fit. Newer permits do not count.
@@ -138,13 +146,20 @@ impl Contender {
             } else if needed <= total {
                 // There is room, so add the missing permits, as many as fit into one transaction.
                 change = declaration(snapshot, stored.as_ref(), total);
+
                 // Permits are added in the order of their ids, so the missing ones usually start at `own.len()`. The
                 // search starts there, and goes through all ids only if that does not find enough.
-                let next = ids[own.len()..].iter().chain(&ids).filter(is_missing);
+                let next = ids[own.len()..]
+                    .iter()
+                    .chain(&ids)
+                    .filter(|id| own.iter().all(|entry| entry.owner != **id));
                 let next = next.take(missing.min(MAX_ENTRIES_PER_COMMIT));
                 change.add = next.map(|id| NewEntry::new(id, Role::Permit)).collect();
+
                 // The transaction that adds the last permits also takes the caller out of the queue.
-                change.remove.extend(applicant.filter(|_| change.add.len() == missing));
+                if change.add.len() == missing {
+                    change.remove.extend(applicant);
+                }
                 free = usize::try_from(total - needed).unwrap_or(0) + change.add.len();
             } else if !own.is_empty() {
                 // Other callers were faster, so this caller's permits exceed the total.
@@ -173,6 +188,7 @@ impl Contender {
                 change.add.push(NewEntry::new(&ids[0], role));
             }
         }
+
         self.give_up_for_now().await
     }
 
@@ -186,11 +202,16 @@ impl Contender {
         if change.record.is_some() || change.add.iter().any(|entry| entry.role != Role::Permit) {
             return self.commit(change).await.map(MergedReply::from);
         }
+
         let merged = self
             .engine
             .commit_merged(&self.session.session, change.clone(), free)
             .await;
-        let reply = merged.inspect_err(|error| self.note_failure(change, error))?;
+        if let Err(error) = &merged {
+            self.note_failure(change, error);
+        }
+        let reply = merged?;
+
         self.engine.note_reply();
         self.note_entries(&reply.snapshots[0]);
         Ok(reply)
@@ -235,12 +256,15 @@ fn rank(permit: &Entry) -> (i64, &str) {
 ///
 /// An applicant that wants more than the total is left out. It cannot be served, and must not block the others.
 fn applicants_ahead<'a>(snapshot: &'a Snapshot, own: Option<&Entry>, total: i64) -> Vec<(&'a Entry, i64)> {
-    let wants = |entry: &'a Entry| match entry.role {
-        Role::Applicant(wanted) if i64::from(wanted) <= total => Some((entry, wanted.into())),
-        _ => None,
-    };
-    let is_ahead = |entry: &&Entry| own.is_none_or(|own| entry.position < own.position);
-    snapshot.entries.iter().filter(is_ahead).filter_map(wants).collect()
+    snapshot
+        .entries
+        .iter()
+        .filter(|entry| own.is_none_or(|own| entry.position < own.position))
+        .filter_map(|entry| match entry.role {
+            Role::Applicant(wanted) if i64::from(wanted) <= total => Some((entry, wanted.into())),
+            _ => None,
+        })
+        .collect()
 }
 
 /// A change that gives the semaphore this total.
@@ -301,14 +325,16 @@ fn apply(draft: &mut RecordDraft<'_>, action: Action) -> DraftOutcome {
     // done that in this draft, wait for the next draft. Otherwise this operation could revive the record before the old
     // permits are deleted, and the new semaphore would start with them.
     let time_left = draft.record.as_ref().and_then(|record| record.time_left(draft.now));
-    if time_left == Some(Duration::ZERO) && draft.record != draft.stored {
-        return Ok(None);
+    if time_left == Some(Duration::ZERO) && draft.has_changed_record() {
+        return Ok(RunAgain);
     }
+
     let total = total_of(draft.record.as_ref())?;
     let acquired = signed(held(draft.snapshot, total).len());
     let available = total.map_or(0, |total| total - acquired);
+
     match (action, &mut draft.record) {
-        (Action::CountPermits, _) => return Ok(Some(Outcome::Permits { available, acquired })),
+        (Action::CountPermits, _) => return Ok(Done(Outcome::Permits { available, acquired })),
         (Action::TrySetPermits { permits, life }, record @ None) => {
             let record = set_total(record, signed(permits));
             if let Some(ttl_ms) = life {
@@ -324,19 +350,19 @@ fn apply(draft: &mut RecordDraft<'_>, action: Action) -> DraftOutcome {
             set_total(record, total);
         }
         (Action::DrainPermits, Some(record)) if available > 0 => {
-            if !draft.stored.as_ref().is_some_and(|stored| stored.has(COUNTING)) {
+            if !draft.stored_record.as_ref().is_some_and(|stored| stored.has(COUNTING)) {
                 record.set(COUNTING, 1);
-                return Ok(None);
+                return Ok(RunAgain);
             }
             set_total(&mut draft.record, acquired);
-            return Ok(Some(Outcome::Number(available)));
+            return Ok(Done(Outcome::Number(available)));
         }
         // This deletes the whole semaphore. The record expires at once, and is then purged together with its permits,
         // like any expired record.
         (Action::RemovePermits, Some(record)) => record.expire_after(Duration::ZERO, draft.now),
-        _ => return Ok(Some(Outcome::Number(0))),
+        _ => return Ok(Done(Outcome::Number(0))),
     }
-    Ok(Some(Outcome::Number(1)))
+    Ok(Done(Outcome::Number(1)))
 }
 
 /// Adds the semaphore's counts to an inspection. If only Curator uses the semaphore, it has no record, so the total and

@@ -223,9 +223,10 @@ impl Snapshot {
     /// at the end of the queue.
     pub(super) fn blockers<'a>(&'a self, own: Option<&'a Entry>) -> impl Iterator<Item = &'a Entry> {
         let is_reader = own.is_some_and(|own| own.role == Role::Reader);
-        let is_ahead = move |other: &&Entry| own.is_none_or(|own| other.position < own.position);
-        let is_in_the_way = move |other: &&Entry| !(is_reader && other.role == Role::Reader);
-        self.entries.iter().take_while(is_ahead).filter(is_in_the_way)
+        self.entries
+            .iter()
+            .take_while(move |other| own.is_none_or(|own| other.position < own.position))
+            .filter(move |other| !(is_reader && other.role == Role::Reader))
     }
 
     /// Whether an entry is a holder, and not a waiter.
@@ -265,6 +266,7 @@ impl Snapshot {
         if found == wanted.name() {
             return Ok(());
         }
+
         let known = all_specs().map(|spec| spec.kind).find(|kind| kind.name() == found);
         Err(known.map_or_else(malformed, |kind| StepError::none(Cause::WrongKind(kind))))
     }
@@ -292,20 +294,26 @@ pub(crate) fn excerpt<'a>(entries: &(impl Iterator<Item = &'a Entry> + Clone), o
     if entries.clone().any(|entry| entry.role.kind() == ObjectKind::Semaphore) {
         return entries.clone().collect();
     }
+
     let own: Vec<_> = entries.clone().filter(|entry| entry.belongs_to(owner)).collect();
     let mut kept = own.clone();
     let position = |entry: &&Entry| entry.position;
     for is_reader in [false, true] {
-        let is_alike = move |entry: &&Entry| (entry.role == Role::Reader) == is_reader;
-        let alike = || entries.clone().filter(is_alike);
+        let alike = || {
+            entries
+                .clone()
+                .filter(move |entry| (entry.role == Role::Reader) == is_reader)
+        };
         let first = alike().min_by_key(position);
         let others = alike().filter(|entry| first.is_none_or(|first| !std::ptr::eq(*entry, first)));
         kept.extend(first.into_iter().chain(others.min_by_key(position)));
+
         for own in &own {
             let ahead = alike().filter(|entry| entry.position < own.position);
             kept.extend(ahead.max_by_key(position));
         }
     }
+
     kept.sort_by_key(|entry| &entry.key);
     kept.dedup_by_key(|entry| &entry.key);
     kept

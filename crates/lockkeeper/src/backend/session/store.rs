@@ -308,13 +308,14 @@ impl NameChange {
     /// the stored key, and only attaches it to the new session. PostgreSQL adds a new row, and sets its token to the
     /// position that is passed here, which is the old row's token too.
     pub(super) fn moving(name: &Name, owner: &Owner, entries: &[Entry], text: Option<&Arc<str>>) -> Self {
-        let replacement = |entry: &Entry| NewEntry {
+        let replacements = entries.iter().map(|entry| NewEntry {
             text: text.cloned(),
             position: Some(entry.position),
             ..NewEntry::new(&entry.owner, entry.role)
-        };
+        });
+
         Self {
-            add: entries.iter().map(replacement).collect(),
+            add: replacements.collect(),
             remove: entries.to_vec(),
             is_move: true,
             // Without a durable read, this could happen:

@@ -88,6 +88,7 @@ impl SessionEngine {
             state.last_sweep = Some(now);
             take(&mut state.writes)
         };
+
         // The sweep may make `NAMES_PER_ROUND` fruitless visits for each write since the last sweep. Visits that remove
         // something do not count, so a sweep goes on for as long as it keeps finding leftovers.
         let max_fruitless = writes.saturating_mul(NAMES_PER_ROUND).min(MAX_FRUITLESS_VISITS);
@@ -113,6 +114,7 @@ impl SessionEngine {
             let (names, next) = session.list("", cursor).await?;
             let is_last = next.is_none();
             lock(&self.sweep_state).cursor = next.unwrap_or_default();
+
             for round in shuffled(&names).chunks(NAMES_PER_ROUND) {
                 if fruitless >= max_fruitless {
                     break;
@@ -120,6 +122,7 @@ impl SessionEngine {
                 sleep(PAUSE_PER_ROUND).await;
                 fruitless += visit(session, round).await?;
             }
+
             if is_last {
                 break;
             }
@@ -139,15 +142,17 @@ async fn sweep_around(session: &dyn Session, own: &Name, writes: usize) -> Resul
     if fastrand::usize(..one_in) > 0 {
         return Ok(());
     }
+
     let (mut names, next) = session.list("", Cursor::default()).await?;
     if next.is_some() {
         // There are several pages, and a closing keeper has time for only one. If all keepers took the first, the later
         // pages would never be swept. So list the names that start with a random prefix of `own`, such as `job:re` for
         // `job:report:7`. Earlier runs of the same application have probably left such names.
         let length = fastrand::usize(..own.as_str().chars().count());
-        let prefix = String::from_iter(own.as_str().chars().take(length));
+        let prefix: String = own.as_str().chars().take(length).collect();
         names = session.list(&prefix, Cursor::default()).await?.0;
     }
+
     names.retain(|name| name != own.as_str());
     for round in shuffled(&names)
         .chunks(NAMES_PER_ROUND)
@@ -162,7 +167,7 @@ async fn sweep_around(session: &dyn Session, own: &Name, writes: usize) -> Resul
 }
 
 fn shuffled(names: &[String]) -> Vec<Name> {
-    let mut names = Vec::from_iter(names.iter().filter_map(|name| Name::new(name).ok()));
+    let mut names: Vec<_> = names.iter().filter_map(|name| Name::new(name).ok()).collect();
     fastrand::shuffle(&mut names);
     names
 }
@@ -188,6 +193,7 @@ async fn remove_ended(session: &dyn Session, name: &Name) -> Result<bool, StepEr
     if session.is_crowded(name).await? {
         return Ok(false);
     }
+
     // An old state cannot make the sweep remove something new. An entry is removed by its key, which no later entry
     // gets. And a record is deleted only if it still has the version that was read.
     let read = NameChange {
@@ -198,6 +204,7 @@ async fn remove_ended(session: &dyn Session, name: &Name) -> Result<bool, StepEr
     if !snapshot.entries.iter().all(Entry::has_expired) {
         return Ok(false);
     }
+
     let mut has_removed = !snapshot.entries.is_empty() && session.remove(&snapshot.entries).await? > 0;
     if record::has_expired(&snapshot, session.unix_time()) {
         has_removed |= record::purge(session, snapshot).await?.record.is_none();

@@ -48,6 +48,7 @@ pub(super) fn choose(sessions: impl ExactSizeIterator<Item = SessionTimeouts>, l
         });
         longest = coarse.find(|step| *step >= shortest).unwrap_or(MAX_LEASE);
     }
+
     // The servers may clamp a timeout. If a session asked for 60 s and got 40 s, a new session that asks for 50 s would
     // get 40 s too. So a session suits every timeout between the requested and the granted one.
     let suits = |SessionTimeouts { asked, granted }| asked.min(granted) <= longest && shortest <= asked.max(granted);

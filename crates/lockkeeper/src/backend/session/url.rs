@@ -43,11 +43,13 @@ impl SessionConfig {
     pub(crate) fn from_url(url: &str, syntax: &UrlSyntax) -> Result<Self, Error> {
         let url = ServerUrl::parse(url, syntax.parameters)?;
         let parameters = &url.parameters;
+
         // The caller has chosen `syntax` by the scheme, so a scheme other than the plain one is its TLS variant.
         let mut tls = TlsSettings::read(parameters, syntax.scheme, url.scheme != syntax.scheme)?;
         if let Some(tls) = &mut tls {
             tls.alpn = syntax.alpn;
         }
+
         let options = ConnectOptions::new(url.login()?, parameters, tls)?;
         let common = Self::new(url.hosts(syntax.default_port)?, options);
         Ok(Self {

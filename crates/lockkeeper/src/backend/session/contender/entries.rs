@@ -24,6 +24,7 @@ impl Contender {
         self.set_standing(Standing::Idle);
         if self.is_unresolved {
             self.session.settle().await?;
+
             // PostgreSQL commits a removal without waiting for the disk, so an ordinary read is not enough here:
             //
             // 1. An earlier request has removed an entry, and the read shows it as gone.
@@ -33,6 +34,7 @@ impl Contender {
             self.entries = self.own_entries(&snapshot);
             self.is_unresolved = false;
         }
+
         self.remove(self.entries.clone()).await
     }
 
@@ -41,23 +43,33 @@ impl Contender {
         if entries.is_empty() {
             return Ok(true);
         }
+
         let removed = self.session.remove(&entries).await;
+
         // A removal that has failed may still run later. Suppose that the contender kept waiting with these entries,
         // and got the lock. The late removal would then end that hold unnoticed. So the contender becomes `Idle`: it
         // neither waits nor holds, and only removes the entries that are left.
-        let removed = removed.inspect_err(|_| self.set_standing(Standing::Idle))?;
+        if removed.is_err() {
+            self.set_standing(Standing::Idle);
+        }
+        let removed = removed?;
+
         // In a burst, other requests may wait long for their replies. This reply shows the services that the store is
         // only slow, and not down.
         self.engine.note_reply();
-        let is_removed = |own: &Entry| entries.iter().any(|gone| gone.key == own.key);
-        self.entries.retain(|own| !is_removed(own));
+        self.entries
+            .retain(|own| entries.iter().all(|gone| gone.key != own.key));
         Ok(removed == entries.len())
     }
 
     /// Commits a change, and updates `entries` from its snapshot.
     pub(in crate::backend::session) async fn commit(&mut self, change: &NameChange) -> Result<Committed, StepError> {
         let committed = self.commit_in_session(change).await;
-        let committed = committed.inspect_err(|error| self.note_failure(change, error))?;
+        if let Err(error) = &committed {
+            self.note_failure(change, error);
+        }
+        let committed = committed?;
+
         self.engine.note_reply();
         self.note_entries(&committed.snapshots[0]);
         Ok(committed)
@@ -112,8 +124,12 @@ impl Contender {
     }
 
     pub(super) fn own_entries(&self, snapshot: &Snapshot) -> Vec<Entry> {
-        let is_own = |entry: &&Entry| entry.belongs_to(&self.step.owner) && self.is_in_session(entry);
-        snapshot.entries.iter().filter(is_own).cloned().collect()
+        snapshot
+            .entries
+            .iter()
+            .filter(|entry| entry.belongs_to(&self.step.owner) && self.is_in_session(entry))
+            .cloned()
+            .collect()
     }
 
     /// Whether the entry belongs to the contender's current session.

@@ -181,6 +181,7 @@ pub(super) async fn run(
             },
         }
         lease_end.set(None);
+
         // The engine sends steps under this lock. So no step can arrive between the check and the removal of this
         // contender, and get lost.
         let mut contenders = lock(&engine.contenders);
@@ -224,6 +225,7 @@ impl Contender {
         let mut backoff = Backoff::new();
         let engine = Arc::clone(&self.engine);
         let mut session_lost = pin!(engine.session_lost.notified());
+
         loop {
             let left = self.expires.map(|expires| expires.since(self.engine.now()));
             let until_check = self.next_check.since(self.engine.now());
@@ -238,6 +240,7 @@ impl Contender {
                 sleep(until_check).await;
                 engine.holder_checks.acquire().await
             };
+
             tokio::select! {
                 biased;
                 Some(step) = steps.recv() => self.perform(step).await,
@@ -257,11 +260,13 @@ impl Contender {
                     self.next_check = self.engine.now().plus(WATCH_DELAY);
                 }
             }
+
             // Keep a missed busy reply only for a retry that is already in the channel.
             self.has_unread_busy &= !steps.is_empty();
             if self.entries.is_empty() && !self.is_unresolved && !self.has_unread_busy {
                 return;
             }
+
             if !self.engine.is_alive(&*self.session) {
                 if self.session.proof().is_gone() {
                     // Tell the holder at once. Otherwise it would learn of the loss only at the next heartbeat.
@@ -269,6 +274,7 @@ impl Contender {
                 }
                 return self.wake_waiter();
             }
+
             // After its watch has failed, a waiting contender does nothing until the next step. That step may never
             // come, because the caller's future may never be polled again, and the entry would then block the queue. So
             // remove the entry if no step comes within one session timeout.
@@ -305,12 +311,14 @@ impl Contender {
             Standing::Waiting { busy, .. } => is_fresh && self.watch.is_some() && busy.time_left.is_none(),
             Standing::Holding(_) => is_fresh || self.check_entries().await?,
         };
+
         if !is_known {
             self.contend().await?;
         }
         if matches!(self.standing, Standing::Holding(_)) && self.must_move {
             Box::pin(self.move_to_lease_session()).await?;
         }
+
         Ok(match &self.standing {
             Standing::Idle => {
                 // The lock was granted, but its entries were found to be gone, for example during the move above.
@@ -351,6 +359,7 @@ impl Contender {
         if matches!(self.standing, Standing::Idle) {
             self.leave().await?;
         }
+
         self.watch = None;
         match self.request_in_short_session().await {
             Ok(standing) => self.set_standing(standing),
@@ -393,6 +402,7 @@ impl Contender {
         if matches!(self.standing, Standing::Holding(_)) {
             take(&mut self.removal).send();
         }
+
         self.confirmed = self.engine.now();
         self.next_check = self.confirmed.plus(WATCH_DELAY.min(lease_of(&self.step) / 3));
         self.expires = match standing {
@@ -403,6 +413,7 @@ impl Contender {
             Standing::Waiting { .. } => None,
             Standing::Holding(_) => Some(self.confirmed.plus(Duration::from_millis(self.step.lease))),
         };
+
         self.lease_end
             .set(self.expires.filter(|_| matches!(standing, Standing::Holding(_))));
         self.standing = standing;
@@ -411,6 +422,7 @@ impl Contender {
     /// Reacts to the end of the watch.
     async fn changed(&mut self, event: Result<WatchEvent, StepError>) {
         self.watch = None;
+
         // A holder watches its own entries, so a removal means that it has lost the hold.
         let Standing::Waiting { is_next, .. } = self.standing else {
             match event {
@@ -420,6 +432,7 @@ impl Contender {
             }
             return;
         };
+
         let granted = match event {
             Ok(WatchEvent::FirstRemoved { revision, none_ahead }) if is_next || none_ahead => {
                 let fixed = self.entries.first().and_then(|entry| entry.token);
@@ -427,6 +440,7 @@ impl Contender {
             }
             _ => None,
         };
+
         match granted {
             Some(tokens) => self.set_standing(Standing::Holding(tokens)),
             // Something else has changed, so read the queue again. An error can be dropped. The waiter is woken below,
@@ -454,17 +468,20 @@ impl Contender {
     /// Returns whether all entries of the hold still exist, and starts to watch them.
     async fn check_entries(&mut self) -> Result<bool, StepError> {
         let mut snapshot = self.read(self.reading()).await?;
+
         // Tell the services that the store has replied. In a burst, acquires wait behind the reads of many new holders.
         // If those reads did not count as replies, the store would look silent, and the acquires would time out.
         //
         // Not every read may count, so this call is not inside `read`. Each failed write is followed by a read too. If
         // that one counted, a store that serves reads but cannot write would never be reported as unreachable.
         self.engine.note_reply();
+
         if self.own_entries(&snapshot).len() < self.entries.len() {
             // Confirm the loss with a durable read, one whose result no failover can undo. After a PostgreSQL failover,
             // the old primary still serves plain reads, although it lacks the newest entries.
             snapshot = self.read(self.reading().durable()).await?;
         }
+
         let own = self.own_entries(&snapshot);
         let found = own.len();
         self.watch = Some(self.session.watch(&snapshot, own));
@@ -479,9 +496,11 @@ impl Contender {
         if is_held && self.step.target.spec.kind == ObjectKind::Semaphore {
             self.release_permits().await?;
         }
+
         // If the removal fails, the contender keeps retrying it in the background. The release may thus still take
         // effect, so the error must have the effect `Possible`.
         let all_existed = self.leave().await.map_err(|error| StepError::possible(error.cause))?;
+
         // `Some` reports that a hold was released, and `None` that there was none. The number counts the pub/sub
         // receivers of the release on Redis, and is always 0 here.
         Ok(Released::of((is_held && all_existed).then_some(0)))

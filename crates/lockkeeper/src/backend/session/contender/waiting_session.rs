@@ -39,6 +39,7 @@ impl Contender {
             if let granted @ Standing::Holding(_) = tried? {
                 return Ok(granted);
             }
+
             self.session = self.engine.session(timeout).await?;
             self.must_move = true;
         }
@@ -61,6 +62,7 @@ impl Contender {
         let target = self.engine.session(lease_of(&self.step)).await?;
         let Committed { is_applied, snapshots } = self.commit_move(&*target).await?;
         self.engine.note_reply();
+
         // `is_applied` is false if the old entries no longer existed. The move may still have succeeded: an earlier
         // request for it ran, but its reply was lost. The snapshot then shows the entries in `target`.
         let is_moved = |entry: &Entry| entry.belongs_to(&self.step.owner) && target.has_added(entry);
@@ -73,6 +75,7 @@ impl Contender {
             self.watch = None;
             self.note_entries(&snapshots[0]);
         }
+
         // Give up the grant if the move has failed, or if fewer entries are left than were granted.
         if !has_moved || self.entries.len() < granted {
             self.set_standing(Standing::Idle);
@@ -89,10 +92,12 @@ impl Contender {
         let step = &self.step;
         let change = NameChange::moving(&step.target.name, &step.owner, &self.entries, step.candidate.as_ref());
         let mut result = target.commit(from_ref(&change)).await;
+
         // A reply, or an error without effect, leaves no doubt about the outcome.
         if !result.as_ref().is_err_and(|error| error.effect == Effect::Possible) {
             return result;
         }
+
         let mut backoff = Backoff::new();
         while let Err(error) = &result
             && self.engine.is_alive(target)
@@ -107,14 +112,19 @@ impl Contender {
                 }
             }
             sleep(backoff.next()).await;
+
             // `settle` makes sure that the earlier requests for the move can no longer run.
             result = match target.settle().await {
                 Ok(()) => target.commit(from_ref(&change)).await,
                 Err(error) => Err(error),
             };
         }
+
         // After an error, give up the grant. This matters if `target` is lost: a delayed move could still put the
         // entries into that session. They would expire with it, while a holder went on relying on them.
-        result.inspect_err(|_| self.set_standing(Standing::Idle))
+        if result.is_err() {
+            self.set_standing(Standing::Idle);
+        }
+        result
     }
 }

@@ -27,10 +27,10 @@ use tokio::time::{sleep, timeout};
 
 use self::receipt::{UnansweredWrite, new_receipt, receipt_name};
 use super::contender::ReplySender;
-use super::draft::{DraftOutcome, LocalWaiters, RecordDraft};
+use super::draft::{DraftOutcome, DraftProgress, LocalWaiters, RecordDraft, final_result};
 use super::pool::SessionUse;
 use super::query::apply;
-use super::snapshot::{Entry, Role, Snapshot};
+use super::snapshot::{Role, Snapshot};
 use super::store::{NameChange, NewEntry, RecordWrite, Session, SessionFuture};
 use super::{SessionEngine, barrier, record, reply_of};
 use crate::base::clock::Moment;
@@ -116,6 +116,7 @@ impl SessionEngine {
             task::spawn(&self.runtime, writer.run(operations));
             sender
         });
+
         let (sender, reply) = oneshot::channel();
         drop(writer.send((operation, sender)));
         reply_of(reply)
@@ -144,6 +145,7 @@ impl RecordWriter {
     async fn run(mut self, mut operations: mpsc::UnboundedReceiver<QueuedOperation>) {
         let mut backoff = Backoff::after_conflict();
         let mut pause = CLEAN_UP_INTERVAL;
+
         loop {
             if self.queue.is_empty() {
                 let next = timeout(pause, operations.recv()).await;
@@ -151,6 +153,7 @@ impl RecordWriter {
             }
             self.queue.extend(from_fn(|| operations.try_recv().ok()));
             pause = CLEAN_UP_INTERVAL;
+
             self.forget_callers();
             self.answer_retries();
             if self.is_check_due() && self.engine.open_sessions().is_empty() {
@@ -158,13 +161,14 @@ impl RecordWriter {
                 // worth opening one. Some keeper's later sweep will delete the record.
                 self.next_check = None;
             }
+
             if !self.queue.is_empty() || self.has_clean_up() {
                 match self.work().await {
                     Ok(WorkResult::Done) => backoff.reset(),
                     Ok(WorkResult::Conflict) => sleep(backoff.next()).await,
                     Err(error) => self.fail(&error),
                 }
-            } else if self.results.is_empty() && self.waiters.seats.is_empty() && !self.waiters.is_watched {
+            } else if self.results.is_empty() && self.waiters.seats.is_empty() && !self.waiters.has_subscribers {
                 // No local caller needs this task, but it may have yet to delete a record when it expires.
                 //
                 // `operate` sends to this task while it holds the same lock. So no operation can arrive between
@@ -184,10 +188,11 @@ impl RecordWriter {
     fn forget_callers(&mut self) {
         self.results.retain(|_, kept| kept.caller.strong_count() > 0);
         self.waiters.seats.retain(|_, seat| seat.caller.strong_count() > 0);
+
         // A caller that waits for a latch subscribes to the name's signals. All such callers of this keeper share one
         // entry, which is unneeded once the last of them has gone.
-        self.waiters.is_watched = self.engine.name_signals.listeners(self.name.as_str()) > 0;
-        if !self.waiters.is_watched {
+        self.waiters.has_subscribers = self.engine.name_signals.listeners(self.name.as_str()) > 0;
+        if !self.waiters.has_subscribers {
             self.waiters.latch_entry = None;
         }
     }
@@ -203,9 +208,11 @@ impl RecordWriter {
             //   it has arrived.
             // - A query whose caller may retry. The retry then finds the result, and need not wait for a new read.
             let is_arrival = matches!(operation.action, Action::Barrier(BarrierAction::Arrive { .. }));
+
             // The operation shares the `Arc` in `requests` with its caller. So a count above 1 shows that the caller
             // still exists.
             let is_retried_query = operation.action.is_query() && Arc::strong_count(&operation.requests) > 1;
+
             match self.results.get(&operation.idempotency_key) {
                 Some(kept) => drop(reply.send(kept.result.clone())),
                 None if reply.is_closed() && !is_arrival && !is_retried_query => {}
@@ -224,7 +231,7 @@ impl RecordWriter {
     }
 
     fn unneeded_entries(&self) -> HashSet<&Owner> {
-        let needed = self.waiters.entries();
+        let needed = self.waiters.needed_entries();
         self.entries.keys().filter(|owner| !needed.contains(owner)).collect()
     }
 
@@ -242,6 +249,7 @@ impl RecordWriter {
             }
             drop(reply.send(Err(error)));
         }
+
         // After a lasting error, such as a missing permission, stop trying to delete the expired record.
         if !error.is_transient() {
             self.next_check = None;
@@ -261,7 +269,9 @@ impl RecordWriter {
             self.reply(outcomes);
             return Ok(WorkResult::Done);
         }
+
         self.resolve().await?;
+
         // Choose the session for the write. If no operation is queued, this is only a clean-up. That adds no entry, so
         // any session will do.
         let lease = self.queue.iter().find_map(|(operation, _)| operation.action.lease());
@@ -272,6 +282,7 @@ impl RecordWriter {
             self.engine.session(self.lease).await?
         };
         let snapshot = self.clean_up(&*session, session.read(&self.name).await?).await?;
+
         // If `resolve` has found that a lost write took effect, it has kept the results of that write's operations.
         // Their retries may be in the queue, and must get those results instead of running again.
         self.answer_retries();
@@ -279,6 +290,7 @@ impl RecordWriter {
         let Some((outcomes, snapshot)) = self.write(&session, snapshot, operations).await? else {
             return Ok(WorkResult::Conflict);
         };
+
         // The write may have ended some waits, as when a latch opens. Two things are then left to do:
         //
         // 1. `clean_up` removes the entries of those local waiters.
@@ -290,10 +302,12 @@ impl RecordWriter {
             let snapshot = self.clean_up(&*session, snapshot).await?;
             self.write(&session, snapshot, Vec::new()).await
         };
+
         // If that clean-up fails or meets a conflict, the outcomes are still valid. Only the clean-up is retried.
         if !matches!(cleaned.await, Ok(Some(_))) {
             self.next_check = Some(self.engine.now());
         }
+
         self.reply(outcomes);
         Ok(WorkResult::Done)
     }
@@ -304,7 +318,7 @@ impl RecordWriter {
         match action {
             // A caller that will wait subscribes before its first step. So if no local caller is subscribed, this one
             // only wants the count.
-            Action::AwaitLatch { since } => since.is_none() && !self.waiters.is_watched,
+            Action::AwaitLatch { since } => since.is_none() && !self.waiters.has_subscribers,
             _ => action.is_query(),
         }
     }
@@ -314,13 +328,13 @@ impl RecordWriter {
     /// `next_batch` has put the batch at the front of the queue, so the nth outcome belongs to the nth operation. Two
     /// kinds of operations stay in the queue for the next draft:
     ///
-    /// - Those with the outcome `Ok(None)`, which means "no result yet". For example, the first arrival at a barrier
+    /// - Those with the outcome `RunAgain`, which means "no result yet". For example, the first arrival at a barrier
     ///   only creates the record, and must run again once that is stored.
-    /// - Those behind the batch. They have no outcome, so the list is padded with `Ok(None)` for them.
+    /// - Those behind the batch. They have no outcome, so the list is padded with `RunAgain` for them.
     fn reply(&mut self, outcomes: Vec<DraftOutcome>) {
-        let outcomes = outcomes.into_iter().chain(repeat(Ok(None)));
+        let outcomes = outcomes.into_iter().chain(repeat(Ok(DraftProgress::RunAgain)));
         for ((operation, reply), outcome) in take(&mut self.queue).into_iter().zip(outcomes) {
-            match outcome.transpose() {
+            match final_result(outcome) {
                 // Sending fails if the receiver has gone, and then gives the result back.
                 Some(result) => match reply.send(result) {
                     // The query's step has timed out. Keep the result for its retry, because on a slow server a new
@@ -341,11 +355,17 @@ impl RecordWriter {
     /// - It states another lease than `self.lease`. It then needs another session, and a batch is written in only one.
     fn next_batch(&mut self) -> Vec<Operation> {
         let mut callers = HashSet::default();
-        let is_first = |(operation, _): &QueuedOperation| {
-            callers.insert(operation.idempotency_key.clone())
-                && operation.action.lease().is_none_or(|lease| lease == self.lease)
-        };
-        let (first, later): (Vec<_>, _) = self.queue.drain(..).partition(is_first);
+        let mut first = Vec::new();
+        let mut later = Vec::new();
+        for (operation, reply) in self.queue.drain(..) {
+            let is_callers_first = callers.insert(operation.idempotency_key.clone());
+            if is_callers_first && operation.action.lease().is_none_or(|lease| lease == self.lease) {
+                first.push((operation, reply));
+            } else {
+                later.push((operation, reply));
+            }
+        }
+
         let batch = first.iter().map(|(operation, _)| operation.clone()).collect();
         self.queue.extend(first.into_iter().chain(later));
         batch
@@ -365,18 +385,24 @@ impl RecordWriter {
         let outcomes = apply(self.kind, &mut draft, &operations)?;
         let change = draft.change();
         let waiters = draft.waiters;
+
         if let Some(change) = change {
             self.has_written = true;
             self.entries
-                .extend(draft.joining.into_iter().map(|owner| (owner, session.clone())));
+                .extend(draft.new_participants.into_iter().map(|owner| (owner, session.clone())));
             let is_ephemeral = matches!(change.record, Some(RecordWrite::Ephemeral(_)));
+
             // Receipts have no role of their own. They share `Role::Process` with process records, because neither
             // holds or awaits a lock.
             //
             // A write without operations has no caller to inform, and so no receipt.
             let receipt = operations.first().map(new_receipt);
-            let add = |receipt| NameChange::adding(&receipt_name(receipt), NewEntry::new(receipt, Role::Process));
-            let changes: Vec<_> = [change].into_iter().chain(receipt.as_ref().map(add)).collect();
+            let mut changes = vec![change];
+            if let Some(receipt) = &receipt {
+                let entry = NewEntry::new(receipt, Role::Process);
+                changes.push(NameChange::adding(&receipt_name(receipt), entry));
+            }
+
             let mut committed = match session.commit(&changes).await {
                 Ok(committed) if committed.is_applied => committed,
                 Ok(_) => return Ok(None),
@@ -391,15 +417,18 @@ impl RecordWriter {
                     return Err(error);
                 }
             };
+
             // The servers never expire a record. This task normally deletes it when its TTL ends, but the process may
             // exit before that. So every keeper that writes records also sweeps now and then, to delete those that
             // other keepers have left behind. This call makes such a sweep due (`sweep.rs`).
             self.engine.note_lasting_write(&self.name);
+
             // The reply has arrived, so the receipt is unneeded. There is one snapshot for each of `changes`: first
             // that of the object's name, and then that of the name under which receipts are stored.
             if let Some(receipt) = receipt.and_then(|receipt| committed.snapshots[1].entry_of(&receipt)) {
                 self.engine.discard(session, receipt);
             }
+
             snapshot = committed.snapshots.swap_remove(0);
             let record = snapshot.record.as_ref().filter(|_| is_ephemeral);
             self.ephemeral = record.map(|record| EphemeralRecord {
@@ -407,13 +436,16 @@ impl RecordWriter {
                 _session: session.clone(),
             });
         }
-        let version = snapshot.record.as_ref().map(|record| record.version);
+
         // If the record has been rewritten or deleted since, it does not depend on this keeper's session any more.
+        let version = snapshot.record.as_ref().map(|record| record.version);
         self.ephemeral.take_if(|own| Some(own.version) != version);
+
         self.waiters = waiters;
         for (operation, outcome) in operations.iter().zip(&outcomes) {
             self.keep(operation, outcome.clone());
         }
+
         let time_left = record::time_left(&snapshot, session.unix_time()).filter(|_| self.has_written);
         self.next_check = time_left.map(|left| match left {
             // The TTL has run out, but the record stays while any waiter has an entry, because that waiter has yet to
@@ -430,7 +462,7 @@ impl RecordWriter {
     /// - The operation has changed the object, and would do so twice. An example is counting down.
     /// - The outcome ends a participant's wait at a barrier. The record may not show that outcome any more by then.
     fn keep(&mut self, operation: &Operation, outcome: DraftOutcome) {
-        let Some(result) = outcome.transpose() else { return };
+        let Some(result) = final_result(outcome) else { return };
         let has_ended = matches!(result, Ok(Outcome::ParticipantState(state)) if barrier::has_ended(state));
         if has_ended || operation.action.is_change() {
             self.keep_for_retry(operation, result);
@@ -445,7 +477,9 @@ impl RecordWriter {
 
     /// Removes the entries that no local caller needs, and an expired record. Returns the state after that.
     async fn clean_up(&mut self, session: &dyn Session, mut snapshot: Snapshot) -> Result<Snapshot, StepError> {
-        let (unneeded, needed) = (self.unneeded_entries(), self.waiters.entries());
+        let unneeded = self.unneeded_entries();
+        let needed = self.waiters.needed_entries();
+
         // A server's crash or a restored backup can *revive* an entry that this task has removed and forgotten. The
         // entry's session may still be alive, so the entry would never expire. `restore.rs` removes most revived
         // entries, but leaves those of latch and barrier waiters to the name's record writer, if one is running.
@@ -455,16 +489,17 @@ impl RecordWriter {
         // name for a latch by mistake. The latch gets its own record writer, which does not know the barrier's
         // participants, and would otherwise remove their entries.
         let sessions = self.engine.open_sessions();
-        let is_revived = |entry: &Entry| {
+        let entries = snapshot.entries.iter().filter(|entry| {
             let is_own = entry.role == Role::Participant && sessions.iter().any(|own| own.has_added(entry));
-            is_own && !needed.contains(&entry.owner) && snapshot.check_kind(self.kind).is_ok()
-        };
-        let entries = (snapshot.entries.iter()).filter(|entry| unneeded.contains(&entry.owner) || is_revived(entry));
+            let is_revived = is_own && !needed.contains(&entry.owner) && snapshot.check_kind(self.kind).is_ok();
+            unneeded.contains(&entry.owner) || is_revived
+        });
         let entries: Vec<_> = entries.cloned().collect();
         if !entries.is_empty() {
             session.remove(&entries).await?;
             snapshot = session.read(&self.name).await?;
         }
+
         self.entries.retain(|owner, _| needed.contains(owner));
         record::purge(session, snapshot).await
     }

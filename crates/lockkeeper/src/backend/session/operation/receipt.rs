@@ -11,6 +11,7 @@
 use tokio::time::sleep;
 
 use super::{CLEAN_UP_INTERVAL, RecordWriter};
+use crate::backend::session::draft::DraftProgress::{Done, RunAgain};
 use crate::backend::session::draft::{DraftOutcome, LocalWaiters};
 use crate::backend::session::pool::SessionUse;
 use crate::backend::session::snapshot::Entry;
@@ -34,7 +35,9 @@ pub(super) struct UnansweredWrite {
 impl SessionEngine {
     /// Removes a receipt in the background, retrying for as long as its session lasts.
     pub(super) fn discard(&self, session: &SessionUse, receipt: &Entry) {
-        let (engine, session, receipt) = (self.shared(), session.clone(), [receipt.clone()]);
+        let engine = self.shared();
+        let session = session.clone();
+        let receipt = [receipt.clone()];
         task::spawn(&self.runtime, async move {
             while session.remove(&receipt).await.is_err() && engine.is_alive(&*session) {
                 sleep(CLEAN_UP_INTERVAL).await;
@@ -58,6 +61,7 @@ impl RecordWriter {
         let Some(UnansweredWrite { session, receipt, .. }) = &self.unanswered else {
             return Ok(());
         };
+
         let mut is_applied = false;
         if self.engine.is_alive(&**session) {
             // The write may still be on its way, and could add the receipt after the read below. `settle` makes the
@@ -73,6 +77,7 @@ impl RecordWriter {
                 session.heartbeat().await?;
             }
         }
+
         match self.unanswered.take() {
             Some(write) if is_applied => {
                 self.waiters = write.waiters;
@@ -86,8 +91,8 @@ impl RecordWriter {
                 for (operation, outcome) in write.outcomes {
                     match (operation.action, outcome) {
                         // This operation had no outcome yet, and was to run again after the write anyway.
-                        (_, Ok(None)) => {}
-                        (Action::Barrier(BarrierAction::Arrive { .. }), Ok(Some(Outcome::ParticipantState(state)))) => {
+                        (_, Ok(RunAgain)) => {}
+                        (Action::Barrier(BarrierAction::Arrive { .. }), Ok(Done(Outcome::ParticipantState(state)))) => {
                             barrier::doubt_arrival(&mut self.waiters, &operation, state);
                         }
                         _ => self.keep(&operation, Err(StepError::possible(Cause::ResultLost))),
