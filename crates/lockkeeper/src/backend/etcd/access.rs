@@ -18,7 +18,7 @@ use futures_util::future::try_join_all;
 
 use super::client::EtcdClient;
 use super::keys::StoredKey;
-use super::messages::{Compare, DeleteRequest, KeyValue, RangeRequest, RequestOp, TxnRequest};
+use super::messages::{Compare, DeleteRequest, RangeRequest, RequestOp, TxnRequest};
 use super::txn::MAX_OPERATIONS;
 use crate::backend::session::snapshot::{Entry, Snapshot};
 use crate::backend::session::store::{NameAccess, NameChange, SessionFuture, WatchEvent};
@@ -55,6 +55,7 @@ impl NameAccess for EtcdClient {
     fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize> {
         Box::pin(async move {
             let mut removed = 0;
+
             // A chunk is one transaction, with a nested transaction for each entry. etcd counts the outer operations
             // together with those of one nested transaction, here its one deletion. So a chunk has one entry less than
             // the limit.
@@ -79,11 +80,9 @@ impl EtcdClient {
         if let [entry] = entries {
             return self.remove_one(entry).await;
         }
-        let removal = |entry| RequestOp::transaction(removal(entry));
-        match self
-            .write(TxnRequest::authorised(entries.iter().map(removal).collect()))
-            .await
-        {
+
+        let removals = entries.iter().map(removal).map(RequestOp::transaction).collect();
+        match self.write(TxnRequest::authorised(removals)).await {
             Ok(response) => {
                 let deletions = response.flatten().into_iter().filter_map(|one| one.delete);
                 Ok(deletions.map(|deletion| deletion.deleted).sum())
@@ -124,14 +123,16 @@ impl EtcdClient {
     async fn delete(&self, entry: &Entry) -> Result<i64, StepError> {
         let stored = StoredKey::of(entry);
         let found = self.send_retryable(RangeRequest::key(stored.key)).await?.kvs.pop();
+
         // The same three cases as in `still_exists`.
-        let is_same = |found: KeyValue| match stored.value {
+        let is_same = found.is_some_and(|found| match stored.value {
             Some(value) => found.value == value.as_bytes(),
             None => !entry.is_foreign || found.create_revision == entry.position,
-        };
-        if !found.is_some_and(is_same) {
+        });
+        if !is_same {
             return Ok(0);
         }
+
         // This deletion has no condition. If it were delayed until the server has space again, it could delete a later
         // entry in the same slot. So the keeper abandons all its slots, and gives later entries new keys.
         self.slots.reset();

@@ -118,7 +118,8 @@ impl EtcdClient {
     /// Adapts the client's timeouts to a new session with this session timeout.
     pub(super) fn serve_session(&self, timeout: Duration) {
         let TimeoutRange { shortest, longest } = &mut *lock(&self.timeouts);
-        (*shortest, *longest) = (timeout.min(*shortest), timeout.max(*longest));
+        *shortest = timeout.min(*shortest);
+        *longest = timeout.max(*longest);
     }
 
     /// How long a reply may take before the client starts a search, and a probe before it tries other members.
@@ -166,6 +167,7 @@ impl EtcdClient {
             let connection = self.connection().await?;
             let _permit = self.in_flight.acquire().await;
             self.round_trips.fetch_add(1, Ordering::Relaxed);
+
             let sent = Instant::now();
             let error = match self.supervise(&connection, connection.call(&request).boxed()).await {
                 Ok(response) => {
@@ -181,6 +183,7 @@ impl EtcdClient {
                 // A read has no effect, even if it has run.
                 Err(error) => StepError::none(error.cause),
             };
+
             // `take` allows only one retry.
             let may_retry = retry_until.take().is_some_and(|until| Instant::now() < until);
             if !(may_retry && error.effect == Effect::None && is_member_fault(&error)) {
@@ -202,9 +205,11 @@ impl EtcdClient {
         if connection.is_retired() {
             return Err(StepError::none(connection.retired().await));
         }
+
         let timeout = self.reply_timeout();
         let term = connection.term();
         let sent = Instant::now();
+
         // A member forwards requests to the cluster's leader. If that leader fails, they never get a reply, although
         // the member itself is healthy. Each new leader has a higher Raft *term*, and the probe of each search updates
         // `connection.term()`. So a changed term shows that further waiting is pointless.
@@ -220,8 +225,9 @@ impl EtcdClient {
             result = requests => result,
             cause = connection.retired() => Err(StepError::possible(cause)),
             () = leader_changed => return Err(StepError::possible(Cause::Unreachable("the leader changed".to_owned()))),
-            () = sleep(timeout) => Err(StepError::no_answer( &connection.address, timeout)),
+            () = sleep(timeout) => Err(StepError::no_answer(&connection.address, timeout)),
         };
+
         self.reply_pace.note_if_longer(sent.elapsed());
         if let Err(error) = &result
             && is_member_fault(error)
@@ -245,17 +251,21 @@ impl EtcdClient {
         Box::pin(async move {
             let asked = Instant::now();
             let mut last_search = self.last_search.lock().await;
+
             // If another search has ended while this caller waited for the lock, use its result.
             if let Some((result, ended)) = &*last_search
                 && *ended > asked
             {
                 return result.clone();
             }
+
             let current = lock(&self.current).clone();
+
             // A new connection can skip its login by reusing the auth token. Do that only if the last search succeeded.
             // A failed search may mean that the cluster was rebuilt, and such a cluster may never respond to a request
             // with an old token.
             let token = last_search.as_ref().and_then(|(last, _)| last.as_ref().ok()?.token());
+
             // Two candidates race, and the first `Ok` wins. Candidate 0 probes the current connection. Candidate 1
             // opens a new one, and starts only if the probe has failed or is slow.
             let attempt = |candidate| match candidate {
@@ -266,6 +276,7 @@ impl EtcdClient {
             };
             let race = Race::staggered(self.hedge_delay()).run(2, attempt);
             let result = race.await.expect("the second candidate always has a result");
+
             if let Ok(connection) = &result {
                 *lock(&self.current) = Some(Arc::clone(connection));
             }
@@ -287,6 +298,7 @@ impl EtcdClient {
             // search would fail and drop that probe. So give the new connection as long as a reply may take.
             timeout = timeout.max(self.reply_timeout());
         }
+
         let search = HostSearch {
             hosts: &self.config.members,
             previous: old.map(|old| &old.address),
@@ -297,9 +309,11 @@ impl EtcdClient {
             retry_after: Some((shortest / 8).max(NO_REPLY_AFTER)),
             timeout: Some(timeout),
         };
-        let open = |address| MemberConnection::open(Arc::clone(&self.config), address, token.clone()).boxed();
-        let result = search.run(open).await;
+        let result = search
+            .run(|address| MemberConnection::open(Arc::clone(&self.config), address, token.clone()).boxed())
+            .await;
         self.connect_pace.note(started.elapsed());
+
         if let Some(old) = old.filter(|old| result.is_ok() && !old.is_retired()) {
             // After a stall of the whole cluster, the old and the new connection respond at about the same time. Wait a
             // moment before retiring the old one. If its probe succeeds meanwhile, `search` drops this future, and the

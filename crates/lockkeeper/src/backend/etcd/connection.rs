@@ -69,6 +69,7 @@ impl MemberConnection {
             term: AtomicU64::new(0),
             retirement: SetOnce::new(),
         };
+
         if needs_login {
             connection.log_in(None).await?;
         }
@@ -100,13 +101,17 @@ impl MemberConnection {
             watch_id: 1,
             ..WatchCreateRequest::default()
         });
+
         // Dropping `sender` would end the stream of requests, and the proxy would then stop replying. So it stays alive
         // until this function returns.
         let (sender, requests) = mpsc::unbounded_channel();
         drop(sender.send(WatchRequest { create, cancel: None }));
+
         let first = async { self.watch(requests).await?.message().await };
-        let failed = |status| StepError::none(self.error(&status).cause);
-        match first.await.map_err(failed)? {
+        match first
+            .await
+            .map_err(|status| StepError::none(self.error(&status).cause))?
+        {
             // The request has asked for the id 1, so 0 means that the server has ignored it.
             Some(response) if response.watch_id == 0 && !response.canceled => {
                 let why = "this is etcd's gRPC proxy, which merges keep-alives, so its replies cannot prove that a \
@@ -169,10 +174,12 @@ impl MemberConnection {
         if *token != rejected {
             return Ok(token.clone());
         }
+
         let Login { user, password } = self.config.options.current_login(&self.config.servers()).await?;
         if user.is_none() && password.is_none() {
             return Ok(None);
         }
+
         let request = AuthenticateRequest {
             name: user.unwrap_or_default(),
             password: password.unwrap_or_default(),
@@ -184,13 +191,16 @@ impl MemberConnection {
             Err(status) if status.message().ends_with("authentication is not enabled") => None,
             Err(status) => return Err(StepError::none(self.error(&status).cause)),
         };
-        token.iter_mut().for_each(|token| token.set_sensitive(true));
+        if let Some(token) = &mut *token {
+            token.set_sensitive(true);
+        }
         Ok(token.clone())
     }
 
     /// Converts a gRPC status. If the server may not be etcd at all, it adds advice about the port.
     pub(super) fn error(&self, status: &Status) -> StepError {
         let mut error = status::to_error(&self.address.to_string(), status);
+
         // The advice is added if all of these hold:
         // - The error is `Unreachable`.
         // - The term is still 0, so this port has never replied to a `probe`.

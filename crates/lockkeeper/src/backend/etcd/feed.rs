@@ -37,11 +37,13 @@ impl Feeds {
             feed.is_recent = true;
             return Arc::clone(&feed.mirror);
         }
+
         let requests = table.requests.get_or_insert_with(|| {
             let (sender, requests) = mpsc::unbounded_channel();
             task::spawn(&Handle::current(), Arc::clone(self).run(Arc::clone(client), requests));
             sender
         });
+
         table.last_id += 1;
         let create = Some(WatchCreateRequest {
             key: prefix.into(),
@@ -49,6 +51,7 @@ impl Feeds {
             watch_id: table.last_id,
         });
         drop(requests.send(WatchRequest { create, cancel: None }));
+
         let mirror = Arc::new(KeyMirror::new(prefix));
         let feed = Feed {
             mirror: Arc::clone(&mirror),
@@ -73,6 +76,7 @@ impl Feeds {
                 () = self.keep_up(&client) => {}
             }
         }
+
         // Dropping the feeds ends their mirrors.
         *lock(&self.0) = FeedTable::default();
     }
@@ -102,11 +106,13 @@ impl Feeds {
     async fn keep_up(&self, client: &EtcdClient) {
         loop {
             sleep(PING_INTERVAL).await;
+
             // A mirror ends by itself if events that it expects do not arrive, or if its keys cannot be read.
             let has_stalled = lock(&self.0).feeds.values().any(|feed| feed.mirror.has_ended());
             if !lock(&self.0).cancel_unused() {
                 return;
             }
+
             let is_silent = !mem::take(&mut lock(&self.0).has_responded);
             if is_silent && (has_stalled || client.search().await.is_err()) {
                 return;
@@ -125,6 +131,7 @@ impl FeedTable {
     fn deliver(&mut self, client: &Arc<EtcdClient>, response: WatchResponse) -> Result<(), Status> {
         self.has_responded = true;
         let feed = self.feeds.get(&response.watch_id);
+
         // `canceled` has three meanings:
         // - With `created`, the server has refused a new watch, for example because the stream's auth token has
         //   expired.
@@ -135,6 +142,7 @@ impl FeedTable {
         if response.canceled && (response.created || feed.is_some()) {
             return Err(Status::cancelled(response.cancel_reason));
         }
+
         let Some(feed) = feed else { return Ok(()) };
         if response.created {
             let client = Arc::clone(client);
@@ -163,6 +171,7 @@ impl FeedTable {
             }
             is_used
         });
+
         self.ids.retain(|_, id| self.feeds.contains_key(id));
         !self.feeds.is_empty()
     }

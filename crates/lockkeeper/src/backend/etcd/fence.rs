@@ -114,12 +114,14 @@ impl SessionFence {
                 .await;
             request.finish(&result);
             let mut response = result?;
+
             // After a failure, `learn` returns the fence key's current revision. If that is unchanged, one of the
             // caller's own conditions has failed, and a retry would not help.
             if response.succeeded || self.learn(&mut response) <= written {
                 return Ok(response);
             }
         }
+
         Err(StepError::not_sent("other requests of the session keep failing"))
     }
 
@@ -148,11 +150,14 @@ impl SessionFence {
     fn request(&self, written: i64, conditions: &[Compare], writes: &[RequestOp], reads: &[RequestOp]) -> TxnRequest {
         let conditions = [conditions, &[Compare::not_written_after(&self.key, written)]].concat();
         let mut success = [writes, reads].concat();
+
         // The session's lease may have been replaced since the caller built these writes, so attach them to the current
         // one.
         let puts = success.iter_mut().filter_map(|write| write.put.as_mut());
-        puts.filter(|put| put.lease != NO_LEASE)
-            .for_each(|put| put.lease = self.lease());
+        for put in puts.filter(|put| put.lease != NO_LEASE) {
+            put.lease = self.lease();
+        }
+
         TxnRequest::new(conditions, success, [reads, &[self.read()]].concat())
     }
 

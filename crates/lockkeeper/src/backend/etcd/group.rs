@@ -77,12 +77,14 @@ impl EtcdClient {
     /// Dropping the future does not withdraw the transaction, which may still be sent afterwards.
     pub(super) async fn transact(&self, prefixes: &[&str], request: TxnRequest) -> Result<TxnResponse, StepError> {
         let request = RequestOp::transaction(request);
+
         // The size is the number of reads and writes in the transaction, or more if they are large.
         let size = request
             .leaves()
             .len()
             .max(request.encoded_len() / BYTES_PER_OPERATION + 1);
         let prefixes = prefixes.iter().map(|&prefix| prefix.to_owned()).collect();
+
         let (reply, replied) = oneshot::channel();
         self.enqueue(QueuedWrite {
             request,
@@ -96,17 +98,24 @@ impl EtcdClient {
     fn enqueue(&self, write: QueuedWrite) {
         let mut grouping = lock(&self.grouping);
         let mut size = write.size;
+
         // Writes wait only so that their group can grow. If this write cannot join those that are waiting, because of
         // its size or a shared name, their group can grow no further. So an extra sender starts for them.
-        let completes_group = grouping.waiting.iter().rev().any(|other| {
+        let mut completes_group = false;
+        for other in grouping.waiting.iter().rev() {
             size += other.size;
-            size > GROUP_CAPACITY || other.prefixes.iter().any(|prefix| write.prefixes.contains(prefix))
-        });
+            if size > GROUP_CAPACITY || other.prefixes.iter().any(|prefix| write.prefixes.contains(prefix)) {
+                completes_group = true;
+                break;
+            }
+        }
+
         if completes_group {
             grouping.push_with_extra_sender(write);
         } else if !grouping.push(write, MAX_SENDERS) {
             return;
         }
+
         let client = self.this.upgrade().expect("the client is in use");
         task::spawn(&Handle::current(), client.send_groups());
     }
@@ -142,7 +151,11 @@ impl EtcdClient {
             // The server may have refused the group for its size, or because of one write, such as one without
             // permission for its name. The other writes must not fail for that.
             Err(error) if error.effect == Effect::None && matches!(error.cause, Cause::Refused(..)) => return writes,
-            Err(error) => (writes.into_iter()).for_each(|write| drop(write.reply.send(Err(error.clone())))),
+            Err(error) => {
+                for write in writes {
+                    drop(write.reply.send(Err(error.clone())));
+                }
+            }
         }
         Vec::new()
     }

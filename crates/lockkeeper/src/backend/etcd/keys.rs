@@ -240,9 +240,11 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
         _ => return ParsedKey::Unrelated,
     };
     let last = without_folder(rest);
+
     // Lockkeeper's own entry has its description in the value if the key is a slot, and otherwise in the key.
     let in_slot = is_slot(last).then(|| parse_own(&text)).flatten();
     let own = in_slot.or_else(|| parse_own(last));
+
     // Two kinds of keys lie too deep below the prefix to be entries of this name:
     //
     // - a key with a further slash, other than that of `read/` or `write/`;
@@ -254,17 +256,20 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
     if last.contains('/') || (has_no_folder && last != rest) {
         return ParsedKey::Unrelated;
     }
+
     let EntryDescription { role, position, owner } = own.unwrap_or_else(|| EntryDescription {
         role: foreign_role(rest, &text),
         position: None,
         owner: last,
     });
+
     // A job's mark is in no queue, so its `position` is free to carry the mark itself: a scheduled time.
     let position = if role == Role::Mark {
         text.parse().ok()
     } else {
         position
     };
+
     ParsedKey::Entry(Entry {
         held_for: None,
         owner: Owner::from_text(owner),
@@ -301,7 +306,10 @@ struct EntryDescription<'a> {
 fn parse_own(description: &str) -> Option<EntryDescription<'_>> {
     let mut fields = description.splitn(4, '-');
     u64::from_str_radix(fields.next()?, 16).ok()?;
-    let (_number, role, owner) = (fields.next()?, fields.next()?, fields.next()?);
+    let _number = fields.next()?;
+    let role = fields.next()?;
+    let owner = fields.next()?;
+
     let (role, position) = match role.split_once('@') {
         Some((role, position)) => (role, Some(position.parse().ok()?)),
         None => (role, None),

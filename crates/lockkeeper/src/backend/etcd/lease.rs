@@ -67,11 +67,15 @@ impl SessionLease {
         let term = client.connection().await?.term();
         let sent = Moment::of(&*clock);
         let lease = client.send_retryable(grant(timeout)).await?;
-        let (timeout, replaced) = (Duration::from_secs(lease.ttl.max(0).cast_unsigned()), Vec::new());
+
+        let timeout = Duration::from_secs(lease.ttl.max(0).cast_unsigned());
         Ok(Self {
             proof: Arc::new(SessionProof::new(timeout, sent)),
             fence: SessionFence::new(client, lease.id),
-            origin: Mutex::new(LeaseOrigin { term, replaced }),
+            origin: Mutex::new(LeaseOrigin {
+                term,
+                replaced: Vec::new(),
+            }),
             clock,
         })
     }
@@ -80,14 +84,17 @@ impl SessionLease {
     pub(super) async fn renew(&self, client: &EtcdClient) -> Result<(), StepError> {
         let origin = &mut *self.origin.lock().await;
         let connection = client.connection().await?;
-        let (request, sent) = (KeepAliveRequest { id: self.fence.lease() }, Moment::of(&*self.clock));
+        let request = KeepAliveRequest { id: self.fence.lease() };
+        let sent = Moment::of(&*self.clock);
         let both = try_join(connection.call(&request), connection.probe());
         let (lease, term) = client.supervise(&connection, both.boxed()).await?;
         if lease.header.raft_term != term {
             return Err(leader_changed());
         }
+
         // etcd reports a TTL of 0 for a lease that does not exist.
         self.require_alive(lease.ttl > 0)?;
+
         if term != origin.term {
             let new = client.send_retryable(grant(self.proof.timeout)).await?;
             origin.replaced.push(self.fence.replace_lease(new.id));
@@ -96,6 +103,7 @@ impl SessionLease {
         for &old in &origin.replaced {
             self.move_keys(client, old, term).boxed().await?;
         }
+
         // Extend the proof only after the move. Until then, a former leader could delete keys by revoking an old lease.
         self.proof.confirm(sent);
         for old in take(&mut origin.replaced) {
@@ -123,12 +131,14 @@ impl SessionLease {
         // A transaction that is still on its way could add a key to the old lease.
         self.fence.invalidate(client).await?;
         let found = client.send_retryable(TimeToLiveRequest { id: old, keys: true }).await?;
+
         // Check that the list came from the current leader. A former leader might not know all keys.
         let connection = client.connection().await?;
         if client.supervise(&connection, connection.probe().boxed()).await? != term {
             return Err(leader_changed());
         }
         self.require_alive(found.granted_ttl > 0)?;
+
         // Each key is moved by a nested transaction, whose condition skips the key if it has left the old lease since
         // the listing, as by a deletion.
         //
@@ -136,13 +146,16 @@ impl SessionLease {
         // transaction here has one write, so together they add only one to the count, however many they are. A chunk
         // therefore has one key less than the limit.
         for keys in found.keys.chunks(MAX_OPERATIONS - 1) {
-            let move_key = |key: &String| {
-                let put = RequestOp::change_lease(key.clone(), self.fence.lease());
-                RequestOp::nested(vec![Compare::has_lease(key, old)], vec![put])
-            };
-            let moves = keys.iter().map(move_key).collect();
+            let moves = keys
+                .iter()
+                .map(|key| {
+                    let put = RequestOp::change_lease(key.clone(), self.fence.lease());
+                    RequestOp::nested(vec![Compare::has_lease(key, old)], vec![put])
+                })
+                .collect();
             client.write(TxnRequest::of(moves)).await?;
         }
+
         // If the old lease has expired during the move, etcd has deleted the keys that were not moved yet, and the
         // session has lost entries. So check that the old lease still exists, by attaching a key to it. That write
         // fails if the lease is gone.

@@ -22,16 +22,19 @@ pub(crate) struct MemberReplies {
 /// Queries the member at an index in the URL. Returns `None` if it has no leader.
 pub(crate) async fn query(config: &SessionConfig, member: usize) -> Result<Option<MemberReplies>, StepError> {
     let open = |address| MemberConnection::open(Arc::new(config.clone()), address, None).boxed();
+
     // Search only this one member, whose host name may have several addresses.
     let connection = match HostSearch::of(&config.members[member..=member]).run(open).await {
         Err(error) if has_no_leader(&error) => return Ok(None),
         opened => opened?,
     };
+
     let list = connection.call(&MemberListRequest {}).await.ok();
-    let voters = |list: &MemberListResponse| list.members.iter().filter(|member| !member.is_learner).count();
     Ok(Some(MemberReplies {
         cluster_id: list.as_ref().map(|list| list.header.cluster_id),
-        voters: list.as_ref().map(voters),
+        voters: list
+            .as_ref()
+            .map(|list| list.members.iter().filter(|member| !member.is_learner).count()),
         status: connection.call(&StatusRequest {}).await,
     }))
 }

@@ -104,10 +104,14 @@ impl KeyMirror {
                 return;
             };
             let early = take(early);
+
             // Callers may already be waiting in `watch`. Clearing `wakers` below wakes them, so that they check the
             // loaded keys.
-            (state.phase, state.revision) = (MirrorPhase::Live, Some(revision));
-            keys.into_iter().for_each(|stored| state.insert(&self.prefix, stored));
+            state.phase = MirrorPhase::Live;
+            state.revision = Some(revision);
+            for stored in keys {
+                state.insert(&self.prefix, stored);
+            }
             state.wakers.clear();
             early
         };
@@ -123,6 +127,7 @@ impl KeyMirror {
         if let MirrorPhase::Loading(early) = &mut state.phase {
             return early.extend(events);
         }
+
         let known = state.revision;
         for KeyEvent { is_deletion, kv } in events.into_iter().filter(|event| Some(event.kv.mod_revision) > known) {
             state.revision = Some(kv.mod_revision);
@@ -133,6 +138,7 @@ impl KeyMirror {
                 state.insert(&self.prefix, kv);
             }
         }
+
         self.progress.notify_waiters();
     }
 
@@ -173,14 +179,14 @@ impl KeyMirror {
         reply_timeout: Duration,
     ) -> Result<(i64, Vec<KeyValue>), StepError> {
         let changed = census.changed.max(lock(&self.state).written);
-        let read = |state: &MirroredKeys| {
+        self.catch_up(reply_timeout, |state| {
             let revision = state.revision?;
             // A mirror at or past the census's revision is current. One with a lower revision may be current too, if
             // only other names have changed since. The number of keys then decides (see `KeyCensus`).
             let agrees = revision >= census.revision || usize::try_from(census.keys) == Ok(state.keys.len());
             (changed.is_none_or(|changed| revision >= changed) && agrees).then(|| (revision, state.copy(excerpt_for)))
-        };
-        self.catch_up(reply_timeout, read).await
+        })
+        .await
     }
 
     /// Calls `read` after each change of the mirror, until it returns a value.
@@ -201,6 +207,7 @@ impl KeyMirror {
                     return Ok(found);
                 }
             }
+
             // This timeout does not apply while the keys are loading, because those requests have timeouts of their
             // own.
             if timeout(reply_timeout, progress).await.is_err()
@@ -224,16 +231,13 @@ impl KeyMirror {
                 if let Some(event) = state.event_after(seen, watched) {
                     return Ok(event);
                 }
+
                 for entry in watched {
-                    wakers.push(
-                        state
-                            .wakers
-                            .entry(StoredKey::of(entry).key.into())
-                            .or_default()
-                            .subscribe(),
-                    );
+                    let key = StoredKey::of(entry).key.into();
+                    wakers.push(state.wakers.entry(key).or_default().subscribe());
                 }
             }
+
             if wakers.is_empty() {
                 progress.await;
             } else {
@@ -265,10 +269,10 @@ impl MirroredKeys {
     /// An excerpt consists of entries. So if there is any other key, such as the name's record, all keys are copied.
     fn copy(&self, excerpt_for: Option<&Owner>) -> Vec<KeyValue> {
         match excerpt_for.filter(|_| self.entries().count() == self.keys.len()) {
-            Some(owner) => {
-                let stored = |entry: &Entry| self.keys[StoredKey::of(entry).key.as_bytes()].0.clone();
-                excerpt(&self.entries(), owner).into_iter().map(stored).collect()
-            }
+            Some(owner) => excerpt(&self.entries(), owner)
+                .into_iter()
+                .map(|entry| self.keys[StoredKey::of(entry).key.as_bytes()].0.clone())
+                .collect(),
             None => self.keys.values().map(|(stored, _)| stored.clone()).collect(),
         }
     }
@@ -282,26 +286,15 @@ impl MirroredKeys {
         let Some(own) = watched.last() else {
             return Some(WatchEvent::Changed);
         };
-        // An entry can be gone although its etcd key exists, because a later entry may reuse that key. The later entry
-        // is recognised in one of two ways:
-        //
-        // - If Lockkeeper wrote it, it has another value. `Entry::key` contains the etcd key and the value, so it
-        //   differs.
-        // - If etcd's Go client wrote it, which shares these locks, it has another position in the queue.
-        let is_gone = |entry: &Entry| {
-            let now = self
-                .keys
-                .get(StoredKey::of(entry).key.as_bytes())
-                .and_then(|(_, now)| now.as_ref());
-            now.is_none_or(|now| now.key != entry.key || now.position != entry.position)
-        };
+
         // There are three cases:
         // - No entry is gone, so `?` returns `None`.
         // - An entry after the first is gone. That is one of the caller's own, so the caller must read the name again.
         // - Only the first is gone, which for a waiter is the entry ahead. The event is then `FirstRemoved`.
-        if watched.iter().rposition(is_gone)? > 0 {
+        if watched.iter().rposition(|entry| self.is_gone(entry))? > 0 {
             return Some(WatchEvent::Changed);
         }
+
         // `none_ahead` says that the waiter is now first in the queue, so that it can take the lock without another
         // read. It is set only for a waiter of a mutex or an election, which watches exactly two entries.
         let is_exclusive = watched.len() == 2 && matches!(own.role, Role::Mutex | Role::Candidate);
@@ -309,6 +302,20 @@ impl MirroredKeys {
             revision: Some(revision.cast_unsigned()),
             none_ahead: is_exclusive && self.entries().all(|other| other.position >= own.position),
         })
+    }
+
+    /// An entry can be gone although its etcd key exists, because a later entry may reuse that key. The later entry
+    /// is recognised in one of two ways:
+    ///
+    /// - If Lockkeeper wrote it, it has another value. `Entry::key` contains the etcd key and the value, so it
+    ///   differs.
+    /// - If etcd's Go client wrote it, which shares these locks, it has another position in the queue.
+    fn is_gone(&self, entry: &Entry) -> bool {
+        let now = self
+            .keys
+            .get(StoredKey::of(entry).key.as_bytes())
+            .and_then(|(_, now)| now.as_ref());
+        now.is_none_or(|now| now.key != entry.key || now.position != entry.position)
     }
 }
 

@@ -29,7 +29,8 @@ impl EtcdClient {
     }
 
     pub(super) fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
-        let (name, revision) = (seen.name.clone(), seen.revision.cast_signed());
+        let name = seen.name.clone();
+        let revision = seen.revision.cast_signed();
         Box::pin(async move { self.mirror(&name).watch(revision, &entries).await })
     }
 
@@ -41,14 +42,17 @@ impl EtcdClient {
         conditions: Vec<Compare>,
     ) -> Result<Committed, StepError> {
         let first_keys = |change: &NameChange| self.first_keys(&self.root.prefix(&change.name));
+
         // One name without conditions needs no transaction.
         if let ([change], []) = (changes, &conditions[..]) {
             let found = self.send_retryable(first_keys(change)).await?;
-            let (is_applied, revision) = (true, found.header.revision);
+            let is_applied = true;
+            let revision = found.header.revision;
             return self.committed(changes, is_applied, revision, vec![found]).await;
         }
-        let reads = Vec::from_iter(changes.iter().map(first_keys).map(RequestOp::read));
+
         // The same reads run whether or not the conditions hold.
+        let reads: Vec<_> = changes.iter().map(first_keys).map(RequestOp::read).collect();
         let response = self
             .send_retryable(TxnRequest::new(conditions, reads.clone(), reads))
             .await?;
@@ -61,7 +65,8 @@ impl EtcdClient {
         changes: &[NameChange],
         response: TxnResponse,
     ) -> Result<Committed, StepError> {
-        let (is_applied, revision) = (response.succeeded, response.header.revision);
+        let is_applied = response.succeeded;
+        let revision = response.header.revision;
         let found = response.flatten().into_iter().filter_map(|response| response.range);
         self.committed(changes, is_applied, revision, found.collect()).await
     }
@@ -89,19 +94,24 @@ impl EtcdClient {
         if found.len() < changes.len() {
             return Err(incomplete_reply());
         }
+
         let has_changed = |change: &NameChange| {
             let writes_record = change.record.as_ref().and_then(RecordWrite::text).is_some();
             is_applied && (writes_record || !change.add.is_empty() || !change.remove.is_empty())
         };
+
         // Tell the mirrors of this write, so that later reads wait for it. Otherwise this keeper could read a state
         // from before its own write.
         for change in changes.iter().filter(|change| has_changed(change)) {
-            let mirror = self.feeds.existing(&self.root.prefix(&change.name));
-            mirror.inspect(|mirror| mirror.note_write(revision));
+            if let Some(mirror) = self.feeds.existing(&self.root.prefix(&change.name)) {
+                mirror.note_write(revision);
+            }
         }
+
         let mut snapshots = Vec::new();
         for (change, found) in changes.iter().zip(found) {
             let mut snapshot = self.snapshot(&change.name, revision, found.kvs);
+
             // `more` means that the server has sent only some of the name's keys, so all are taken from the mirror.
             //
             // A try on a busy lock is the exception. A try sets the condition `if_empty`, that the name has no keys. If
@@ -118,6 +128,7 @@ impl EtcdClient {
                     // use a fresh login.
                     read = self.read_mirror(change, census).boxed().await;
                 }
+
                 // The transaction itself has already run. If it may have written anything, a failure of this read must
                 // not be reported as having no effect. (`has_changed` leaves out the deletion of a record.)
                 let writes = |change: &NameChange| has_changed(change) || change.record.is_some();
@@ -134,8 +145,10 @@ impl EtcdClient {
 
     /// Returns the revision and the keys of a name from its mirror, once the mirror has caught up with the census.
     async fn read_mirror(&self, change: &NameChange, mut census: KeyCensus) -> Result<(i64, Vec<KeyValue>), StepError> {
-        let (mirror, timeout) = (self.mirror(&change.name), self.reply_timeout());
+        let mirror = self.mirror(&change.name);
+        let timeout = self.reply_timeout();
         let mirrored = mirror.revision(timeout).await?;
+
         // The mirror may be behind although it has the right number of keys, if it has missed one addition and one
         // removal. So ask the server for the name's newest write after `mirrored`, and wait for that write too. This
         // request is unnecessary in three cases:
@@ -152,6 +165,7 @@ impl EtcdClient {
                 changed: found.kvs.first().map(|newest| newest.mod_revision),
             };
         }
+
         mirror.read(census, change.excerpt_for.as_ref(), timeout).await
     }
 }

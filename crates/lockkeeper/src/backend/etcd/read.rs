@@ -58,6 +58,7 @@ impl EtcdClient {
     pub(super) async fn inspect_name(&self, name: &Name) -> Result<Snapshot, StepError> {
         let (revision, keys) = self.read_keys(&self.root.prefix(name)).await?;
         let mut found = self.parse_keys(name, keys);
+
         let mut lookups = Vec::new();
         for LeasedEntry { entry, lease } in &mut found.entries {
             entry.session = Some(format!("lease {lease:016x}"));
@@ -66,6 +67,7 @@ impl EtcdClient {
                 lookups.push(self.set_time_left(entry, *lease));
             }
         }
+
         // After a failure, the time stays unknown.
         drop(try_join_all(lookups).await);
         Ok(found.into_snapshot(name, revision))
@@ -76,13 +78,16 @@ impl EtcdClient {
         let mut request = RangeRequest::prefix(prefix);
         let mut keys = Vec::new();
         request.limit = KEYS_PER_PAGE;
+
         loop {
             let page = self.send_retryable(request.clone()).await?;
+
             // Read all later pages at the revision of the first, so that writes in between do not show in only some of
             // the pages.
             if request.revision == NEWEST_REVISION {
                 request.revision = page.header.revision;
             }
+
             keys.extend(page.kvs);
             match keys.last().filter(|_| page.more) {
                 Some(last) => request.key = key_after(&last.key),
@@ -99,6 +104,7 @@ impl EtcdClient {
         let prefix = self.root.prefix(name);
         let mut entries = Vec::with_capacity(keys.len());
         let mut record = None;
+
         for stored in keys {
             let lease = stored.lease;
             match keys::parse(&prefix, stored) {
@@ -115,6 +121,7 @@ impl EtcdClient {
                 }
             }
         }
+
         entries.sort_by_key(|leased| leased.entry.position);
         NameKeys { entries, record }
     }
@@ -123,6 +130,7 @@ impl EtcdClient {
         let lease = self
             .send_retryable(TimeToLiveRequest { id: lease, keys: false })
             .await?;
+
         // The server rounds the TTL down to whole seconds, so add one. The result is capped at the lease's full length
         // (`granted_ttl`), because a leader that was just replaced reports more than that.
         let seconds = lease.ttl.saturating_add(1).min(lease.granted_ttl);
@@ -136,11 +144,14 @@ impl EtcdClient {
         // Start at the prefix or at the cursor, whichever is later. Both may be empty, but the server refuses an empty
         // key, so the lowest start is one zero byte.
         request.key = request.key.max(cursor.position()).max(vec![0]);
-        (request.limit, request.keys_only) = (KEYS_PER_PAGE, true);
+        request.limit = KEYS_PER_PAGE;
+        request.keys_only = true;
         let page = self.send_retryable(request).await?;
+
         let names = page.kvs.iter().filter_map(|stored| self.root.name_of(&stored.key));
         let mut names: Vec<_> = names.collect();
         names.dedup();
+
         let next = page.kvs.last().filter(|_| page.more).map(|last| {
             // If the page's last key is under some name, the next page starts after all keys of that name. That skips
             // the rest of a long queue, or of another application's keys. Otherwise it starts just after that key.

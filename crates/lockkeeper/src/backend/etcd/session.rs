@@ -59,13 +59,16 @@ impl EtcdSession {
 
     /// Commits the changes in one transaction, and updates the table of slots according to the result.
     async fn transact(&self, changes: &[NameChange]) -> Result<Committed, StepError> {
-        let (client, fence) = (&self.client, &self.lease.fence);
+        let client = &self.client;
+        let fence = &self.lease.fence;
+
         let mut plan = TransactionPlan::default();
-        let prefixes = Vec::from_iter(changes.iter().map(|change| client.root.prefix(&change.name)));
+        let prefixes: Vec<_> = changes.iter().map(|change| client.root.prefix(&change.name)).collect();
         for (change, prefix) in changes.iter().zip(&prefixes) {
             add_conditions(&mut plan.conditions, prefix, change);
             self.add_writes(&mut plan, prefix, change);
         }
+
         let TransactionPlan {
             mut conditions,
             writes,
@@ -75,6 +78,7 @@ impl EtcdSession {
             return client.read_names(changes, conditions).await;
         }
         let has_conditions = !conditions.is_empty();
+
         // An entry's position in the queue is its key's create revision. Overwriting a key keeps that revision, so a
         // new entry would inherit the old one's position. Each new entry therefore requires that its slot's key does
         // not exist.
@@ -83,9 +87,14 @@ impl EtcdSession {
                 .iter()
                 .map(|slot| Compare::created_at(&slot.key, NEVER_WRITTEN)),
         );
-        let prefixes = Vec::from_iter(prefixes.iter().map(String::as_str));
-        let reads = Vec::from_iter(prefixes.iter().map(|prefix| RequestOp::read(client.first_keys(prefix))));
+
+        let prefixes: Vec<_> = prefixes.iter().map(String::as_str).collect();
+        let reads: Vec<_> = prefixes
+            .iter()
+            .map(|prefix| RequestOp::read(client.first_keys(prefix)))
+            .collect();
         let result = fence.transact(client, &prefixes, &conditions, &writes, &reads).await;
+
         match &result {
             Ok(response) if response.succeeded => {
                 // The removed entries free their slots. A move keeps its keys, so it frees none.
@@ -119,6 +128,7 @@ impl EtcdSession {
                 }
             }
         }
+
         client.transacted(changes, result?).await
     }
 
@@ -134,6 +144,7 @@ impl EtcdSession {
             return writes.extend(removed.map(|key| RequestOp::change_lease(key.to_owned(), self.id)));
         }
         writes.extend(removed.clone().map(RequestOp::delete));
+
         let slots = &self.client.slots;
         for entry in &change.add {
             let folder = keys::folder(prefix, entry.role);
@@ -143,6 +154,7 @@ impl EtcdSession {
                 writes.push(RequestOp::put(folder + &description, text, self.id));
                 continue;
             }
+
             let mut key = slots.take(&folder, &description);
             // `take` may return the key of an entry that this same change removes, if a forced release has already
             // freed that slot in the table. etcd refuses a transaction that both deletes and writes one key, so switch
@@ -157,6 +169,7 @@ impl EtcdSession {
                 value: description,
             });
         }
+
         writes.extend(change.record.as_ref().map(|record| match record {
             RecordWrite::Ephemeral(text) => RequestOp::put(keys::record_key(prefix), text, self.id),
             RecordWrite::Lasting(text) => RequestOp::put(keys::record_key(prefix), text, NO_LEASE),
@@ -238,9 +251,12 @@ impl Session for EtcdSession {
         Box::pin(async {
             // Ask for the lease's TTL, because that reply also lists the keys attached to the lease. Then read their
             // values.
-            let (client, id) = (&self.client, self.lease.fence.lease());
-            let (connection, request) = (client.connection().await?, TimeToLiveRequest { id, keys: true });
+            let client = &self.client;
+            let id = self.lease.fence.lease();
+            let connection = client.connection().await?;
+            let request = TimeToLiveRequest { id, keys: true };
             let found = client.supervise(&connection, connection.call(&request).boxed()).await?;
+
             let mut entries = Vec::new();
             for keys in found.keys.chunks(MAX_OPERATIONS) {
                 let reads = keys.iter().map(|key| RequestOp::read(RangeRequest::key(key)));

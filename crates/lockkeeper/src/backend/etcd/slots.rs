@@ -53,6 +53,7 @@ impl SlotTable {
         let mut table = lock(&self.0);
         let stem = format!("{folder}{:x}", table.id);
         let slots = table.folders.entry(stem.clone()).or_default();
+
         // If no slot is free, `used` has exactly the numbers below its length, so that length is the next one.
         let slot = slots.free.pop_first().unwrap_or(slots.used.len());
         slots.used.insert(slot, value.to_owned());
@@ -64,11 +65,15 @@ impl SlotTable {
         let Some((stem, Ok(slot))) = entry.key.rsplit_once('-').map(|(stem, slot)| (stem, slot.parse())) else {
             return false;
         };
+
         let folders = &mut lock(&self.0).folders;
-        let has_entry = |slots: &&mut Slots| slots.used.get(&slot).is_some_and(|value| Some(&**value) == entry.value);
-        let Some(slots) = folders.get_mut(stem).filter(has_entry) else {
+        let Some(slots) = folders
+            .get_mut(stem)
+            .filter(|slots| slots.used.get(&slot).is_some_and(|value| Some(&**value) == entry.value))
+        else {
             return false;
         };
+
         slots.used.remove(&slot);
         slots.free.insert(slot);
         if slots.used.is_empty() {
@@ -85,8 +90,11 @@ impl SlotTable {
     /// Resets the table if the session with this first lease has ended with slots in use. Their keys may still exist on
     /// the server, and nothing would ever free those slots.
     pub(super) fn end_session(&self, lease: i64) {
-        let is_own = |slots: &Slots| slots.used.values().any(|value| lease_in(value) == Some(lease));
-        let has_slots = lock(&self.0).folders.values().any(is_own);
+        let has_slots = lock(&self.0)
+            .folders
+            .values()
+            .flat_map(|slots| slots.used.values())
+            .any(|value| lease_in(value) == Some(lease));
         if has_slots {
             self.reset();
         }

@@ -55,11 +55,13 @@ pub(super) fn to_error(member: &str, status: &Status) -> StepError {
     if let Some(source) = status.source() {
         return transport_error(member, source);
     }
+
     let message = status.message();
     let text = message.trim_start_matches("etcdserver: ");
     let unreachable = || Cause::Unreachable(format!("{member}: {text}"));
     let refused = |refusal, advice: &str| Cause::Refused(refusal, format!("{member}: {text}; {advice}"));
     let denied = |advice| StepError::none(refused(Refusal::Permission, advice));
+
     match (status.code(), text) {
         // This member cannot serve requests, but another may. A learner is a member that does not vote yet.
         (_, NO_LEADER | "rpc not supported for learner") => StepError::none(unreachable()),
@@ -99,6 +101,7 @@ pub(super) fn to_error(member: &str, status: &Status) -> StepError {
 pub(super) fn transport_error(member: &str, error: &(dyn Error + 'static)) -> StepError {
     let chain = || successors(Some(error), |&error| error.source());
     let detail = format!("{member}: {}", chain().last().unwrap_or(error));
+
     // Only a failure to connect proves that the request was never sent.
     if chain().any(|error| error.is::<ConnectError>()) {
         return StepError::not_sent(detail);

@@ -33,8 +33,12 @@ impl Service<Uri> for SingleStream {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let closed = || io::Error::other("the connection was closed");
-        ready(self.0.take().map(TokioIo::new).ok_or_else(closed))
+        ready(
+            self.0
+                .take()
+                .map(TokioIo::new)
+                .ok_or_else(|| io::Error::other("the connection was closed")),
+        )
     }
 }
 
@@ -43,17 +47,21 @@ impl Service<Uri> for SingleStream {
 /// The address always has the scheme `http`, because with `https` tonic would encrypt the encrypted stream again. Only
 /// the requests' headers say `https`.
 pub(super) fn endpoint(authority: &str, tls: Option<&TlsSettings>) -> Result<Endpoint, Error> {
-    let uri = |scheme: &str| {
-        let uri = format!("{scheme}://{authority}").parse::<Uri>();
-        uri.map_err(|_| invalid("a member's host is not a valid host name"))
-    };
-    Ok(Endpoint::from(uri("http")?).origin(uri(if tls.is_some() { "https" } else { "http" })?))
+    let scheme = if tls.is_some() { "https" } else { "http" };
+    Ok(Endpoint::from(uri("http", authority)?).origin(uri(scheme, authority)?))
+}
+
+fn uri(scheme: &str, authority: &str) -> Result<Uri, Error> {
+    format!("{scheme}://{authority}")
+        .parse()
+        .map_err(|_| invalid("a member's host is not a valid host name"))
 }
 
 /// Connects to a member, without a timeout.
 pub(super) async fn open(address: &HostAddress, tls: Option<&TlsSettings>) -> Result<Channel, StepError> {
     let member = address.to_string();
     let endpoint = endpoint(&address.authority(), tls).map_err(|error| StepError::not_sent(error.to_string()))?;
+
     let stream = address.open(tls).await.map_err(|error| {
         // These two errors can come only from a TLS handshake, and suggest that the port has no TLS. But a proxy may
         // also close the stream during an outage, so they still count as transient.
@@ -64,6 +72,7 @@ pub(super) async fn open(address: &HostAddress, tls: Option<&TlsSettings>) -> Re
         let cause = tls.and_then(|tls| tls.cause(&member, &error));
         StepError::none(cause.unwrap_or_else(|| Cause::Unreachable(format!("{member}: {error}{advice}"))))
     })?;
+
     let channel = endpoint.connect_with_connector(SingleStream(Some(stream))).await;
     channel.map_err(|error| StepError::none(transport_error(&member, &error).cause))
 }

@@ -243,9 +243,12 @@ impl TxnRequest {
         // is at least 64. That allows 64 nested transactions of 64 operations.
         let longest = compare.len().max(failure.len()).max(MAX_OPERATIONS / 2);
         if success.len() > MAX_OPERATIONS && longest < MAX_OPERATIONS {
-            let nest = |group: &[RequestOp]| RequestOp::nested(Vec::new(), group.to_vec());
-            success = success.chunks(MAX_OPERATIONS - longest).map(nest).collect();
+            success = success
+                .chunks(MAX_OPERATIONS - longest)
+                .map(|group| RequestOp::nested(Vec::new(), group.to_vec()))
+                .collect();
         }
+
         Self {
             compare,
             success,
