@@ -82,6 +82,7 @@ pub(super) async fn start_encrypted(
         // reply, and if it reconnects, it must not find another program on that port.
         std::future::pending::<Infallible>().await
     });
+
     let started = tokio::select! {
         started = starting => started,
         never = &mut forwarding => match never {},
@@ -98,6 +99,7 @@ pub(super) async fn start(
     let endpoint = format!("tcp://{address}");
     let connector = connector.with_session_timeout(session_timeout).with_fail_eagerly();
     let mut connecting = Box::pin(connector.connect(&endpoint));
+
     poll_fn(|context| {
         // While `_scope` exists, a task that the driver spawns goes to `catcher`.
         let catcher = TaskCatcher(Cell::new(None));
@@ -218,6 +220,7 @@ impl ZooKeeperConnection {
             if !tracing::dispatcher::get_default(Dispatch::is::<NoSubscriber>) {
                 driver = Box::pin(driver.with_subscriber(Dispatch::none()));
             }
+
             tokio::select! {
                 biased;
                 () = closing.wait() => {}
@@ -227,6 +230,7 @@ impl ZooKeeperConnection {
             }
             let _ = closing.set(());
         });
+
         let traffic = Mutex::new(MemberTraffic {
             client: Some(Arc::new(client)),
             last_reply: Instant::now(),
@@ -240,6 +244,7 @@ impl ZooKeeperConnection {
             traffic,
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
         };
+
         let write = connection.write_nothing().await?;
         lock(&connection.traffic).unproven = write;
         connection.terms.proof.confirm(sent);
@@ -281,6 +286,7 @@ impl ZooKeeperConnection {
     ) -> Result<T, StepError> {
         let client = lock(&self.traffic).client.clone().filter(|_| !self.is_closed());
         let client = client.ok_or_else(|| self.lost())?;
+
         let requests = pin!(requests(Arc::clone(&client)));
         let mut requests = pin!(async {
             tokio::select! {
@@ -289,6 +295,7 @@ impl ZooKeeperConnection {
                 never = self.follow_progress(&client) => match never {},
             }
         });
+
         let timeout = self.terms.silence_timeout;
         let mut since = Instant::now();
         let result = loop {
@@ -307,6 +314,7 @@ impl ZooKeeperConnection {
                 }
             }
         };
+
         match &result {
             Ok(_) => lock(&self.traffic).last_reply = Instant::now(),
             Err(error) if error.is_unanswered() => self.close(),
@@ -380,6 +388,7 @@ impl ZooKeeperConnection {
     pub(super) async fn heartbeat(&self) -> Result<(), StepError> {
         let due = lock(&self.traffic).unproven.provable_from(self.terms.tick);
         self.event(sleep(due.since(self.now()))).await?;
+
         let write = self.write_nothing().await?;
         if let Some(proven) = lock(&self.traffic).unproven.follow_with(write, self.terms.tick) {
             self.terms.proof.confirm(proven);
@@ -393,6 +402,7 @@ impl ZooKeeperConnection {
         let state = client.ok_or_else(|| self.lost())?.state_watcher();
         let _ = time::timeout(self.terms.silence_timeout, self.closed.wait()).await;
         self.close();
+
         // The connection has closed without a confirmation, so the session may or may not have ended.
         if !matches!(state.peek_state(), SessionState::Closed | SessionState::Expired) {
             return Err(StepError::possible(self.lost().cause));

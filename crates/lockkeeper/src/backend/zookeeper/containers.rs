@@ -45,8 +45,13 @@ impl NodeTree {
 
     /// Deletes those of the nodes that are empty containers of Lockkeeper. Returns whether it deleted any.
     pub(super) async fn delete_containers(&self, client: &Client, paths: &[String]) -> DriverResult<bool> {
-        let (mut reader, mut writer, mut empty) = (client.new_multi_reader(), client.new_multi_writer(), Vec::new());
-        paths.iter().try_for_each(|path| reader.add_get_data(path))?;
+        let mut reader = client.new_multi_reader();
+        for path in paths {
+            reader.add_get_data(path)?;
+        }
+
+        let mut writer = client.new_multi_writer();
+        let mut empty = Vec::new();
         for (path, found) in paths.iter().zip(reader.commit().await?) {
             if let MultiReadResult::Data { data, stat } = found
                 && data == CONTAINER_SIGNATURE.as_bytes()
@@ -55,11 +60,13 @@ impl NodeTree {
                 // Later writes must create this parent again, and its own parent may become empty in turn.
                 self.note_missing(path);
                 self.note_deletion(path);
+
                 // `None` accepts any version of the node. The server never deletes a node that has children.
                 writer.add_delete(path, None)?;
                 empty.push(path);
             }
         }
+
         match writer.commit().await {
             Ok(_) => Ok(!empty.is_empty()),
             // One of the nodes has a new child or is already gone, which fails the whole transaction. Delete them one

@@ -65,6 +65,7 @@ impl ZooKeeperEnsemble {
         if config.tick.is_some_and(|tick| tick > MAX_TICK) {
             return Err(invalid("tick must be the servers' tickTime, such as 2s"));
         }
+
         Ok(Self {
             config: config.clone(),
             clock,
@@ -97,9 +98,11 @@ impl ZooKeeperEnsemble {
     ) -> Result<(ZooKeeperConnection, SessionIdentity), StepError> {
         let options = &self.config.options;
         let old_timeout = resumed.map(|session| session.proof.timeout);
+
         // A session that is being resumed may expire while the client waits for a silent member. A new session has
         // nothing to lose.
         let capped = |wait: Duration| old_timeout.map_or(wait, |old| wait.min(old / SILENCES_PER_TIMEOUT));
+
         // If a member was reached before, the servers may only have become slow, so the search gets more time.
         // `silence_timeout` is like `timeout`, but starts at twice the configured value.
         let search_timeout = if lock(&self.previous).is_some() {
@@ -108,6 +111,7 @@ impl ZooKeeperEnsemble {
             self.pace.timeout(options.connect_timeout, session_timeout)
         };
         let search_timeout = capped(search_timeout);
+
         let digest = self.digest().await?;
         let started = Instant::now();
         let found = self.find_member(search_timeout).await;
@@ -125,6 +129,7 @@ impl ZooKeeperEnsemble {
         if let Some(session) = resumed {
             connector = connector.with_session(session.info.clone());
         }
+
         let address = &member.to_string();
         let sent = Moment::of(&*self.clock);
         let starting = async {
@@ -133,12 +138,14 @@ impl ZooKeeperEnsemble {
                 None => Ok(connection::start(connector, wanted, member.socket).await),
             }
         };
+
         // Opening the real session takes two round trips where the probe needed one. So allow three times as long as
         // the search has taken, if that is more than the search's timeout.
         let search_timeout = capped(search_timeout.max(started.elapsed() * 3));
         let connected = timeout(search_timeout, starting).await;
         let connected = connected.map_err(|_| StepError::none(Cause::no_reply("session", address, search_timeout)))?;
-        let (client, driver) = connected
+
+        let connected = connected
             .map_err(|error| self.stream_error(address, &error))?
             .and_then(|(client, driver)| match resumed {
                 // The member has accepted the request to resume, but the session is treated as expired in two cases:
@@ -151,19 +158,18 @@ impl ZooKeeperEnsemble {
                     Err(DriverError::SessionExpired)
                 }
                 _ => Ok((client, driver)),
-            })
-            .map_err(|error| {
-                if let (DriverError::SessionExpired, Some(session)) = (&error, resumed) {
-                    session.proof.mark_gone();
-                }
-                step_error(&error, address)
-            })?;
+            });
+        if let (Err(DriverError::SessionExpired), Some(session)) = (&connected, resumed) {
+            session.proof.mark_gone();
+        }
+        let (client, driver) = connected.map_err(|error| step_error(&error, address))?;
 
         let granted = client.session_timeout();
         check_timeout(granted, tick)?;
         if resumed.is_none() {
             self.progress.raise(Moment::of(&*self.clock));
         }
+
         let proof = resumed.map_or_else(
             || Arc::new(SessionProof::new(granted, sent)),
             |old| Arc::clone(&old.proof),
@@ -180,6 +186,7 @@ impl ZooKeeperEnsemble {
             progress: Arc::clone(&self.progress),
             clock: Arc::clone(&self.clock),
         };
+
         let connection = ZooKeeperConnection::establish(client, driver, settings, sent).await?;
         tracing::debug!(address, ?tick, timeout = ?granted, "connected to ZooKeeper");
         Ok((connection, SessionIdentity { info, proof }))
@@ -192,6 +199,7 @@ impl ZooKeeperEnsemble {
         if user.is_none() && password.is_none() {
             return Ok(None);
         }
+
         let why = "a password needs a user; write user@ before the hosts";
         let user = user.ok_or_else(|| StepError::refused(Refusal::Permission, why.to_owned()))?;
         Ok(Some(format!("{user}:{}", password.unwrap_or_default())))
@@ -231,6 +239,7 @@ impl ZooKeeperEnsemble {
                 }
             }
         };
+
         let shortest = timeout(search_timeout, ask).await;
         let shortest = shortest
             .unwrap_or_else(|_| Err(io::Error::other(no_reply("session", search_timeout))))

@@ -105,12 +105,17 @@ impl ChildMirrors {
         parse: ChildParser<'_>,
         read: impl FnOnce(&ChildMirror) -> Option<T>,
     ) -> DriverResult<Option<T>> {
-        let mirror = lock(&self.lists).get_mut(path).map(|list| {
+        let mirror = {
+            let mut lists = lock(&self.lists);
+            let Some(list) = lists.get_mut(path) else {
+                return Ok(None);
+            };
+
             // Only a list that is still long counts as used. So the mirror of a queue that has become short expires.
             list.is_recent |= usize::try_from(stat.num_children).is_ok_and(|children| children > SHORT_QUEUE);
             Arc::clone(&list.mirror)
-        });
-        let Some(mirror) = mirror else { return Ok(None) };
+        };
+
         let mut mirror = mirror.lock().await;
         *mirror = mirror.take().and_then(|old| old.advance(path, stat, parse));
         if mirror.is_none() {
@@ -148,10 +153,14 @@ impl ChildMirror {
         let before = client.check_stat(path);
         let watcher = client.watch(path, AddWatchMode::PersistentRecursive);
         let after = client.check_stat(path);
-        let (before, watcher, after) = (before.await?, watcher.await?, after.await?);
+
+        let before = before.await?;
+        let watcher = watcher.await?;
+        let after = after.await?;
         let Some(stat) = after.filter(|after| before.is_some_and(|before| before.pzxid == after.pzxid)) else {
             return Ok(None);
         };
+
         let Some((children, listed)) = if_present(client.get_children(path).await)? else {
             return Ok(None);
         };
@@ -162,6 +171,7 @@ impl ChildMirror {
             watcher,
             closed,
         };
+
         // Children may have changed between `stat` and the listing. The listing already shows those changes, but their
         // events are still queued, and would be miscounted later. So apply them here, which leaves `children` as
         // listed.
@@ -179,11 +189,14 @@ impl ChildMirror {
             // Another caller has already advanced the mirror beyond `stat`.
             return Some(self);
         }
+
         let mut changes = stat.cversion.wrapping_sub(self.stat.cversion);
+
         // ZooKeeper numbers each new child by how many children were created before it, and that number is an entry's
         // `position`. Compute the next one, to detect missed events below. `cversion` is creations plus deletions, and
         // `num_children` is creations minus deletions, so their sum is twice the creations.
         let mut next_number = i64::from(self.stat.cversion.wrapping_add(self.stat.num_children).cast_unsigned() / 2);
+
         while changes > 0 {
             // The events have arrived before the reply with `stat`. So one that is not ready now is missing.
             let event = self.watcher.changed().now_or_never()?;
@@ -206,7 +219,9 @@ impl ChildMirror {
             }
             changes -= 1;
         }
+
         self.stat = *stat;
+
         // As a last check for missed events, the mirror must have as many children as the server reports.
         (usize::try_from(stat.num_children) == Ok(self.children.len())).then_some(self)
     }

@@ -94,13 +94,16 @@ pub(super) fn name_of(entry: &NewEntry, serial: &str, election: CuratorElection)
 pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, election: CuratorElection) -> Option<Entry> {
     let stem = child.trim_end_matches(|character: char| character.is_ascii_digit());
     let digits = &child[stem.len()..];
+
     // The server pads the number to ten characters. One may be a minus sign, so there are at least nine digits.
     let number: i64 = digits.parse().ok().filter(|_| digits.len() >= 9)?;
+
     // A minus sign between the label and the digits means that the parent's counter has overflowed.
     let ((head, label_role), position) = match strip_label(stem) {
         Some(found) => (found, number),
         None => (strip_label(stem.strip_suffix('-')?)?, LAST_NUMBER),
     };
+
     let own = parse_own(head);
     let is_foreign = own.is_none();
     let (owner, role) = own.unwrap_or_else(|| {
@@ -113,6 +116,7 @@ pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, election: C
         };
         (Owner::from_text(child), role)
     });
+
     // A node in the wrong folder for its role is no entry.
     (folder_of(role) == folder).then(|| Entry {
         held_for: None,
@@ -147,8 +151,11 @@ fn strip_label(stem: &str) -> Option<(&str, Role)> {
 /// Parses the owner id and the role from the part before the label. Returns `None` for a node of another library.
 fn parse_own(head: &str) -> Option<(Owner, Role)> {
     let mut parts = head.strip_prefix("_c_")?.strip_suffix('-')?.rsplitn(3, '~');
-    let (word, _serial, owner) = (parts.next()?, parts.next()?, parts.next()?);
+    let word = parts.next()?;
+    let _serial = parts.next()?;
+    let owner = parts.next()?;
     let role = Role::from_word(word).or_else(|| word.parse().ok().map(Role::Applicant))?;
+
     // Skip the decoding if nothing is escaped, as in all generated ids. This is a hot path, because a long queue is
     // parsed for each of its waiters.
     let owner = if owner.contains('%') {

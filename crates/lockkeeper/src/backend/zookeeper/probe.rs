@@ -51,6 +51,7 @@ pub(super) async fn shortest_timeout(
 ) -> io::Result<Option<Duration>> {
     // The member raises this timeout to its minimum.
     let timeout_ms = 1;
+
     // In words of 32 bits: the length, the version, the zxid (two words), the timeout, the session id (two words, 0 for
     // a new session), and the password's length. `resize` adds zeros for the password and the read-only flag.
     let mut request = [REQUEST_BYTES, 0, 0, 0, timeout_ms, 0, 0, PASSWORD_BYTES]
@@ -60,7 +61,8 @@ pub(super) async fn shortest_timeout(
     stream.write_all(&request).await?;
     stream.flush().await?;
 
-    let (length, mut reply) = (stream.read_u32().await?, [0; REPLY_BYTES as usize]);
+    let length = stream.read_u32().await?;
+    let mut reply = [0; REPLY_BYTES as usize];
     if length == ERROR_BYTES {
         let error = &mut reply[..ERROR_BYTES as usize];
         stream.read_exact(error).await?;
@@ -74,6 +76,7 @@ pub(super) async fn shortest_timeout(
         ));
     }
     stream.read_exact(&mut reply).await?;
+
     // The timeout follows the four bytes of the protocol version. Zero means that the member has granted no session.
     // That is reported as `UnexpectedEof`, as if the member had closed the connection.
     let granted_ms = (&reply[4..]).read_u32().await?;
@@ -83,6 +86,7 @@ pub(super) async fn shortest_timeout(
 
     stream.write_all(&CLOSE_SESSION.map(i32::to_be_bytes).concat()).await?;
     stream.flush().await?;
+
     // Wait for the server's reply, because it logs a warning if the client disconnects first. But do not wait long for
     // that.
     drop(timeout(NO_REPLY_AFTER, stream.read(&mut reply)).await);

@@ -69,24 +69,32 @@ pub(super) async fn read_nodes(
         }
     }
     let mut results = reader.commit().await?.into_iter();
+
     // The results are in the order of the requests: a node's data, and then its children if they were asked for.
-    let next = |path| {
-        let (node, unlisted) = (results.next(), MultiReadResult::Children { children: Vec::new() });
-        match (node, if lists(path) { results.next() } else { Some(unlisted) }) {
+    let mut nodes = Vec::with_capacity(paths.len());
+    for path in paths {
+        let node = results.next();
+        let listing = if lists(path) {
+            results.next()
+        } else {
+            Some(MultiReadResult::Children { children: Vec::new() })
+        };
+        nodes.push(match (node, listing) {
             (Some(MultiReadResult::Data { data, stat }), Some(MultiReadResult::Children { children })) => {
-                Ok(Some(NodeContents { data, stat, children }))
+                Some(NodeContents { data, stat, children })
             }
-            (Some(MultiReadResult::Error { err }), _) => if_present(Err(err)),
-            _ => Err(DriverError::MarshallingError),
-        }
-    };
-    paths.iter().map(next).collect()
+            (Some(MultiReadResult::Error { err }), _) => if_present(Err(err))?,
+            _ => return Err(DriverError::MarshallingError),
+        });
+    }
+    Ok(nodes)
 }
 
 /// The revision that a snapshot of this name would have. A watch uses it to notice a change since an earlier snapshot.
 pub(super) async fn revision_of(client: &Client, path: String) -> DriverResult<u64> {
     // Only the nodes' metadata is needed, so no children are listed.
     let found = read_nodes(client, &with_folders(path), |_| false).await?;
+
     // A snapshot uses the record's `mzxid`, while this function uses `pzxid` for all nodes. The result is the same.
     // Each write of the record deletes its node and creates it again, so both numbers are the zxid of that creation.
     let revisions = found.iter().flatten().map(|node| node.stat.pzxid.cast_unsigned());
@@ -130,16 +138,20 @@ impl NodeTree {
         name: &Name,
         excerpt_for: Option<&Owner>,
     ) -> DriverResult<Snapshot> {
-        let (path, mut snapshot) = (self.path_of(name), empty_snapshot(name));
+        let path = self.path_of(name);
+        let mut snapshot = empty_snapshot(name);
+
         if self.mirrors.is_long(&path)
             && !self.has_folders(&path)
             && let Some(stat) = client.check_stat(&path).await?
             && let Some((entries, now)) = self.mirrored(client, (&path, &stat), excerpt_for).await?
         {
             self.note_existing(&path);
-            (snapshot.entries, snapshot.revision) = (entries, now.pzxid.cast_unsigned());
+            snapshot.entries = entries;
+            snapshot.revision = now.pzxid.cast_unsigned();
             return Ok(snapshot);
         }
+
         if !self.has_folders(&path) {
             let found = if_present(client.get_children(&path).await)?;
             self.note_read(&path, found.as_ref());
@@ -150,14 +162,20 @@ impl NodeTree {
                 self.add_children(&mut snapshot, &path, &children, &stat);
                 return Ok(snapshot);
             }
+
             // The listing has shown a folder, so a second request is needed.
             self.count_round_trip();
         }
-        let paths = with_folders(path);
+
         // The first two paths are the semaphore's folders. Those with many children are not listed here, but taken from
         // their mirrors below.
-        let long = Vec::from_iter(paths[..2].iter().filter(|folder| self.mirrors.is_long(folder)));
+        let paths = with_folders(path);
+        let long: Vec<_> = paths[..2]
+            .iter()
+            .filter(|folder| self.mirrors.is_long(folder))
+            .collect();
         let mut nodes = read_nodes(client, &paths, |path| !long.contains(&path)).await?;
+
         for (folder, found) in paths.iter().zip(&nodes) {
             let Some(found) = found.as_ref().filter(|_| long.contains(&folder)) else {
                 continue;
@@ -173,13 +191,15 @@ impl NodeTree {
                 }
             }
         }
+
         for (path, found) in paths.iter().zip(nodes) {
             self.note_read(path, found.as_ref());
             let Some(NodeContents { data, stat, children }) = found else {
                 continue;
             };
             if self.folder_in(path) == Some(RECORD) {
-                let (text, version) = (String::from_utf8_lossy(&data).into_owned(), stat.mzxid.cast_unsigned());
+                let text = String::from_utf8_lossy(&data).into_owned();
+                let version = stat.mzxid.cast_unsigned();
                 snapshot.revision = snapshot.revision.max(version);
                 snapshot.record = Some(ObjectRecord { text, version });
             } else {
@@ -198,21 +218,27 @@ impl NodeTree {
         excerpt_for: Option<&Owner>,
     ) -> DriverResult<Option<(Vec<Entry>, Stat)>> {
         let parse = |child: &str| self.entry(parent, child);
-        let read = |mirror: &ChildMirror| {
-            if FOLDERS.iter().any(|folder| mirror.children.contains_key(*folder)) {
-                return None;
-            }
-            let all = mirror.children.values().flatten();
-            // An excerpt needs the order of the entries, which comes from the sequence numbers that ZooKeeper appends
-            // to their names. Once the parent's counter has overflowed (`LAST_NUMBER`), those numbers do not show the
-            // order, so all entries are returned.
-            let entries = match excerpt_for.filter(|_| all.clone().all(|entry| entry.position < LAST_NUMBER)) {
-                Some(owner) => excerpt(&all, owner).into_iter().cloned().collect(),
-                None => all.cloned().collect(),
-            };
-            Some((entries, mirror.stat))
+        self.mirrors
+            .read(client, (parent, stat), &parse, |mirror| {
+                Self::entries_in(mirror, excerpt_for)
+            })
+            .await
+    }
+
+    fn entries_in(mirror: &ChildMirror, excerpt_for: Option<&Owner>) -> Option<(Vec<Entry>, Stat)> {
+        if FOLDERS.iter().any(|folder| mirror.children.contains_key(*folder)) {
+            return None;
+        }
+        let all = mirror.children.values().flatten();
+
+        // An excerpt needs the order of the entries, which comes from the sequence numbers that ZooKeeper appends
+        // to their names. Once the parent's counter has overflowed (`LAST_NUMBER`), those numbers do not show the
+        // order, so all entries are returned.
+        let entries = match excerpt_for.filter(|_| all.clone().all(|entry| entry.position < LAST_NUMBER)) {
+            Some(owner) => excerpt(&all, owner).into_iter().cloned().collect(),
+            None => all.cloned().collect(),
         };
-        self.mirrors.read(client, (parent, stat), &parse, read).await
+        Some((entries, mirror.stat))
     }
 
     fn add_children(&self, snapshot: &mut Snapshot, parent: &str, children: &[String], stat: &Stat) {
@@ -245,6 +271,7 @@ impl NodeTree {
         if !reads.is_empty() {
             self.count_round_trip();
         }
+
         let clock = OnceCell::new();
         for (found, entry) in join_all(reads).await {
             // An entry that was deleted since the listing stays in the snapshot. Otherwise a held lock could look free:
@@ -256,6 +283,7 @@ impl NodeTree {
                 entry.time_left = (entry.role == Role::Mark).then_some(Duration::ZERO);
                 continue;
             };
+
             let text = String::from_utf8_lossy(&data);
             if entry.role == Role::Mark {
                 // A mark's data is its TTL in milliseconds, which counts from the node's creation. Timestamps are whole
@@ -269,14 +297,17 @@ impl NodeTree {
                     None => end.saturating_sub(unix_time()).max(Duration::from_secs(1)),
                 });
             }
+
             if entry.position == LAST_NUMBER {
                 // Put the entry behind all that have a valid number, in the order of creation.
                 entry.position = LAST_NUMBER.saturating_add(stat.czxid);
             }
+
             entry.token = Some(TokenBlock::of_transaction(stat.czxid.cast_unsigned()));
             entry.session = (stat.ephemeral_owner != 0).then(|| format!("session {:#x}", stat.ephemeral_owner));
             entry.text = Some(text.into_owned());
         }
+
         snapshot.entries.sort_by_key(|entry| entry.position);
         Ok(())
     }
@@ -288,10 +319,12 @@ impl NodeTree {
     async fn leader_time(&self, client: &Client) -> DriverResult<Option<Duration>> {
         // The node lies directly below the root. Below a name, it would wake that name's watchers, which would then
         // read the clock too.
-        let (path, mut writer) = (format!("{}/{CLOCK}", self.root), client.new_multi_writer());
+        let path = format!("{}/{CLOCK}", self.root);
+        let mut writer = client.new_multi_writer();
         writer.add_create(&path, &[], &self.options(CreateMode::Persistent))?;
         writer.add_set_data(&path, &[], None)?;
         writer.add_delete(&path, None)?;
+
         self.count_round_trip();
         match writer.commit().await.map_err(DriverError::from).as_deref() {
             Ok([_, MultiWriteResult::SetData { stat }, _]) => Ok(Some(since_epoch(stat.mtime))),
@@ -304,12 +337,15 @@ impl NodeTree {
     /// Reads a name with the token, the session and the text of every entry.
     pub(super) async fn inspect(&self, client: &Client, name: &Name) -> DriverResult<Snapshot> {
         self.count_round_trip();
+
         // This sends the write at once, without an `await`. So the listing follows it in the same round trip.
         let caught_up = empty_write(client);
         let excerpt_for = None;
         let mut snapshot = self.list(client, name, excerpt_for).await?;
         caught_up.await?;
+
         self.complete(client, &mut snapshot, &|_| true).await?;
+
         // An entry without a token was deleted before `complete` could read it.
         snapshot.entries.retain(|entry| entry.token.is_some());
         Ok(snapshot)
@@ -317,13 +353,15 @@ impl NodeTree {
 
     /// Returns the entries of the client's session, each with its name.
     pub(super) async fn own_entries(&self, client: &Client) -> DriverResult<Vec<(Name, Entry)>> {
-        let parse = |path: &String| {
-            let (parent, child) = path.rsplit_once('/')?;
-            let name = unescape(parent.strip_prefix(&self.root)?.split('/').nth(1)?)?;
-            Some((Name::new(&name).ok()?, self.entry(parent, child)?))
-        };
         // `size` tracks the total length of the session's paths. It needs the same list, so it makes the request.
-        Ok(self.size.list(client).await?.iter().filter_map(parse).collect())
+        let paths = self.size.list(client).await?;
+        Ok(paths.iter().filter_map(|path| self.entry_at(path)).collect())
+    }
+
+    fn entry_at(&self, path: &str) -> Option<(Name, Entry)> {
+        let (parent, child) = path.rsplit_once('/')?;
+        let name = unescape(parent.strip_prefix(&self.root)?.split('/').nth(1)?)?;
+        Some((Name::new(&name).ok()?, self.entry(parent, child)?))
     }
 
     /// Returns all names that start with `prefix`. ZooKeeper cannot list children in pages.
@@ -332,6 +370,7 @@ impl NodeTree {
         let caught_up = empty_write(client);
         let children = if_present(client.list_children(or_slash(&self.root)).await)?.unwrap_or_default();
         caught_up.await?;
+
         let names = children.iter().filter_map(|child| unescape(child));
         Ok(names.filter(|name| name.starts_with(prefix)).collect())
     }

@@ -57,6 +57,7 @@ impl ZooKeeperSession {
             last_failure: tokio::sync::Mutex::default(),
             deleting_containers: tokio::sync::Mutex::default(),
         });
+
         let weak = Arc::downgrade(&session);
         task::spawn(&Handle::current(), async move {
             loop {
@@ -72,18 +73,20 @@ impl ZooKeeperSession {
     /// the servers to delete.
     async fn delete_containers(&self, idle: Duration) {
         let _deleting = self.deleting_containers.lock().await;
+
         // Do not reconnect for this: if the latest connection has closed, the deletions simply fail. The engine may
         // have given the session up as lost, and then wants it to expire. Reconnecting would restart the session's
         // timeout, so its entries would block others for longer.
         let latest = Arc::clone(&lock(&self.latest));
+
         // A semaphore has two levels of containers: its own node, and below it the *folders* for its permits and its
         // waiters. Its own node is empty only after the folders are deleted, so there are two passes.
         for _ in 0..2 {
             for paths in self.tree.take_emptied(idle).chunks(CONTAINERS_PER_REQUEST) {
                 // `run_at_once` bypasses the connection's limit on calls in flight. If the deletions queued behind the
                 // lock calls, those would leave empty containers faster than they are deleted.
-                let delete = async |client: Arc<Client>| self.tree.delete_containers(&client, paths).await;
-                drop(latest.run_at_once(delete).await);
+                let deleting = latest.run_at_once(async |client| self.tree.delete_containers(&client, paths).await);
+                drop(deleting.await);
             }
         }
     }
@@ -99,9 +102,14 @@ impl ZooKeeperSession {
                 _ if self.proof().is_gone() => return Err(StepError::not_sent("the session has expired")),
                 _ => {}
             }
-            let connection = (self.ensemble.resume_session(&self.identity).boxed().await)
-                .map_err(|error| StepError::none(error.cause))
-                .inspect_err(|error| *last_failure = Some((error.clone(), Instant::now())))?;
+
+            let resumed = self.ensemble.resume_session(&self.identity).boxed().await;
+            let resumed = resumed.map_err(|error| StepError::none(error.cause));
+            if let Err(error) = &resumed {
+                *last_failure = Some((error.clone(), Instant::now()));
+            }
+            let connection = resumed?;
+
             // A watch belongs to one connection, so later mirrors must be tied to the new one.
             self.tree.mirrors.move_to(Arc::clone(&connection.closed));
             *lock(&self.latest) = Arc::new(connection);
@@ -239,7 +247,8 @@ impl Session for ZooKeeperSession {
         // A watch never reconnects. Its caller may stop polling the future in the middle of an attempt to reconnect.
         // That attempt would keep `last_failure` locked, and all other calls would wait for it forever.
         let latest = Arc::clone(&lock(&self.latest));
-        let (name, revision) = (seen.name.clone(), seen.revision);
+        let name = seen.name.clone();
+        let revision = seen.revision;
         Box::pin(async move {
             if entries.is_empty() {
                 latest.watch_name(&self.tree, &name, revision).boxed().await

@@ -74,6 +74,7 @@ impl SessionSize {
         if let Some(epoch) = self.try_add(bytes) {
             return Ok(epoch);
         }
+
         let mut last_recount = self.last_recount.lock().await;
         if last_recount.is_none_or(|at| at.elapsed() >= RECOUNT_AFTER_TIME)
             || lock(&self.count).added >= RECOUNT_AFTER_BYTES
@@ -81,6 +82,7 @@ impl SessionSize {
             self.recount(client).await?;
             *last_recount = Some(Instant::now());
         }
+
         self.try_add(bytes).ok_or(DriverError::BadArguments(&SESSION_FULL))
     }
 
@@ -124,10 +126,13 @@ impl SessionSize {
     async fn recount(&self, client: &Client) -> DriverResult<Vec<String>> {
         {
             let mut count = lock(&self.count);
-            (count.recounts, count.added) = (count.recounts + 1, 0);
+            count.recounts += 1;
+            count.added = 0;
         }
+
         let paths = client.list_ephemerals("/").await?;
         let mut count = lock(&self.count);
+
         // The reply lacks the nodes of requests that were sent after the recount started, so add those.
         count.bytes = count.added + paths.iter().map(|path| path_bytes(path)).sum::<usize>();
         Ok(paths)

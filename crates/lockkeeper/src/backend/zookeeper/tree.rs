@@ -63,14 +63,18 @@ impl NodeTree {
         let has_login = config.options.login.user.is_some() || config.options.credentials.is_some();
         let own = if has_login { AuthId::authed() } else { AuthId::anyone() };
         let mut acl = found.map(|(acl, _)| acl).unwrap_or_default();
+
         // New nodes get an ACL entry with all rights for this client in two cases:
         // - The root does not exist, so there is no ACL to copy.
         // - The copy may lock this user out. To a user without the ADMIN permission, the server shows `x` in place of
         //   each password hash, and a copy of such an ACL entry matches no user.
-        let is_hidden = |entry: &Acl| entry.scheme() == "digest" && entry.id().ends_with(":x");
-        if acl.is_empty() || (has_login && acl.iter().any(is_hidden)) {
+        let has_hidden_hash = acl
+            .iter()
+            .any(|entry| entry.scheme() == "digest" && entry.id().ends_with(":x"));
+        if acl.is_empty() || (has_login && has_hidden_hash) {
             acl.push(Acl::new(Permission::ALL, own));
         }
+
         Ok(Self {
             root: config.root.clone(),
             election: config.election,

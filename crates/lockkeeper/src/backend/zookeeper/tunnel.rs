@@ -59,6 +59,7 @@ impl Tunnel {
     pub(super) async fn forward(&self, mut server: ServerStream, session_timeout: Duration) -> io::Result<()> {
         let (mut driver, _) = self.listener.accept().await?;
         driver.set_nodelay(true)?;
+
         let mut head = [0; TIMEOUT_OFFSET + 4];
         driver.read_exact(&mut head).await?;
         if head[TIMEOUT_OFFSET..] != self.secret.to_be_bytes() {
@@ -66,6 +67,7 @@ impl Tunnel {
                 "another program connected to the client's loopback port",
             ));
         }
+
         let timeout_ms = i32::try_from(session_timeout.as_millis()).unwrap_or(i32::MAX);
         head[TIMEOUT_OFFSET..].copy_from_slice(&timeout_ms.to_be_bytes());
         server.write_all(&head).await?;

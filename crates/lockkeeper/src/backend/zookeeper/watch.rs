@@ -39,6 +39,7 @@ impl ZooKeeperConnection {
             Ok((watcher.await?, revision))
         });
         let (mut watcher, revision) = watching.await?;
+
         // If the name has changed before the watch was set, no event will report that, so return at once.
         if revision == seen {
             self.event(watcher.changed()).await?;
@@ -52,12 +53,12 @@ impl ZooKeeperConnection {
         tree: &NodeTree,
         entries: &[Entry],
     ) -> Result<WatchEvent, StepError> {
-        let is_watched = |entry: &Entry| lock(&self.watched).contains_key(&entry.key);
         // The requests for the new watches go out together, so they count as one round trip in the statistics.
-        if !entries.iter().all(is_watched) {
+        if !entries.iter().all(|entry| lock(&self.watched).contains_key(&entry.key)) {
             tree.count_round_trip();
         }
         let mut nodes: Vec<_> = entries.iter().map(|entry| self.watch_node(&entry.key)).collect();
+
         // Wait until every watch is set, and then until one of them ends.
         for node in &mut nodes {
             drop(node.wait_for(|state| *state != NodeWatch::Requested).await);
@@ -74,6 +75,7 @@ impl ZooKeeperConnection {
                 return Err(error.clone());
             }
         }
+
         // A waiter may take `FirstRemoved` as its grant, which would be wrong if its own entry had been deleted before
         // the first. Such a deletion would show in `states` by now: ZooKeeper delivers events in the order of their
         // transactions, and the keeper's thread runs the watches' tasks in that order.
@@ -90,18 +92,22 @@ impl ZooKeeperConnection {
 
     /// Returns the state of the watch on a node, and starts that watch if necessary. All local callers share it.
     fn watch_node(self: &Arc<Self>, path: &str) -> watch::Receiver<NodeWatch> {
-        let start = |path: &String| {
-            let (this, path) = (Arc::clone(self), path.clone());
-            let (state, receiver) = watch::channel(NodeWatch::Requested);
-            task::spawn(&Handle::current(), async move {
-                let event = this.next_event(&path, &state).await;
-                lock(&this.watched).remove(&path);
-                state.send_replace(NodeWatch::Ended(event));
-            });
-            receiver
-        };
         let mut watched = lock(&self.watched);
-        watched.entry(path.to_owned()).or_insert_with_key(start).clone()
+        if let Some(receiver) = watched.get(path) {
+            return receiver.clone();
+        }
+
+        let (state, receiver) = watch::channel(NodeWatch::Requested);
+        watched.insert(path.to_owned(), receiver.clone());
+
+        let this = Arc::clone(self);
+        let path = path.to_owned();
+        task::spawn(&Handle::current(), async move {
+            let event = this.next_event(&path, &state).await;
+            lock(&this.watched).remove(&path);
+            state.send_replace(NodeWatch::Ended(event));
+        });
+        receiver
     }
 
     /// Sets a watch on the node, reports that through `state`, and waits for its event. A missing node counts as
@@ -114,6 +120,7 @@ impl ZooKeeperConnection {
         let Some((.., watcher)) = found.await? else {
             return Ok(EventType::NodeDeleted);
         };
+
         state.send_replace(NodeWatch::Present);
         Ok(self.event(watcher.changed()).await?.event_type)
     }

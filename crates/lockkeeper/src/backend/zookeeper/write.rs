@@ -65,9 +65,10 @@ impl NodeTree {
         changes: &[NameChange],
         effect: &mut Effect,
     ) -> DriverResult<Committed> {
-        let only_reads =
-            |change: &NameChange| change.add.is_empty() && change.remove.is_empty() && change.record.is_none();
-        if changes.iter().all(only_reads) {
+        let only_reads = changes
+            .iter()
+            .all(|change| change.add.is_empty() && change.remove.is_empty() && change.record.is_none());
+        if only_reads {
             let mut committed = self.read(client, changes).await?;
             committed.is_applied = changes.iter().zip(&committed.snapshots).all(|(change, snapshot)| {
                 let found = snapshot.record.as_ref().map(|record| record.version);
@@ -75,6 +76,7 @@ impl NodeTree {
             });
             return Ok(committed);
         }
+
         for _ in 0..MAX_ATTEMPTS {
             let mut writes = Vec::new();
             for change in changes {
@@ -83,6 +85,7 @@ impl NodeTree {
                 }
                 self.plan_entries(change, &mut writes);
             }
+
             let mut writer = self.transaction(client, &writes)?;
             let bytes = ephemeral_bytes(&writes);
             let epoch = self.size.add(client, bytes).await?;
@@ -90,6 +93,7 @@ impl NodeTree {
             *effect = Effect::Possible;
             self.count_round_trip();
             let listed = self.list_all(client, changes).await;
+
             let (index, error) = match written.await {
                 Ok(results) => {
                     let removed = changes.iter().flat_map(|change| &change.remove);
@@ -102,6 +106,7 @@ impl NodeTree {
             };
             *effect = Effect::None;
             self.size.subtract(epoch, bytes);
+
             // One operation has failed, and so nothing was applied. If the cause was a wrong guess about a parent, the
             // loop sends the transaction again. The listing has corrected the guesses by now.
             let (path, write) = writes.get(index).ok_or(DriverError::MarshallingError)?;
@@ -124,6 +129,7 @@ impl NodeTree {
                 (_, error) => return Err(error),
             }
         }
+
         // Other clients have created or deleted a parent before each attempt.
         Err(DriverError::NoNode)
     }
@@ -132,15 +138,17 @@ impl NodeTree {
     async fn read(&self, client: &Client, changes: &[NameChange]) -> DriverResult<Committed> {
         self.count_round_trip();
         let may_lag = changes.iter().all(|change| change.may_lag);
-        let caught_up = (!may_lag).then(|| empty_write(client));
+        let caught_up = if may_lag { None } else { Some(empty_write(client)) };
         let snapshots = self.list_all(client, changes).await?;
         OptionFuture::from(caught_up).await.transpose()?;
         self.committed(client, snapshots, None).await
     }
 
-    async fn list_all<'a>(&self, client: &Client, changes: &'a [NameChange]) -> DriverResult<Vec<Snapshot>> {
-        let list = |change: &'a NameChange| self.list(client, &change.name, change.excerpt_for.as_ref());
-        try_join_all(changes.iter().map(list)).await
+    async fn list_all(&self, client: &Client, changes: &[NameChange]) -> DriverResult<Vec<Snapshot>> {
+        let listings = changes
+            .iter()
+            .map(|change| self.list(client, &change.name, change.excerpt_for.as_ref()));
+        try_join_all(listings).await
     }
 
     /// Builds the result of a commit, and adds the tokens of the new entries to the snapshots.
@@ -156,6 +164,7 @@ impl NodeTree {
                 tokens.insert(path.as_str(), token_of(stat));
             }
         }
+
         // Older servers do not report the token of a new node in the reply (see `token_of`). `lacks_token` identifies
         // such a node, and `complete` below reads it to get the token. If the node still has none afterwards, it has
         // been deleted meanwhile, and is left out of the snapshot.
@@ -169,11 +178,13 @@ impl NodeTree {
             for entry in &mut snapshot.entries {
                 entry.token = tokens.get(entry.key.as_str()).copied().flatten();
             }
+
             self.complete(client, snapshot, &lacks_token).await?;
             snapshot
                 .entries
                 .retain(|entry| entry.token.is_some() || !lacks_token(&entry.key));
         }
+
         Ok(Committed {
             is_applied: applied.is_some(),
             snapshots,
@@ -197,9 +208,11 @@ impl NodeTree {
         let Some(expected) = change.if_record else {
             return Ok(true);
         };
+
         let parent = self.path_of(&change.name);
         let path = format!("{parent}/{RECORD}");
         let text = change.record.as_ref().and_then(RecordWrite::text);
+
         if let ExpectedRecord::Version(expected) = expected {
             self.count_round_trip();
             // Read the record's version, and list its siblings to find the version node.
@@ -209,6 +222,7 @@ impl NodeTree {
                 _ => return Ok(false),
             };
             self.note_existing(&parent);
+
             let write = if change.record.is_some() {
                 NodeWrite::Delete
             } else {
@@ -227,6 +241,7 @@ impl NodeTree {
                 writes.push((path.clone(), NodeWrite::Delete));
             }
         }
+
         if let Some(text) = text {
             let mode = if matches!(change.record, Some(RecordWrite::Ephemeral(_))) {
                 CreateMode::Ephemeral
@@ -251,6 +266,7 @@ impl NodeTree {
                 parent = format!("{parent}/{folder}");
                 self.plan_parent(&parent, writes);
             }
+
             // A node's name ends with its position in the queue, which the server appends (`Sequential`) unless the
             // entry has a given one.
             let mode = match entry.position {
@@ -262,6 +278,7 @@ impl NodeTree {
             let text = entry.text.as_deref().unwrap_or_default();
             writes.push((format!("{parent}/{child}"), NodeWrite::Create(mode, text)));
         }
+
         writes.extend(change.remove.iter().map(|entry| (entry.key.clone(), NodeWrite::Delete)));
     }
 
@@ -290,6 +307,7 @@ impl NodeTree {
                 }
             }?;
         }
+
         if bytes > MAX_REQUEST_BYTES {
             return Err(DriverError::BadArguments(
                 &"the transaction exceeds ZooKeeper's limit of 1 MB",
@@ -301,9 +319,13 @@ impl NodeTree {
     /// Deletes the entries, each with a request of its own. Returns how many of them existed.
     pub(super) async fn remove(&self, client: &Client, entries: &[Entry]) -> DriverResult<usize> {
         self.count_round_trip();
-        entries.iter().for_each(|entry| self.note_deletion(&entry.key));
+        for entry in entries {
+            self.note_deletion(&entry.key);
+        }
+
         let epoch = self.size.epoch();
         let results = join_all(entries.iter().map(|entry| client.delete(&entry.key, None))).await;
+
         let mut existed = 0;
         for (entry, result) in entries.iter().zip(results) {
             if if_present(result)?.is_some() {
@@ -324,12 +346,12 @@ impl NodeTree {
 
 /// What a transaction adds to the [size](super::size) of its session.
 fn ephemeral_bytes(writes: &NodeWrites<'_>) -> usize {
-    let bytes = |(path, write): &(String, NodeWrite<'_>)| match write {
+    let bytes = writes.iter().map(|(path, write)| match write {
         NodeWrite::Create(CreateMode::Ephemeral, _) => path_bytes(path),
         NodeWrite::Create(CreateMode::EphemeralSequential, _) => path_bytes(path) + SEQUENCE_DIGITS,
         _ => 0,
-    };
-    writes.iter().map(bytes).sum()
+    });
+    bytes.sum()
 }
 
 /// The fencing tokens of a new node, which follow from the id of the transaction that created it. `None` on older
