@@ -177,6 +177,7 @@ impl CallQueue {
         let (sender, reply) = oneshot::channel();
         let is_read = request.is_read();
         self.push(QueuedCall::Transact(request, sender));
+
         // A read changes nothing, so its failure has no effect even if it has reached the server.
         (reply_of(reply).await).map_err(|error| if is_read { StepError::none(error.cause) } else { error })
     }
@@ -212,7 +213,9 @@ impl CallQueue {
     /// another.
     fn fail_waiting(&self, cause: &Cause) {
         let waiting = take(&mut lock(&self.calls).waiting);
-        waiting.into_iter().for_each(|call| call.fail_unsent(cause));
+        for call in waiting {
+            call.fail_unsent(cause);
+        }
     }
 
     /// Sends the next call, along with those that can share its request.
@@ -224,8 +227,16 @@ impl CallQueue {
             let reply = self.call(pooled, group.batch.encode()).await;
             let callers = group.callers.into_iter();
             match reply.and_then(|reply| group.batch.decode(&reply)) {
-                Ok(replies) => (callers.zip(replies)).for_each(|(caller, reply)| drop(caller.send(Ok(reply)))),
-                Err(error) => callers.for_each(|caller| drop(caller.send(Err(error.clone())))),
+                Ok(replies) => {
+                    for (caller, reply) in callers.zip(replies) {
+                        drop(caller.send(Ok(reply)));
+                    }
+                }
+                Err(error) => {
+                    for caller in callers {
+                        drop(caller.send(Err(error.clone())));
+                    }
+                }
             }
         } else if !group.readers.is_empty() {
             let sent = Instant::now();
@@ -234,14 +245,14 @@ impl CallQueue {
                 .await
                 .map(Arc::new);
             self.note_result(connection, sent, copy.as_ref().err());
+
             // After a failed copy, the connection may still be in a transaction, so it is dropped.
             if copy.is_ok() {
                 self.pool.put(pooled);
             }
-            group
-                .readers
-                .into_iter()
-                .for_each(|reader| drop(reader.send(copy.clone())));
+            for reader in group.readers {
+                drop(reader.send(copy.clone()));
+            }
         } else {
             // All callers of this group have gone.
             self.pool.put(pooled);
@@ -269,9 +280,11 @@ impl CallQueue {
         if call.is_counted {
             search.round_trips.fetch_add(1, Ordering::Relaxed);
         }
+
         // If this fails, the call itself is never sent, so the error has no effect.
         let admitted = admit(connection, &mut pooled.schema, call.purpose, timeout).await;
         admitted.map_err(|error| StepError::none(error.cause))?;
+
         let reply = within(timeout, &connection.server, call.run(connection, self.flush_lock)).await?;
         if matches!(self.kind, CallKind::Heartbeat(_)) {
             // A heartbeat is flushed, so its success shows that this server is the real primary. Make it the server
@@ -290,8 +303,10 @@ impl CallQueue {
         // one before. One unanswered request would then soon block this queue long after its caller had given up.
         // Noting half of the duration makes the timeout only double.
         self.pace.note(sent.elapsed() / 2);
+
         if let Some(error) = error.filter(|error| ends_connection(error)) {
             self.pool.note_failure();
+
             // A timeout or an error reply points to a problem of the server, so the waiting calls would fail in the
             // same way. If only the connection broke, they stay in the queue, because a new connection may work at
             // once.
@@ -311,6 +326,7 @@ impl CallQueue {
     /// statements must find out whether that write took effect.
     fn call_timeout(&self) -> Duration {
         let timeout = self.pool.search.config.session.options.response_timeout;
+
         // A queue serves all leases, so only the longest caps the timeout. Heartbeats get their own cap, which leaves
         // time to retry one before its session expires.
         let timeout = self.pace.silence_timeout(timeout, MAX_LEASE);

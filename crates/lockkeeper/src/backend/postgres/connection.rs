@@ -84,13 +84,18 @@ impl PostgresConnection {
         mode: ServerMode,
     ) -> Result<Self, StepError> {
         let mut connection = Self::log_in(config, address.clone(), config.driver.get_ssl_mode(), sink.cloned()).await;
-        let is_tls_fault = |error: &StepError| matches!(error.cause, Cause::Tls(..));
+
         // With `sslmode=prefer`, a failed TLS handshake is followed by an attempt in plain text. If that fails too, the
         // first error is reported.
-        if config.may_be_plain() && connection.as_ref().is_err_and(is_tls_fault) {
+        if config.may_be_plain()
+            && connection
+                .as_ref()
+                .is_err_and(|error| matches!(error.cause, Cause::Tls(..)))
+        {
             let plain = Self::log_in(config, address, SslMode::Disable, sink.cloned()).await;
             connection = plain.or(connection);
         }
+
         let mut connection = connection?;
         connection.check_server(mode).await?;
         Ok(connection)
@@ -104,35 +109,26 @@ impl PostgresConnection {
     ) -> Result<Self, StepError> {
         let options = &config.session.options;
         let server = (address.as_ref()).map_or_else(|| config.session.servers(), HostAddress::authority);
-        let (login, mut driver) = (options.current_login(&server).await?, config.driver.clone());
+        let login = options.current_login(&server).await?;
+        let mut driver = config.driver.clone();
         if let Some(user) = login.user {
             driver.user(user);
         }
         if let Some(password) = login.password {
             driver.password(password);
         }
+
         let stream = match &address {
             // No TLS yet, because PostgreSQL negotiates it within its own protocol.
             Some(address) => address.open(None).await,
             None => open_socket(&config.session.members[0]).await,
         };
         let stream = stream.map_err(|error| StepError::not_sent(format!("{server}: {error}")))?;
+
         let is_unconfirmed = Arc::<AtomicBool>::default();
         let warned = Arc::clone(&is_unconfirmed);
-        let receive = move |message| match message {
-            AsyncMessage::Notification(message) => sink.iter().for_each(|sink| sink(message.payload())),
-            // If a commit's wait for the standby is cancelled, the commit succeeds with only a warning. Other warnings,
-            // such as those about vacuum, are harmless. The text cannot tell them apart, because the server may
-            // translate it. So check which file of PostgreSQL's source code raised the warning: this one comes from
-            // `syncrep.c`. A warning that names no file counts too, to be safe.
-            AsyncMessage::Notice(notice) if *notice.code() == SqlState::WARNING => {
-                warned.fetch_or(
-                    notice.file().is_none_or(|file| file.contains("syncrep")),
-                    Ordering::Relaxed,
-                );
-            }
-            _ => {}
-        };
+        let receive = move |message| receive(message, sink.as_ref(), &warned);
+
         // As with libpq, a unix socket is never encrypted.
         let logging_in = match options.tls.as_ref().zip(address.as_ref()) {
             Some((tls, address)) if ssl_mode != SslMode::Disable => {
@@ -149,6 +145,7 @@ impl PostgresConnection {
         let (client, socket_task) = logging_in
             .await
             .map_err(|error| StepError::none(to_error(config, &server, &error).cause))?;
+
         Ok(Self {
             client,
             config: Arc::clone(config),
@@ -172,6 +169,7 @@ impl PostgresConnection {
             (_, true) => ServerMode::ReadOnly,
             _ => ServerMode::Writable,
         };
+
         // `-YB-` appears in the version of YugabyteDB.
         let (refusal, why) = if !program.starts_with("PostgreSQL") || program.contains("-YB-") {
             (
@@ -224,6 +222,7 @@ impl PostgresConnection {
             let detail = format!("{}: the wait for the synchronous standby was cancelled", self.server);
             return Err(StepError::possible(Cause::Refused(Refusal::Durability, detail)));
         }
+
         let row = rows.first().ok_or_else(|| malformed_reply("no row"))?;
         row.try_get(0).map_err(malformed_reply)
     }
@@ -269,7 +268,8 @@ impl PostgresConnection {
     /// Behind a pooler, this works only within an open transaction.
     pub(super) async fn copy(&self, table: &str, columns: &[(&str, Type)]) -> Result<Vec<BinaryCopyOutRow>, StepError> {
         let (names, types): (Vec<_>, Vec<_>) = columns.iter().cloned().unzip();
-        let (schema, names) = (&self.config.quoted_schema, names.join(", "));
+        let schema = &self.config.quoted_schema;
+        let names = names.join(", ");
         let statement = format!("COPY {schema}.{table} ({names}) TO STDOUT (FORMAT binary)");
         let stream = self.client.copy_out(&statement).await;
         let stream = stream.map_err(|error| to_error(&self.config, &self.server, &error))?;
@@ -283,6 +283,26 @@ impl PostgresConnection {
 
     fn checked<T>(&self, result: Result<T, tokio_postgres::Error>) -> Result<T, StepError> {
         result.map_err(|error| to_error(&self.config, &self.server, &error))
+    }
+}
+
+/// Handles a message that is no reply to a request.
+fn receive(message: AsyncMessage, sink: Option<&NotificationSink>, is_unconfirmed: &AtomicBool) {
+    match message {
+        AsyncMessage::Notification(message) => {
+            if let Some(sink) = sink {
+                sink(message.payload());
+            }
+        }
+        // If a commit's wait for the standby is cancelled, the commit succeeds with only a warning. Other warnings,
+        // such as those about vacuum, are harmless. The text cannot tell them apart, because the server may
+        // translate it. So check which file of PostgreSQL's source code raised the warning: this one comes from
+        // `syncrep.c`. A warning that names no file counts too, to be safe.
+        AsyncMessage::Notice(notice) if *notice.code() == SqlState::WARNING => {
+            let is_about_standby = notice.file().is_none_or(|file| file.contains("syncrep"));
+            is_unconfirmed.fetch_or(is_about_standby, Ordering::Relaxed);
+        }
+        _ => {}
     }
 }
 

@@ -69,13 +69,16 @@ pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<Table
     if SchemaFacts::read(connection).await?.versions.is_empty() {
         return Ok(names);
     }
+
     // The client library sends `COPY` as a prepared statement. That crashes the process of the pooler Pgpool-II 4.3
     // that serves this connection, so fail before sending it.
     if connection.is_pgpool().await? {
         let detail = format!("{}: {PGPOOL_ADVICE}", connection.server);
         return Err(StepError::refused(Refusal::Unsupported, detail));
     }
+
     connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
+
     // The settings guard against three things:
     //
     // - A row policy could hide a holder's row, and its lock would look free. `row_security = off` makes the copy fail
@@ -88,16 +91,19 @@ pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<Table
         SET LOCAL lock_timeout = '1500ms'; SELECT (date_part('epoch', now()) * 1000000)::int8";
     let now = UNIX_EPOCH + Duration::from_micros(connection.query(start).await?);
     let ms = |from, to: SystemTime| whole_milliseconds(to.duration_since(from).unwrap_or_default());
+
     let mut ends = HashMap::<i64, SystemTime>::default();
     for row in CopiedRow::all(connection, "session", &SESSION).await? {
         ends.insert(row.get("id")?, row.get("expires_at")?);
     }
+
     for row in CopiedRow::all(connection, "record", &RECORD).await? {
         names.entry(row.get("name")?).or_default().record = Some(StoredRecordRow {
             version: row.get::<i64>("version")?.cast_unsigned(),
             escaped_text: row.get("text")?,
         });
     }
+
     for row in CopiedRow::all(connection, "entry", &ENTRY).await? {
         let session = row.get("session")?;
         // Only a job's mark has an expiry of its own.
@@ -118,6 +124,7 @@ pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<Table
             age_ms: Some(ms(start, now)),
         });
     }
+
     connection.execute("ROLLBACK").await?;
     Ok(names)
 }

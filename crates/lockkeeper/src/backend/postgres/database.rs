@@ -86,6 +86,7 @@ pub(super) enum ExpiryReason {
 impl PostgresDatabase {
     pub(super) fn new(config: PostgresConfig) -> Self {
         let pool = Arc::new(ConnectionPool::new(PrimarySearch::new(config)));
+
         // A session id has two parts:
         //
         // - The upper 32 bits are the number of the keeper's notification channel, so all its sessions share them. To
@@ -132,8 +133,8 @@ impl PostgresDatabase {
 
     /// Removes entries on behalf of `session`, or without a session. Returns how many of them existed.
     pub(super) async fn remove_for(&self, session: Option<i64>, entries: &[Entry]) -> Result<usize, StepError> {
-        self.remove_keys(session, &Vec::from_iter(entries.iter().map(RowKey::of)))
-            .await
+        let keys: Vec<_> = entries.iter().map(RowKey::of).collect();
+        self.remove_keys(session, &keys).await
     }
 
     pub(super) async fn remove_keys(&self, session: Option<i64>, keys: &[RowKey]) -> Result<usize, StepError> {
@@ -176,26 +177,29 @@ impl PostgresDatabase {
     /// The returned value is set as soon as `mark_as_expired` has returned, so that a caller need not wait for the
     /// purge.
     pub(super) fn expire(self: &Arc<Self>, session: i64) -> Arc<ExpiryResult> {
-        let start = || {
-            let this = Arc::clone(self);
-            let expiry = Arc::<ExpiryResult>::default();
-            let result = Arc::clone(&expiry);
-            task::spawn(&Handle::current(), async move {
-                let marked = this.mark_as_expired(session, ExpiryReason::Overdue).await;
-                drop(result.set(marked.clone()));
-                let purged = if marked == Ok(true) {
-                    this.purge(session).await
-                } else {
-                    marked.map(drop)
-                };
-                if let Err(error) = purged {
-                    tracing::debug!(?error, "cannot remove an expired session");
-                }
-                lock(&this.expiring).remove(&session);
-            });
-            expiry
-        };
-        Arc::clone(lock(&self.expiring).entry(session).or_insert_with(start))
+        let mut expiring = lock(&self.expiring);
+        Arc::clone(expiring.entry(session).or_insert_with(|| self.start_expiry(session)))
+    }
+
+    fn start_expiry(self: &Arc<Self>, session: i64) -> Arc<ExpiryResult> {
+        let this = Arc::clone(self);
+        let expiry = Arc::<ExpiryResult>::default();
+        let result = Arc::clone(&expiry);
+        task::spawn(&Handle::current(), async move {
+            let marked = this.mark_as_expired(session, ExpiryReason::Overdue).await;
+            drop(result.set(marked.clone()));
+
+            let purged = if marked == Ok(true) {
+                this.purge(session).await
+            } else {
+                marked.map(drop)
+            };
+            if let Err(error) = purged {
+                tracing::debug!(?error, "cannot remove an expired session");
+            }
+            lock(&this.expiring).remove(&session);
+        });
+        expiry
     }
 
     /// Returns up to `limit` names in the range `from..to`, in order. All are escaped.
@@ -218,7 +222,8 @@ impl PostgresDatabase {
             Err(error) if error == MUST_COPY => {
                 let copy = self.scans.copy().await?;
                 let names = copy.range(from.to_owned()..).map(|(name, _)| name.clone());
-                let names = Vec::from_iter(names.take_while(|name| **name < *to).take(limit));
+                let names: Vec<_> = names.take_while(|name| **name < *to).take(limit).collect();
+
                 // A full page means that the listing is long, so keep the copy for the inspections that may follow.
                 *lock(&self.listed) = (names.len() == ROWS_PER_PAGE).then(|| (copy, Instant::now()));
                 Ok(names)
@@ -237,9 +242,10 @@ impl PostgresDatabase {
         listed.take_if(|(_, made)| made.elapsed() > COPY_INTERVAL);
         let (copy, _) = listed.as_ref()?;
         let snapshot = copy.get(&escape(name.as_str()))?.clone().into_snapshot(name);
+
         // The copy is at most `COPY_INTERVAL` old, so an entry that had more time left has not expired yet.
-        let is_live = |entry: &Entry| entry.time_left > Some(COPY_INTERVAL);
-        snapshot.entries.first().is_some_and(is_live).then_some(snapshot)
+        let is_live = snapshot.entries.first()?.time_left > Some(COPY_INTERVAL);
+        is_live.then_some(snapshot)
     }
 
     /// Implements `Session::watch`. The first call starts the tasks that poll and listen.
@@ -255,6 +261,7 @@ impl PostgresDatabase {
             });
             tasks
         });
+
         let timeout = watch_timeout(seen, &entries);
         let watch = Arc::clone(&self.watches).watch(escape(seen.name.as_str()), seen.revision, entries);
         let Some(timeout) = timeout else { return watch.boxed() };
@@ -282,6 +289,7 @@ impl NameAccess for PostgresDatabase {
             let read = self.quick.transact(TransactRequest::reading(name)).await;
             let is_copying = read.as_ref().is_err_and(|error| *error == MUST_COPY);
             self.is_copying.store(is_copying, Ordering::Relaxed);
+
             let row = if is_copying {
                 self.scans.copy().await?.get(&escape(name.as_str())).cloned()
             } else {
@@ -314,10 +322,12 @@ impl NameAccess for PostgresDatabase {
     fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page> {
         Box::pin(async move {
             let prefix = escape(prefix);
+
             // Escaped names have only characters below 0x7f, so this range covers all names with the prefix.
             let to = format!("{prefix}\x7f");
             let from = prefix.max(cursor.position());
             let mut names = self.names(None, &from, &to, ROWS_PER_PAGE).await?;
+
             let next = names.get(ROWS_PER_PAGE - 1).map(|last| Cursor::at(successor(last)));
             names.dedup();
             Ok((names.iter().map(|name| unescape(name)).collect(), next))

@@ -24,8 +24,10 @@ impl PostgresServers {
     /// In `sql`, `$1` is replaced by the schema's name, and `{survey}` by the query in `survey.sql`, which reports the
     /// schema's versions and who can change its code.
     pub(crate) async fn query(&self, host: &(String, u16), sql: &str) -> Result<String, StepError> {
-        let (options, name) = (&self.config().session.options, &self.config().schema);
+        let options = &self.config().session.options;
+        let name = &self.config().schema;
         let connection = self.connect(std::slice::from_ref(host), ServerMode::Standby).await?;
+
         let sql = sql
             .replace("$1", &format!("'{name}'::text"))
             .replace("{survey}", &survey(name));
@@ -52,6 +54,7 @@ impl PostgresServers {
                 SchemaFacts::read(&connection),
             );
             let facts = facts.await?;
+
             // `distrust` is set if this login is a superuser's and another role can change the schema's code. `allow`
             // reports that case. Otherwise, a missing or outdated schema and a missing right to write get the same
             // advice.

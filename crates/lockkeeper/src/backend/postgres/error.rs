@@ -47,6 +47,7 @@ pub(super) fn to_error(config: &PostgresConfig, server: &str, error: &tokio_post
     if let Some(error) = error.as_db_error() {
         return of_server(config, server, error);
     }
+
     let stream_error = error.source().and_then(|source| source.downcast_ref::<io::Error>());
     let settings = config.session.options.tls.as_ref();
     if let Some(cause) = settings
@@ -55,9 +56,11 @@ pub(super) fn to_error(config: &PostgresConfig, server: &str, error: &tokio_post
     {
         return StepError::possible(cause);
     }
+
     let innermost = successors(error.source(), |&error| error.source()).last();
     let text = innermost.map_or_else(|| error.to_string(), ToString::to_string);
     let denied = |advice| StepError::refused(Refusal::Permission, format!("{server}: {text}; {advice}"));
+
     // The driver has no error codes for its own failures, so they are recognized by their text.
     match &*text {
         "password missing" => denied("put it into the URL, or set PGPASSWORD"),
@@ -86,9 +89,12 @@ fn lacks_grant(error: &DbError) -> bool {
 /// therefore gets the effect `none` only if it always occurs before the first commit, as a wrong password does. All
 /// others get `possible`.
 fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepError {
-    let (code, text) = (error.code().code(), error.message());
+    let code = error.code().code();
+    let text = error.message();
     let refused = |refusal, advice: &str| Cause::Refused(refusal, format!("{server}: {text}; {advice}"));
-    let (none, possible) = (StepError::none, StepError::possible);
+    let none = StepError::none;
+    let possible = StepError::possible;
+
     // PgBouncer uses one code for all its errors, so they are told apart by their text.
     let code = match code {
         PROTOCOL_VIOLATION if text.contains("authentication failed") || text.starts_with("no such user") => {
@@ -99,6 +105,7 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
         PROTOCOL_VIOLATION if text.starts_with("unsupported startup parameter") => FEATURE_NOT_SUPPORTED,
         code => code,
     };
+
     match code {
         INVALID_PASSWORD => none(refused(Refusal::Permission, "check the user and the password")),
         INVALID_AUTHORIZATION_SPECIFICATION if config.session.options.tls.is_none() => none(refused(

@@ -29,14 +29,17 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Opens a listener when callers wait, and opens a new one after it has closed. It runs until the future is dropped.
 pub(super) async fn keep_listening(pool: &Arc<ConnectionPool>, watches: &Arc<PolledWatches>) {
     let mut backoff = Backoff::after_denial();
+
     // The pause after a probe that did not arrive, which usually means that there is a pooler. The pause is long,
     // because probes are costly in two ways:
     // - Each needs a second connection, to send the notification.
     // - A pooler may run the probe's `LISTEN` and `UNLISTEN` on different server connections. The first of them then
     //   keeps listening, and slows down every `NOTIFY`.
     let mut probes = Backoff::between(Duration::from_secs(4 * 60), Duration::from_secs(24 * 60 * 60));
+
     loop {
         drop(watches.waiters.subscribe().wait_for(|count| *count > 0).await);
+
         let receiver = Arc::clone(watches);
         match open_listener(pool, Arc::new(move |message| receiver.deliver(message))).await {
             Ok(Some(connection)) => {
@@ -51,6 +54,7 @@ pub(super) async fn keep_listening(pool: &Arc<ConnectionPool>, watches: &Arc<Pol
             }
             Err(error) => tracing::debug!(?error, "cannot listen for notifications"),
         }
+
         watches.set_listening(false);
         sleep(backoff.next()).await;
     }
@@ -63,6 +67,7 @@ async fn follow_waiters(pool: &Arc<ConnectionPool>, watches: &PolledWatches) -> 
         drop(waiters.wait_for(|count| *count > 0).await);
         run_on_listener(pool, &format!("LISTEN lockkeeper_{}", watches.channel)).await?;
         watches.set_listening(true);
+
         // Keep listening until there has been no waiter for `IDLE_TIMEOUT`.
         while time::timeout(IDLE_TIMEOUT, waiters.changed()).await.is_ok() || *waiters.borrow() > 0 {}
         watches.set_listening(false);
@@ -79,6 +84,7 @@ async fn run_on_listener(pool: &Arc<ConnectionPool>, statement: &str) -> Result<
         }
         sleep(NO_REPLY_AFTER).await;
     };
+
     execute(&listener.connection, statement).await?;
     pool.put(listener);
     Ok(())
@@ -105,6 +111,7 @@ pub(super) async fn open_listener(
         }
     };
     let connection = pool.search.connect(Some(Arc::new(receive))).await?;
+
     // The probe uses a random channel, and not the keeper's. Behind a pooler, the server connection that runs this
     // `LISTEN` may keep listening, and later serve other clients. On the keeper's channel, those clients would then
     // receive the keeper's notifications.
@@ -118,6 +125,7 @@ pub(super) async fn open_listener(
 
 async fn send_probe(pool: &Arc<ConnectionPool>, channel: i64) -> Result<(), StepError> {
     let (sender, _checkout) = pool.take().await?;
+
     // A transaction with `NOTIFY` holds a server-wide lock until its commit has ended. `lock_timeout` keeps the probe
     // from waiting long for that lock. `synchronous_commit = off` keeps the probe from holding the lock, and blocking
     // all other notifications, while its commit waits for the disk.

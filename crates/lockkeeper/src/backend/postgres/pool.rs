@@ -171,6 +171,7 @@ impl ConnectionPool {
     ) -> Result<TakenConnection<'_>, StepError> {
         lock(&self.state).connect_after = Instant::now();
         self.skip_pause.notify_waiters();
+
         let options = &self.search.config.session.options;
         let timeout = options.connect_timeout.min(session_timeout / 2);
         let retrying = async {
@@ -182,6 +183,7 @@ impl ConnectionPool {
                 }
             }
         };
+
         let taking = self.take_in_turn(ConnectionPurpose::Heartbeat);
         tokio::select! { biased; taken = taking => taken, never = retrying => never }
     }
@@ -203,15 +205,20 @@ impl ConnectionPool {
                 if let Some(result) = self.try_take(asked, purpose) {
                     return result.map(|connection| (connection, ConnectionInUse(self)));
                 }
+
                 // Check again after a while even if nothing has changed. By then this call may have waited long enough
                 // for the pool to open another connection.
                 drop(time::timeout(GROW_AFTER_WAIT, changed).await);
             }
         };
+
         let timeout = config.options.connect_timeout;
         time::timeout(timeout, waiting).await.unwrap_or_else(|_| {
-            let silence = || Cause::no_reply("connection", config.servers(), timeout);
-            Err(StepError::none(self.search.last_failure().unwrap_or_else(silence)))
+            let cause = self
+                .search
+                .last_failure()
+                .unwrap_or_else(|| Cause::no_reply("connection", config.servers(), timeout));
+            Err(StepError::none(cause))
         })
     }
 
@@ -230,17 +237,19 @@ impl ConnectionPool {
             state.window_start = Instant::now();
             state.waited = Duration::ZERO;
         }
+
         // Ignore a failure to connect from before this caller began to wait. The caller gets a fresh attempt.
         let failure = state.failure.as_ref().filter(|(time, _)| *time >= asked);
+
         // Drop the connections that no call may use: closed ones, and those to a server that is not current, unless a
         // heartbeat has succeeded on them.
         let is_current = |idle: &PooledConnection| self.search.is_current(&idle.connection);
         (state.idle).retain(|_, idle| !idle.connection.is_closed() && (idle.has_confirmed || is_current(idle)));
+
         // Fall back to a suspect connection only if connecting has failed or is slow.
         let accepts_suspect = failure.is_some() || waited >= NO_REPLY_AFTER;
         let is_heartbeat = purpose == ConnectionPurpose::Heartbeat;
-        let is_usable =
-            |idle: &&PooledConnection| (is_heartbeat || is_current(idle)) && (accepts_suspect || !idle.is_suspect);
+
         // `false` sorts first, so the order of preference is:
         // 1. A connection that is not suspect.
         // 2. A connection to a server that is *not* current. Only a heartbeat can get one (see `has_confirmed`).
@@ -248,10 +257,11 @@ impl ConnectionPool {
         let best = state
             .idle
             .values()
-            .filter(is_usable)
+            .filter(|idle| (is_heartbeat || is_current(idle)) && (accepts_suspect || !idle.is_suspect))
             .min_by_key(|idle| (idle.is_suspect, is_current(idle)));
         if let Some(rank) = best.map(|idle| idle.rank) {
             state.in_use += 1;
+
             // Add this wait to the total that makes the pool grow. Skip that if the pool is already growing, or has
             // just grown: a connection without `schema` is new, and has not served a call yet.
             if !state.is_connecting && state.idle[&rank].schema.is_some() {
@@ -259,12 +269,15 @@ impl ConnectionPool {
             }
             return state.idle.remove(&rank).map(Ok);
         }
+
         if let Some((_, error)) = failure {
             return (state.in_use == 0).then(|| Err(error.clone()));
         }
+
         let is_needed = state.in_use == 0 || state.waited + waited >= GROW_AFTER_WAIT;
         if is_needed && !state.is_connecting && state.in_use < MAX_CONNECTIONS {
-            (state.is_connecting, state.waited) = (true, Duration::ZERO);
+            state.is_connecting = true;
+            state.waited = Duration::ZERO;
             task::spawn(&Handle::current(), Arc::clone(self).connect());
         }
         None
@@ -277,6 +290,7 @@ impl ConnectionPool {
         if after > Instant::now() {
             drop(timeout_at(after, skipped).await);
         }
+
         let opened = self.search.connect(None).await;
         let mut state = lock(&self.state);
         state.is_connecting = false;
@@ -301,6 +315,7 @@ impl ConnectionPool {
     /// Takes back a connection whose request was answered.
     pub(super) fn put(self: &Arc<Self>, connection: PooledConnection) {
         let mut state = lock(&self.state);
+
         // A reply on an old connection does not show that new ones would work, for example if the server has reached
         // its limit of connections. So reset the backoff only if no attempt to connect has failed for a while.
         if state
@@ -317,7 +332,9 @@ impl ConnectionPool {
     pub(super) fn note_failure(&self) {
         let mut state = lock(&self.state);
         state.connect_after = Instant::now() + state.backoff.next();
-        state.idle.values_mut().for_each(|idle| idle.is_suspect = true);
+        for idle in state.idle.values_mut() {
+            idle.is_suspect = true;
+        }
     }
 
     /// Adds the listener. It can serve ordinary calls too, so it replaces the idle connections to the same server.
@@ -338,6 +355,7 @@ impl ConnectionPool {
         if !lock(&self.state).idle.contains_key(&ConnectionRank::Listener) {
             drop(time::timeout(GROW_AFTER_WAIT, changed).await);
         }
+
         let mut state = lock(&self.state);
         let listener = state.idle.remove(&ConnectionRank::Listener)?;
         state.in_use += 1;
@@ -346,11 +364,13 @@ impl ConnectionPool {
 
     /// Adds a connection to the free ones, and starts the task that closes idle connections unless it is running.
     fn keep(self: &Arc<Self>, state: &mut PoolState, mut connection: PooledConnection) {
-        (connection.idle_since, connection.is_suspect) = (Instant::now(), false);
+        connection.idle_since = Instant::now();
+        connection.is_suspect = false;
         state.idle.insert(connection.rank, connection);
         if state.idle.len() > MAX_CONNECTIONS {
             state.idle.pop_last();
         }
+
         if !std::mem::replace(&mut state.is_closing_idle, true) {
             task::spawn(&Handle::current(), Self::close_idle(Arc::downgrade(self)));
         }
@@ -386,6 +406,7 @@ impl ConnectionPool {
                 changed.await;
             }
         };
+
         drop(time::timeout(NO_REPLY_AFTER, closing).await);
     }
 }

@@ -68,6 +68,7 @@ impl PrimarySearch {
         let session = &self.config.session;
         let address = current.as_ref().and_then(|server| server.address.as_ref());
         let has_failed_flush = current.as_ref().is_some_and(|server| server.has_failed_flush);
+
         // The search begins with the current server, unless a flush has failed there. It may then be an old primary,
         // and is tried last.
         let search = || HostSearch {
@@ -83,7 +84,10 @@ impl PrimarySearch {
         {
             opened = self.open(search(), sink.as_ref(), ServerMode::ReadOnly).await;
         }
-        opened.inspect(|connection| self.follow(connection))
+
+        let connection = opened?;
+        self.follow(&connection);
+        Ok(connection)
     }
 
     /// Connects to the first host that responds and allows at least `mode`.
@@ -101,14 +105,17 @@ impl PrimarySearch {
         };
         let host = &search.hosts[0].0;
         let retry_after = self.config.session.options.connect_timeout;
+
         // A unix socket is always the only host, and has no address to resolve.
         if host.starts_with('/') {
             let Some(timeout) = search.timeout else {
                 return attempt(None).await;
             };
-            let silence = |_| Err(StepError::none(Cause::no_reply("connection", host, timeout)));
-            return time::timeout(timeout, attempt(None)).await.unwrap_or_else(silence);
+            return time::timeout(timeout, attempt(None))
+                .await
+                .unwrap_or_else(|_| Err(StepError::none(Cause::no_reply("connection", host, timeout))));
         }
+
         // While a host is silent, the next is tried in parallel after `stagger`, and the silent one again after
         // `retry_after`.
         let search = HostSearch {

@@ -67,11 +67,12 @@ impl ProcedureCall {
                 .iter()
                 .map(|(value, its_type)| (&**value as _, its_type.clone())),
         );
-        let places = String::from_iter((1..=values.len()).map(|number| format!("${number}, ")));
+        let places: String = (1..=values.len()).map(|number| format!("${number}, ")).collect();
         let statement = format!(
             "CALL {}.{}({places}NULL)",
             connection.config.quoted_schema, self.procedure
         );
+
         let reply = connection.call(&statement, &values).await?;
         match reply.as_deref() {
             Some("\"gone\"") => Err(session_gone()),

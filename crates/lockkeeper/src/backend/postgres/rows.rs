@@ -110,6 +110,7 @@ impl EntryRow {
                 .map(Role::Applicant),
             word => Role::from_word(word),
         };
+
         Entry {
             key: format!("{}\n{}\n{}\n{escaped_name}", self.session, self.id, self.owner),
             owner: Owner::from_text(&self.owner),
@@ -156,19 +157,20 @@ impl SnapshotRow {
         let rows = self.entries.into_iter();
         let mut entries: Vec<_> = rows.map(|row| row.into_entry(&escaped)).collect();
         entries.sort_by(|one, other| (one.position, &one.key).cmp(&(other.position, &other.key)));
+
         // Of a long queue, the server sends only selections, such as the first entries and the caller's own. An entry
         // may be in more than one of them.
         entries.dedup_by(|one, other| one.key == other.key);
-        let record = |row: StoredRecordRow| ObjectRecord {
-            text: unescape(&row.escaped_text),
-            version: row.version,
-        };
+
         Snapshot {
             name: name.clone(),
             revision: self.revision.unwrap_or(0),
             entries,
             older_permits: self.older_permits,
-            record: self.record.map(record),
+            record: self.record.map(|row| ObjectRecord {
+                text: unescape(&row.escaped_text),
+                version: row.version,
+            }),
         }
     }
 }

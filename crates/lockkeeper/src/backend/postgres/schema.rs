@@ -65,6 +65,7 @@ impl SchemaFacts {
         let name = &connection.config.schema;
         let server = &connection.server;
         let facts: Self = (connection.query(&format!("SELECT to_json(s) FROM ({}) s", survey(name)))).await?;
+
         match facts.versions[..] {
             [oldest, ..] if oldest > VERSION => {
                 let detail = format!(
@@ -109,10 +110,12 @@ pub(super) async fn admit(
     if known.as_ref().is_some_and(|facts| allow(facts).is_ok()) {
         return Ok(());
     }
+
     let read = || within(timeout, &connection.server, SchemaFacts::read(connection));
     let mut facts = read().await?;
     if purpose == SchemaUse::Install && !facts.is_current() {
         let statement = schema(&connection.config.schema).map_err(malformed_reply)?;
+
         // Several keepers may install at once, and take turns through an advisory lock. The settings are:
         // - `READ COMMITTED`, so that a keeper whose turn has come sees what the previous one has installed.
         // - `lock_timeout`, so that it does not wait long for its turn.
@@ -123,5 +126,6 @@ pub(super) async fn admit(
         within(timeout, &connection.server, connection.execute(&statements)).await?;
         facts = read().await?;
     }
+
     allow(known.insert(facts))
 }

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::{FutureExt, TryFutureExt};
+use futures_util::FutureExt;
 use serde_json::json;
 
 use super::calls::{CallKind, CallQueue};
@@ -84,10 +84,14 @@ impl PostgresSession {
         let id = database.next_session.fetch_add(1, Ordering::Relaxed);
         let sent = Moment::of(&*clock);
         let request = json!({ "ms": whole_milliseconds(timeout) });
+
         // The replies to `open` and to each heartbeat list some other sessions that have run out of time. That is how
         // sessions get expired even if no caller meets their entries.
         let expired: Vec<_> = database.flushed.step(Some(id), "open", request).await?;
-        expired.into_iter().for_each(|session| drop(database.expire(session)));
+        for session in expired {
+            database.expire(session);
+        }
+
         Ok(Self {
             heartbeats: CallQueue::new(&database.pool, CallKind::Heartbeat(timeout)),
             database,
@@ -106,12 +110,13 @@ impl PostgresSession {
 
     /// Runs a call, and marks the session as gone if the call finds that it is.
     fn checked<'a, T>(&'a self, call: impl Future<Output = Result<T, StepError>> + Send + 'a) -> SessionFuture<'a, T> {
-        let check = |error: &StepError| {
-            if *error == session_gone() {
+        Box::pin(async move {
+            let result = call.await;
+            if result.as_ref().is_err_and(|error| *error == session_gone()) {
                 self.proof.mark_gone();
             }
-        };
-        call.inspect_err(check).boxed()
+            result
+        })
     }
 
     /// Commits the changes, and then removes any overdue or restored entries in the snapshots.
@@ -120,6 +125,7 @@ impl PostgresSession {
     /// holder does not make a name look busy after its session's timeout.
     async fn commit_and_clear(&self, changes: &[NameChange]) -> Result<Committed, StepError> {
         let mut committed = self.send(changes).await?;
+
         // Whether no crash can undo the state that the snapshots show. That is so after a commit that adds entries,
         // because it reads the snapshots and then flushes.
         let mut is_flushed = changes.iter().any(|change| !change.add.is_empty());
@@ -131,12 +137,14 @@ impl PostgresSession {
                 break;
             } else if !committed.is_applied {
                 committed = self.send(changes).await?;
-            } else if let Ok(later) = self.send(&Vec::from_iter(reads())).await {
-                (committed.snapshots, is_flushed) = (later.snapshots, false);
+            } else if let Ok(later) = self.send(&reads().collect::<Vec<_>>()).await {
+                committed.snapshots = later.snapshots;
+                is_flushed = false;
             } else {
                 break;
             }
         }
+
         // If an unflushed snapshot grants a write lock, read again with a flush. A writer's fencing token is the
         // revision in the snapshot that shows its grant. Without the flush:
         //
@@ -146,7 +154,8 @@ impl PostgresSession {
         // 4. A later writer B could get a lower token than A.
         let mut found = changes.iter().zip(&committed.snapshots);
         if committed.is_applied && !is_flushed && found.any(|(change, snapshot)| grants_writer(change, snapshot)) {
-            let flushed = self.send(&Vec::from_iter(reads().map(NameChange::durable))).await;
+            let durable_reads: Vec<_> = reads().map(NameChange::durable).collect();
+            let flushed = self.send(&durable_reads).await;
             committed.snapshots = flushed.map_err(|error| StepError::possible(error.cause))?.snapshots;
         }
         Ok(committed)
@@ -166,12 +175,16 @@ impl PostgresSession {
                 reply => break reply?,
             }
         };
-        for change in changes.iter().filter(|_| reply.is_applied) {
-            self.note_removal(&change.remove);
-            if change.record.is_some() {
-                self.database.watches.after_own_change(&escape(change.name.as_str()));
+
+        if reply.is_applied {
+            for change in changes {
+                self.note_removal(&change.remove);
+                if change.record.is_some() {
+                    self.database.watches.after_own_change(&escape(change.name.as_str()));
+                }
             }
         }
+
         let snapshots = reply.snapshots.into_iter().zip(changes);
         Ok(Committed {
             is_applied: reply.is_applied,
@@ -190,6 +203,7 @@ impl PostgresSession {
                     .push(entry.clone());
             }
         }
+
         for (&session, entries) in &dead_by_session {
             if session == self.id {
                 self.remove(entries).await?;
@@ -232,10 +246,14 @@ impl PostgresSession {
             //    latest, so the session does not notice the restore.
             self.heartbeat().await?;
         }
+
         for page in removals.chunks(ROWS_PER_PAGE) {
-            let request = json!({ "entries": Vec::from_iter(page.iter().map(|removal| &removal.key)) });
+            let keys: Vec<_> = page.iter().map(|removal| &removal.key).collect();
+            let request = json!({ "entries": keys });
+
             // The reply has the indices of the entries that are gone, counted from 1.
             let missing: HashSet<usize> = self.database.flushed.step(Some(self.id), "missing", request).await?;
+
             let mut restored = Vec::new();
             for (removal, number) in page.iter().zip(1..) {
                 if missing.contains(&number) {
@@ -264,6 +282,7 @@ impl PostgresSession {
             for (name, row) in rows {
                 entries.extend(Name::new(&unescape(&name)).map(|plain| (plain, row.into_entry(&name))));
             }
+
             let Some(last) = last else { break };
             after = last;
         }
@@ -274,6 +293,7 @@ impl PostgresSession {
     async fn raise_generation(&self) -> Result<(), StepError> {
         let latest_in_use = self.generation.load(Ordering::Relaxed);
         let mut confirmed_generation = self.confirmed_generation.lock().await;
+
         // Another caller may have raised the generation while this one waited for the lock.
         if *confirmed_generation <= latest_in_use {
             let generation = self.generation.fetch_add(1, Ordering::Relaxed) + 1;
@@ -380,6 +400,7 @@ impl Session for PostgresSession {
             let number = self.sent_heartbeat.fetch_add(1, Ordering::Relaxed) + 1;
             let request = json!({ "number": number, "confirmed": self.confirmed_heartbeat.load(Ordering::Relaxed) });
             let (restored_at, expired): (_, Vec<_>) = self.heartbeats.step(Some(self.id), "heartbeat", request).await?;
+
             self.confirmed_heartbeat.fetch_max(number, Ordering::Relaxed);
             self.restored_at.fetch_max(restored_at, Ordering::Relaxed);
             for session in expired {
@@ -408,12 +429,9 @@ impl Session for PostgresSession {
             // Count the name's rows by listing the range of names that contains only this one. The listing has the name
             // once for each row, and stops after one more than `SHORT_QUEUE`.
             let name = escape(name.as_str());
-            Ok(self
-                .database
-                .names(Some(self.id), &name, &successor(&name), SHORT_QUEUE + 1)
-                .await?
-                .len()
-                > SHORT_QUEUE)
+            let end = successor(&name);
+            let rows = self.database.names(Some(self.id), &name, &end, SHORT_QUEUE + 1).await?;
+            Ok(rows.len() > SHORT_QUEUE)
         })
     }
 

@@ -14,7 +14,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use super::parameters::setting;
-use crate::connect::url::{ServerUrl, decode, invalid};
+use crate::connect::url::{ServerUrl, UrlParameters, decode, invalid};
 use crate::connect::{CertificateCheck, TlsSettings};
 use crate::error::Error;
 
@@ -28,13 +28,12 @@ const SOCKET_FOLDER: &str = "/var/run/postgresql";
 /// With `hostaddr`, the result has IP addresses in place of the hosts' names. The server's certificate must still be
 /// checked against the name, so this function stores that name in `tls`.
 pub(super) fn hosts(url: &ServerUrl<'_>, tls: Option<&mut TlsSettings>) -> Result<Vec<(String, u16)>, Error> {
-    let (parameters, (hosts_in_url, ports_in_url)) = (&url.parameters, hosts_and_ports(url)?);
-    let list = |name, in_url| {
-        let values = setting(parameters, name, in_url);
-        Vec::from_iter(values.iter().flat_map(|values| values.split(',')).map(str::to_owned))
-    };
+    let parameters = &url.parameters;
+    let (hosts_in_url, ports_in_url) = hosts_and_ports(url)?;
     let names_host = hosts_in_url.is_some() || parameters.get("host").is_some();
-    let (mut hosts, addresses) = (list("host", hosts_in_url), list("hostaddr", None));
+    let mut hosts = list(parameters, "host", hosts_in_url);
+    let addresses = list(parameters, "hostaddr", None);
+
     // Suppose that the URL names a host, while the variable `PGHOSTADDR` gives another address. libpq would connect to
     // that address, but the Rust driver sqlx to the URL's host. Lockkeeper cannot know which of them the application
     // uses, and a wrong guess would put the locks on another server than the data. So it rejects the URL.
@@ -44,6 +43,7 @@ pub(super) fn hosts(url: &ServerUrl<'_>, tls: Option<&mut TlsSettings>) -> Resul
              application uses, or unset the variable",
         ));
     }
+
     // An empty host stands for the default. It is replaced below, by its `hostaddr` or else by the local server.
     if hosts.is_empty() {
         hosts.resize(addresses.len().max(1), String::new());
@@ -58,17 +58,32 @@ pub(super) fn hosts(url: &ServerUrl<'_>, tls: Option<&mut TlsSettings>) -> Resul
     if hosts.len() > 1 && hosts.iter().any(|host| host.starts_with('/')) {
         return Err(invalid("a unix socket must be the only host"));
     }
-    let number = |port: &String| match &**port {
-        "" => Some(DEFAULT_PORT),
-        port => port.parse().ok().filter(|port| *port > 0),
-    };
-    let ports: Option<Vec<u16>> = list("port", ports_in_url).iter().map(number).collect();
+
+    let ports: Option<Vec<u16>> = list(parameters, "port", ports_in_url)
+        .iter()
+        .map(|port| parse_port(port))
+        .collect();
     let ports = match ports.as_deref() {
         Some([]) => &[DEFAULT_PORT][..],
         Some(ports) if ports.len() == 1 || ports.len() == hosts.len() => ports,
         _ => return Err(invalid("port must be one number, or one number for each host")),
     };
     Ok(hosts.into_iter().zip(ports.iter().copied().cycle()).collect())
+}
+
+/// The values of a setting that is a list with commas.
+fn list(parameters: &UrlParameters, name: &str, in_url: Option<String>) -> Vec<String> {
+    match setting(parameters, name, in_url) {
+        Some(values) => values.split(',').map(str::to_owned).collect(),
+        None => Vec::new(),
+    }
+}
+
+fn parse_port(port: &str) -> Option<u16> {
+    match port {
+        "" => Some(DEFAULT_PORT),
+        port => port.parse().ok().filter(|port| *port > 0),
+    }
 }
 
 /// Splits the URL's `host:port` list into a list of hosts and a list of ports, in the form of those two parameters.
@@ -79,13 +94,15 @@ fn hosts_and_ports(url: &ServerUrl<'_>) -> Result<(Option<String>, Option<String
     if authority.is_empty() || authority.starts_with(':') {
         return Ok((None, authority.strip_prefix(':').map(str::to_owned)));
     }
-    let hosts = Vec::from_iter(url.hosts(DEFAULT_PORT)?.into_iter().map(|(host, _)| host)).join(",");
+
+    let hosts: Vec<_> = url.hosts(DEFAULT_PORT)?.into_iter().map(|(host, _)| host).collect();
+    let hosts = hosts.join(",");
     let ports = authority.split(',').map(|address| match address.rsplit_once(':') {
         // In an IPv6 address without a port, such as `[::1]`, the last colon starts no port.
         Some((_, port)) if !port.ends_with(']') => port,
         _ => "",
     });
-    let ports = Vec::from_iter(ports).join(",");
+    let ports = ports.collect::<Vec<_>>().join(",");
     Ok((Some(decode(&hosts)?), Some(ports).filter(|ports| !ports.is_empty())))
 }
 
@@ -96,10 +113,13 @@ fn replace_by_addresses(
     addresses: Vec<String>,
     tls: Option<&mut TlsSettings>,
 ) -> Result<(), Error> {
-    let is_valid = |address: &String| address.is_empty() || address.parse::<IpAddr>().is_ok();
-    if addresses.len() != hosts.len() || !addresses.iter().all(is_valid) {
+    let are_valid = addresses
+        .iter()
+        .all(|address| address.is_empty() || address.parse::<IpAddr>().is_ok());
+    if addresses.len() != hosts.len() || !are_valid {
         return Err(invalid("hostaddr must have one IP address for each host"));
     }
+
     // Remember the name for the certificate check, unless the URL has given one as `tls-server-name`. The TLS settings
     // have only one such name for all hosts. So hosts with different names are an error if that name is checked.
     if let Some(tls) = tls.filter(|tls| tls.server_name.is_none()) {
@@ -111,6 +131,7 @@ fn replace_by_addresses(
             ));
         }
     }
+
     for (host, address) in hosts
         .iter_mut()
         .zip(addresses)

@@ -36,16 +36,19 @@ impl PostgresConfig {
     pub(crate) fn from_url(url: &str) -> Result<Self, Error> {
         let url = normalized(url)?;
         let url = parse(&url)?;
-        let (parameters, login) = (&url.parameters, url.login()?);
+        let parameters = &url.parameters;
+        let login = url.login()?;
         let login = Login {
             user: setting(parameters, "user", login.user).or_else(|| env::var("USER").ok()),
             password: setting(parameters, "password", login.password),
         };
         url.check_path()?;
+
         let get = |name| setting(parameters, name, None);
         let mut options = ConnectOptions::new(login, parameters, None)?;
         let (ssl_mode, tls) = encryption(parameters)?;
         options.tls = tls;
+
         let mut driver = tokio_postgres::Config::new();
         driver.ssl_mode(ssl_mode);
         driver.channel_binding(match get("channel_binding").as_deref() {
@@ -54,6 +57,7 @@ impl PostgresConfig {
             Some("require") => ChannelBinding::Require,
             Some(_) => return Err(invalid("channel_binding must be disable, prefer or require")),
         });
+
         // Two parameters set the connect timeout. Lockkeeper's own `connect-timeout` is already in `options`, and wins
         // if it is given. Otherwise libpq's `connect_timeout` applies, but only if it is longer than the default.
         if let (Some(seconds), None) = (get("connect_timeout"), parameters.get("connect-timeout")) {
@@ -61,6 +65,7 @@ impl PostgresConfig {
             let timeout = seconds.map_err(|_| invalid("connect_timeout must be a number of seconds"))?;
             options.connect_timeout = options.connect_timeout.max(Duration::from_secs(timeout.into()));
         }
+
         let path = Some(decode(url.path.trim_start_matches('/'))?).filter(|path| !path.is_empty());
         if let Some(database) = setting(parameters, "dbname", path) {
             driver.dbname(database);
@@ -99,11 +104,14 @@ impl PostgresConfig {
 /// `sslmode` or by naming a certificate authority.
 fn encryption(parameters: &UrlParameters) -> Result<(SslMode, Option<TlsSettings>), Error> {
     let get = |ours, libpq| (parameters.get(ours).map(str::to_owned)).or_else(|| setting(parameters, libpq, None));
-    let (ca, server_name) = (get("tls-ca", "sslrootcert"), parameters.get("tls-server-name"));
+    let ca = get("tls-ca", "sslrootcert");
+    let server_name = parameters.get("tls-server-name");
+
     // Three settings ask for a full check of the certificate, its issuer and its host name, even if `sslmode` does not:
     // Lockkeeper's `tls-ca` and `tls-server-name`, and libpq's `sslrootcert=system`. The value `system` stands for the
     // certificate authorities of the operating system.
     let must_verify = ca.as_deref() == Some("system") || parameters.get("tls-ca").or(server_name).is_some();
+
     // The check for `allow`, `prefer` and `require`, which do not demand one. As in libpq, the issuer is still checked
     // if `sslrootcert` names a certificate authority.
     let default_check = ca.as_ref().map_or(CertificateCheck::None, |_| CertificateCheck::Issuer);
@@ -125,7 +133,9 @@ fn encryption(parameters: &UrlParameters) -> Result<(SslMode, Option<TlsSettings
             return Err(invalid(format!("sslmode must be {modes}")));
         }
     };
-    let (certificate, key) = (get("tls-cert", "sslcert"), get("tls-key", "sslkey"));
+
+    let certificate = get("tls-cert", "sslcert");
+    let key = get("tls-key", "sslkey");
     let ca = ca.as_deref().filter(|ca| *ca != "system");
     let values = TlsParameters {
         ca,

@@ -133,7 +133,9 @@ pub(super) fn normalized(url: &str) -> Result<String, Error> {
     let Some((start, query)) = url.trim().split_once('?') else {
         return Ok(url.to_owned());
     };
-    let (mut pairs, mut options) = (Vec::new(), Vec::new());
+
+    let mut pairs = Vec::new();
+    let mut options = Vec::new();
     for pair in query.split('&') {
         let (name, value) = pair.split_once('=').unwrap_or_default();
         let name = decode(name)?;
@@ -146,6 +148,7 @@ pub(super) fn normalized(url: &str) -> Result<String, Error> {
             options.push(utf8_percent_encode(&option, NON_ALPHANUMERIC).to_string());
             continue;
         }
+
         match (&*name, value) {
             // Some tools encode a space as a plus, which libpq does not. In `options=-c+name=value` the plus can only
             // be a space, so treat all pluses in such a value as spaces.
@@ -160,9 +163,11 @@ pub(super) fn normalized(url: &str) -> Result<String, Error> {
             _ => pairs.push(pair.to_owned()),
         }
     }
+
     if !options.is_empty() {
         pairs.insert(0, format!("options={}", options.join("%20")));
     }
+
     // Any plus that is left is a real one, as it is for libpq. `ServerUrl` would decode it as a space, so escape it.
     Ok(format!("{start}?{}", pairs.join("&").replace('+', "%2B")))
 }
@@ -171,6 +176,7 @@ pub(super) fn normalized(url: &str) -> Result<String, Error> {
 pub(super) fn parse(url: &str) -> Result<ServerUrl<'_>, Error> {
     let libpq = LIBPQ_PARAMETERS.map(|(name, _)| name);
     let rejected = REJECTED_PARAMETERS.map(|rejected| rejected.name);
+
     // `parse_shared` fails on a name that is in neither list, and its error lists only the first as known. The second
     // includes the unsupported parameters, so that `check_supported` can reject them with specific advice.
     let url = ServerUrl::parse_shared(
@@ -200,6 +206,7 @@ fn check_supported(parameters: &UrlParameters) -> Result<(), Error> {
                 env::var_os(variable).unwrap_or_default(),
             ),
         };
+
         if !value.is_empty() && !rejected.harmless_values.iter().any(|harmless| value == *harmless) {
             return Err(invalid(format!(
                 "{source} chooses or verifies the server in a way that is not supported; {advice}, and then unset it"

@@ -13,11 +13,14 @@ DECLARE
     publication pg_catalog.text;
 BEGIN
 PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
+
 -- Several processes may run this at once, so let only one install at a time.
 PERFORM pg_advisory_xact_lock(hashtextextended('lockkeeper: installing {name}', 0));
+
 -- An upgrade may have to wait for a table, for example during a dump. The requests of all keepers would then queue
 -- behind it, so it gives up soon.
 PERFORM set_config('lock_timeout', '1500ms', true);
+
 SELECT * INTO state FROM (
 {survey}) survey;
 installed := coalesce(state.versions[cardinality(state.versions)], 0);
@@ -28,6 +31,7 @@ IF installed < {version} THEN
     ELSIF installed = 0 AND state.has_tables THEN
         RAISE duplicate_table USING MESSAGE = 'the schema {name} has the tables of another application';
     END IF;
+
     -- Logical replication stops if a subscriber lacks a published table. So look for a publication that would include
     -- the new tables.
     publication := (SELECT min(pubname::text) FROM pg_publication WHERE puballtables);
@@ -42,6 +46,7 @@ IF installed < {version} THEN
             'their replication; run the SQL of `lockkeeper schema {name}` on each subscriber, and then here after '
             'SET lockkeeper.subscribers_ready = on', publication);
     END IF;
+
     -- IF NOT EXISTS would need the right to create a schema even if it exists.
     IF NOT state.has_schema THEN
         CREATE SCHEMA {quoted};

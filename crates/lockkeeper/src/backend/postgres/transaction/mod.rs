@@ -171,7 +171,9 @@ impl TransactRequest {
             session,
             ..Self::default()
         };
-        keys.iter().for_each(|key| request.remove(key.clone()));
+        for key in keys {
+            request.remove(key.clone());
+        }
         request
     }
 
@@ -190,7 +192,9 @@ impl TransactRequest {
             session: Some(session),
             ..Self::default()
         };
-        changes.iter().for_each(|change| request.add(change, &next_id));
+        for change in changes {
+            request.add(change, &next_id);
+        }
         request
     }
 
@@ -201,6 +205,7 @@ impl TransactRequest {
         if change.if_empty || change.if_record.is_some() || !change.add.is_empty() {
             self.locks.push(name());
         }
+
         if change.if_empty {
             let name = name();
             let if_empty = true;
@@ -211,10 +216,12 @@ impl TransactRequest {
             let version = expected.version().unwrap_or(NO_RECORD);
             self.conditions.push(first_call(ConditionRow::Record { name, version }));
         }
+
         for key in change.remove.iter().map(RowKey::of) {
             self.conditions.push(first_call(ConditionRow::Exists(key.clone())));
             self.remove(key);
         }
+
         for entry in &change.add {
             let (role, text) = match entry.role {
                 Role::Applicant(permits) => (APPLICANT, Some(permits.to_string())),
@@ -231,6 +238,7 @@ impl TransactRequest {
                 position: entry.position,
             }));
         }
+
         if let Some(write) = &change.record {
             // Other clients act on a new record as soon as they see it, so no crash may undo it.
             self.is_durable = true;
@@ -240,10 +248,13 @@ impl TransactRequest {
                 is_ephemeral: matches!(write, RecordWrite::Ephemeral(_)),
             }));
         }
-        let owners = change.excerpt_for.as_ref();
+
         // Ask for the entries of this owner id. A semaphore stores each permit as an entry under the permit's own id,
         // so ask for those ids too.
-        let owners = owners.map(|owner| owner.permits().chain([owner.as_str()]).map(str::to_owned).collect());
+        let owners = change
+            .excerpt_for
+            .as_ref()
+            .map(|owner| owner.permits().chain([owner.as_str()]).map(str::to_owned).collect());
         self.reads.push(ReadRow { name: name(), owners });
     }
 
@@ -258,6 +269,25 @@ impl TransactRequest {
             self.locks.push(name.clone());
         }
         self.removals.push(first_call(RemovalRow { name, key }));
+    }
+
+    /// Merges a read with an earlier read of the same name, and returns its index. If either wants all entries, the
+    /// merged read does too.
+    fn merge_read(&mut self, read: ReadRow) -> usize {
+        let Some(index) = self.reads.iter().position(|known| known.name == read.name) else {
+            self.reads.push(read);
+            return self.reads.len() - 1;
+        };
+
+        match (&mut self.reads[index].owners, read.owners) {
+            (Some(known), Some(more)) => known.extend(more),
+            (known, _) => *known = None,
+        }
+        index
+    }
+
+    const fn size(&self) -> usize {
+        self.reads.len() + self.removals.len() + self.additions.len()
     }
 
     /// Whether the request only reads: it has no writes and no conditions.
@@ -296,15 +326,23 @@ impl TransactBatch {
     /// The condition `if_empty` is exempt. A try uses it to avoid adding an entry to a busy lock, which is only an
     /// optimisation. If the entry is added anyway, the caller finds the lock busy, and removes the entry.
     pub(super) fn has_room_for(&self, next: &TransactRequest) -> bool {
+        if self.reads.is_empty() {
+            return true;
+        }
+
         let own = &self.request;
-        let is_binding = |condition: &CallRow<_>| !matches!(condition.row, ConditionRow::Empty { .. });
-        let shares_name = || next.locks.iter().any(|name| self.writers.contains_key(name));
-        let size = |request: &TransactRequest| request.reads.len() + request.removals.len() + request.additions.len();
-        self.reads.is_empty()
-            || ((own.session, own.generation, own.is_durable) == (next.session, next.generation, next.is_durable)
-                && self.reads.len() < MAX_CALLS
-                && size(own) + size(next) <= 2 * MAX_ENTRIES_PER_COMMIT
-                && !(next.conditions.iter().any(is_binding) && shares_name()))
+        let is_alike =
+            (own.session, own.generation, own.is_durable) == (next.session, next.generation, next.is_durable);
+        let fits = self.reads.len() < MAX_CALLS && own.size() + next.size() <= 2 * MAX_ENTRIES_PER_COMMIT;
+        if !is_alike || !fits {
+            return false;
+        }
+
+        let has_only_hints = next
+            .conditions
+            .iter()
+            .all(|condition| matches!(condition.row, ConditionRow::Empty { .. }));
+        has_only_hints || !next.locks.iter().any(|name| self.writers.contains_key(name))
     }
 
     /// Whether the batch has calls, and `next` belongs to another session than they do.
@@ -317,9 +355,11 @@ impl TransactBatch {
         fn append<T>(all: &mut Vec<CallRow<T>>, rows: Vec<CallRow<T>>, call: usize) {
             all.extend(rows.into_iter().map(|CallRow { row, .. }| CallRow { call, row }));
         }
+
         let own = &mut self.request;
         let call = self.reads.len();
         self.typed = TypedProcedure::of(&next).filter(|typed| call == 0 || self.typed == Some(*typed));
+
         for CallRow { row, .. } in &mut next.additions {
             row.turn = self.writers.get(&row.name).copied().unwrap_or(0);
             own.turns = own.turns.max(row.turn + 1);
@@ -329,26 +369,21 @@ impl TransactBatch {
         for name in next.locks {
             *self.writers.entry(name).or_default() += 1;
         }
-        (own.session, own.generation) = (next.session, next.generation);
+
+        own.session = next.session;
+        own.generation = next.generation;
         own.is_durable |= next.is_durable;
         own.must_flush |= next.must_flush;
         append(&mut own.conditions, next.conditions, call);
         append(&mut own.removals, next.removals, call);
         append(&mut own.additions, next.additions, call);
         append(&mut own.records, next.records, call);
-        // Merge each read with an earlier read of the same name. If either wants all entries, the merged read does too.
-        let index = |read: ReadRow| {
-            let Some(index) = own.reads.iter().position(|known| known.name == read.name) else {
-                own.reads.push(read);
-                return own.reads.len() - 1;
-            };
-            match (&mut own.reads[index].owners, read.owners) {
-                (Some(known), Some(more)) => known.extend(more),
-                (known, _) => *known = None,
-            }
-            index
-        };
-        self.reads.push(next.reads.into_iter().map(index).collect());
+
+        let mut indices = Vec::with_capacity(next.reads.len());
+        for read in next.reads {
+            indices.push(own.merge_read(read));
+        }
+        self.reads.push(indices);
     }
 
     /// Builds the procedure call for the whole batch.
@@ -357,6 +392,7 @@ impl TransactBatch {
         if let Some(typed) = self.typed {
             return typed.call(request);
         }
+
         request.locks.extend(self.writers.drain().map(|(name, _)| name));
         let text = serde_json::to_string(request).expect("the request has only strings and numbers");
         let mut call = ProcedureCall::step(request.session, "transact", text);
@@ -383,12 +419,13 @@ impl TransactBatch {
         if snapshots.len() != self.request.reads.len() {
             return Err(malformed_reply("a snapshot is missing"));
         }
-        let reply = |(call, reads): (_, &Vec<usize>)| TransactReply {
+
+        let replies = self.reads.iter().enumerate().map(|(call, reads)| TransactReply {
             is_applied: !skipped_calls.contains(&call),
             removed: 0,
             snapshots: reads.iter().map(|&read| snapshots[read].clone()).collect(),
-        };
-        let mut replies = Vec::from_iter(self.reads.iter().enumerate().map(reply));
+        });
+        let mut replies: Vec<_> = replies.collect();
         for (removal, number) in self.request.removals.iter().zip(1..) {
             replies[removal.call].removed += usize::from(removed.contains(&number));
         }

@@ -36,10 +36,14 @@ impl TypedProcedure {
         //   although nothing is written (`must_flush`).
         // - Any condition other than "the name has no entries". That one is called a hint, because it only saves a try
         //   from adding an entry to a busy lock.
-        let is_hint = |condition: &CallRow<_>| matches!(condition.row, ConditionRow::Empty { .. });
+        let has_only_hints = request
+            .conditions
+            .iter()
+            .all(|condition| matches!(condition.row, ConditionRow::Empty { .. }));
         let is_lock = |role| EXCLUSIVE_ROLES.contains(&role) || matches!(role, "reader" | "writer");
+
         match (&request.additions[..], &request.reads[..]) {
-            _ if request.is_durable || request.must_flush || !request.conditions.iter().all(is_hint) => None,
+            _ if request.is_durable || request.must_flush || !has_only_hints => None,
             ([], []) if !request.removals.is_empty() => Some(Self::Remove),
             // One new entry without a fixed position, so at the end of the queue. Of a long queue, `add_v1` returns
             // only the entries that matter to the new entry's owner id. So the call's read must be limited to that
@@ -56,8 +60,10 @@ impl TypedProcedure {
         fn column<R, T>(rows: &[CallRow<R>], value: impl Fn(&R) -> T) -> Vec<T> {
             rows.iter().map(|row| value(&row.row)).collect()
         }
+
         let added = &request.additions;
         let removed = &request.removals;
+
         // For each call, whether it has the condition "the name has no entries". Each call of an `Add` batch adds
         // exactly one entry, so an entry's index is also that of its call.
         let if_empty = (0..added.len()).map(|call| request.conditions.iter().any(|condition| condition.call == call));
@@ -69,7 +75,7 @@ impl TypedProcedure {
                 .with(column(added, |row| row.id), Type::INT8_ARRAY)
                 .with(column(added, |row| row.role), Type::TEXT_ARRAY)
                 .with(column(added, |row| row.text.clone()), Type::TEXT_ARRAY)
-                .with(Vec::from_iter(if_empty), Type::BOOL_ARRAY),
+                .with(if_empty.collect::<Vec<_>>(), Type::BOOL_ARRAY),
             Self::Remove => ProcedureCall::new("remove_v1", request.session)
                 .with(column(removed, |row| row.name.clone()), Type::TEXT_ARRAY)
                 .with(column(removed, |row| row.key.owner.clone()), Type::TEXT_ARRAY)
@@ -109,27 +115,38 @@ pub(super) fn added(
 ) -> Result<Vec<TransactReply>, StepError> {
     let session = request.session.unwrap_or_default();
     let mut snapshots = snapshots.into_iter();
-    let reply = |CallRow { call, row }| {
-        let addition = Addition::decode(numbers.chunks(2).nth(call)?)?;
-        let snapshot = match addition {
-            Addition::Queued | Addition::Skipped => snapshots.next()?,
-            Addition::Alone { first, count } => SnapshotRow {
-                // The server takes three things from one counter: fencing tokens, positions in the queue, and the
-                // *revision* that dates a snapshot. The first reserved token is also the entry's position, and the last
-                // one is the revision.
-                revision: Some(first.checked_add(count)? - 1),
-                entries: vec![stored(session, row, first, count)],
-                ..SnapshotRow::default()
-            },
-        };
-        Some(TransactReply {
-            is_applied: addition != Addition::Skipped,
-            removed: 0,
-            snapshots: vec![snapshot],
-        })
+    let mut replies = Vec::with_capacity(request.additions.len());
+    for addition in request.additions {
+        let reply = reply_to(addition, session, numbers, &mut snapshots);
+        replies.push(reply.ok_or_else(|| malformed_reply("an entry is missing"))?);
+    }
+    Ok(replies)
+}
+
+/// The reply for one call of `add_v1`. It takes the next of `snapshots`, unless the name was empty.
+fn reply_to(
+    CallRow { call, row }: CallRow<AdditionRow>,
+    session: i64,
+    numbers: &[u64],
+    snapshots: &mut impl Iterator<Item = SnapshotRow>,
+) -> Option<TransactReply> {
+    let addition = Addition::decode(numbers.chunks(2).nth(call)?)?;
+    let snapshot = match addition {
+        Addition::Queued | Addition::Skipped => snapshots.next()?,
+        Addition::Alone { first, count } => SnapshotRow {
+            // The server takes three things from one counter: fencing tokens, positions in the queue, and the
+            // *revision* that dates a snapshot. The first reserved token is also the entry's position, and the last
+            // one is the revision.
+            revision: Some(first.checked_add(count)? - 1),
+            entries: vec![stored(session, row, first, count)],
+            ..SnapshotRow::default()
+        },
     };
-    let replies: Option<_> = request.additions.into_iter().map(reply).collect();
-    replies.ok_or_else(|| malformed_reply("an entry is missing"))
+    Some(TransactReply {
+        is_applied: addition != Addition::Skipped,
+        removed: 0,
+        snapshots: vec![snapshot],
+    })
 }
 
 /// Reconstructs the row that the server has stored for the first entry of a name. `first` and `count` describe its

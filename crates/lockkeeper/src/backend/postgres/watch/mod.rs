@@ -28,8 +28,8 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use self::table::{
-    ChangeNotice, InterruptedWatch, PollSchedule, PolledKey, PolledName, PolledWatch, QUIET_INTERVAL, WatchKey,
-    WatchTable,
+    ChangeNotice, InterruptedWatch, PollSchedule, PolledGroup, PolledKey, PolledWatch, QUIET_INTERVAL, WatchKey,
+    WatchRole, WatchTable,
 };
 use super::calls::CallQueue;
 use super::rows::{EntryNumbers, RowKey};
@@ -79,6 +79,19 @@ struct PolledState {
     holder: Option<EntryNumbers>,
 }
 
+impl PolledState {
+    /// The event, if any, with which this state of a name ends a watch. `gone` has the polled entries that are gone.
+    fn event_for(self, role: &WatchRole, gone: &HashSet<EntryNumbers>) -> Option<WatchEvent> {
+        let has_changed = match role {
+            WatchRole::Observer { seen_revision } => *seen_revision != self.revision.unwrap_or(0),
+            WatchRole::Waiter { own, .. } if self.holder == Some(own.numbers()) => return Some(GRANTED),
+            WatchRole::Waiter { ahead, own } => gone.contains(&ahead.numbers()) || gone.contains(&own.numbers()),
+            WatchRole::Holder { entries } => entries.iter().any(|entry| gone.contains(&entry.numbers())),
+        };
+        has_changed.then_some(WatchEvent::Changed)
+    }
+}
+
 /// All watches of one keeper.
 #[derive(Debug)]
 pub(super) struct PolledWatches {
@@ -102,15 +115,20 @@ impl Drop for WatchRegistration<'_> {
     fn drop(&mut self) {
         let Self { watches, key, watch } = self;
         watches.change_waiters(key, usize::saturating_sub);
+
         let table = &mut *lock(&watches.table);
         table.observers -= u32::from(watch.position.is_none());
-        let Some(name) = table.names.get_mut(key) else { return };
+        let Some(group) = table.groups.get_mut(key) else { return };
+
         // The watch is still in the table only if it was dropped without an event, as after a timeout. The waiter will
         // then start a new one, so save when the queue last moved (see `watch`).
-        if let Some(watch) = name.watches.remove(watch).filter(|watch| watch.is_waiting) {
-            let ahead = watch.entries.first().map(RowKey::numbers);
-            let holder = name.holder;
-            let moved = name.moved;
+        if let Some(watch) = group.watches.remove(watch)
+            && key.schedule() == PollSchedule::Waiters
+        {
+            let ahead = watch.role.ahead();
+            let holder = group.holder;
+            let moved = group.moved;
+
             // Bound the memory. Forgetting these timings only causes some extra polls.
             if table.interrupted.len() >= ROWS_PER_POLL {
                 table.interrupted.clear();
@@ -119,9 +137,10 @@ impl Drop for WatchRegistration<'_> {
                 .interrupted
                 .insert(key.name().to_owned(), InterruptedWatch { ahead, holder, moved });
         }
-        if name.watches.is_empty() {
+
+        if group.watches.is_empty() {
             table.unschedule(key);
-            table.names.remove(key);
+            table.groups.remove(key);
         }
     }
 }
@@ -144,46 +163,37 @@ impl PolledWatches {
         revision: u64,
         entries: Vec<Entry>,
     ) -> Result<WatchEvent, StepError> {
-        // Tell the kind of watch from its entries. An observer has none, and a waiter has two. A holder of two permits
-        // has two as well, so their role decides. `is_waiting` is false only for a holder.
-        let is_waiting = match &entries[..] {
-            [] => true,
-            [_, own] => own.role != Role::Permit,
-            _ => false,
-        };
+        let role = WatchRole::of(&entries, revision);
         let (event, ended) = oneshot::channel();
         let position = entries.last().map(|own| own.position);
+
         let registration = {
             let mut table = lock(&self.table);
             table.last_number += 1;
             table.observers += u32::from(position.is_none());
             let number = table.last_number;
-            let key = if is_waiting {
-                PolledKey::Waiters(name)
-            } else {
-                PolledKey::Holder { name, number }
+            let key = match role {
+                WatchRole::Observer { .. } | WatchRole::Waiter { .. } => PolledKey::Waiters(name),
+                WatchRole::Holder { .. } => PolledKey::Holder { name, number },
             };
-            let ahead = entries.first().map(RowKey::numbers_of);
+
+            let ahead = role.ahead();
             let earlier = table
                 .interrupted
                 .remove(key.name())
                 .filter(|earlier| earlier.ahead == ahead);
             let (holder, moved) = earlier.map_or((None, Instant::now()), |earlier| (earlier.holder, earlier.moved));
-            let polled = table.names.entry(key.clone()).or_insert_with(|| PolledName {
+            let polled = table.groups.entry(key.clone()).or_insert_with(|| PolledGroup {
                 watches: BTreeMap::new(),
                 due: None,
                 holder,
                 moved,
             });
-            let watch = PolledWatch {
-                entries: entries.iter().map(RowKey::of).collect(),
-                revision,
-                is_waiting,
-                event,
-            };
+            let watch = PolledWatch { role, event };
             polled.watches.insert(WatchKey { position, number }, watch);
             polled.moved = moved;
-            let is_overtaken = is_waiting
+
+            let is_overtaken = key.schedule() == PollSchedule::Waiters
                 && table
                     .messages
                     .iter()
@@ -194,12 +204,14 @@ impl PolledWatches {
                 table.interval(&key)
             };
             self.poll_within(&mut table, &key, pause);
+
             WatchRegistration {
                 watches: &self,
                 key,
                 watch: WatchKey { position, number },
             }
         };
+
         self.change_waiters(&registration.key, usize::saturating_add);
         reply_of(ended).await
     }
@@ -233,7 +245,7 @@ impl PolledWatches {
     /// at once.
     pub(super) fn after_own_change(&self, name: &str) {
         let mut table = lock(&self.table);
-        if !table.is_listening && !table.names.is_empty() {
+        if !table.is_listening && !table.groups.is_empty() {
             self.poll_within(&mut table, &PolledKey::Waiters(name.to_owned()), Duration::ZERO);
         }
     }
@@ -243,13 +255,13 @@ impl PolledWatches {
     pub(super) fn set_listening(&self, is_listening: bool) {
         let mut table = lock(&self.table);
         if std::mem::replace(&mut table.is_listening, is_listening) != is_listening {
-            for key in Vec::from_iter(
-                table
-                    .names
-                    .keys()
-                    .filter(|key| key.schedule() == PollSchedule::Waiters)
-                    .cloned(),
-            ) {
+            let awaited: Vec<_> = table
+                .groups
+                .keys()
+                .filter(|key| key.schedule() == PollSchedule::Waiters)
+                .cloned()
+                .collect();
+            for key in awaited {
                 self.poll_within(&mut table, &key, Duration::ZERO);
             }
         }
@@ -268,10 +280,12 @@ impl PolledWatches {
                 }
                 continue;
             }
-            let names = Vec::from_iter(keys.iter().map(PolledKey::name));
+
+            let names: Vec<_> = keys.iter().map(PolledKey::name).collect();
             let observed = lock(&self.table).observed(&keys);
             let request = json!({ "names": names, "entries": entries, "observed": observed, "channel": self.channel });
             self.apply(&keys, &entries, &calls.step(None, "poll", request).await);
+
             // After a full poll, pause for three times as long as it took. However many watches there are, they then
             // take at most a quarter of the connection's time.
             if keys.len() + entries.len() >= ROWS_PER_POLL {
@@ -288,6 +302,7 @@ impl PolledWatches {
         let mut entries = Vec::new();
         let table = &mut *lock(&self.table);
         let now = Instant::now();
+
         // Holders get the first quarter of the poll, so even very many waiters cannot keep one from learning of a loss.
         for (schedule, rows) in [
             (PollSchedule::Holders, ROWS_PER_POLL / 4),
@@ -296,17 +311,20 @@ impl PolledWatches {
         ] {
             while let Some((due, key)) = table.schedule(schedule).first().cloned()
                 && keys.len() + entries.len() < rows
-                && due
-                    <= now
-                        + if keys.is_empty() {
-                            Duration::ZERO
-                        } else {
-                            table.interval(&key).min(QUIET_INTERVAL) / 2
-                        }
             {
+                let lead = if keys.is_empty() {
+                    Duration::ZERO
+                } else {
+                    table.interval(&key).min(QUIET_INTERVAL) / 2
+                };
+                if due > now + lead {
+                    break;
+                }
+
                 table.unschedule(&key);
-                let watches = table.names[&key].first_watches();
-                entries.extend(watches.flat_map(|(_, watch)| &watch.entries).cloned());
+                for (_, watch) in table.groups[&key].polled_watches() {
+                    watch.role.add_entries_to(&mut entries);
+                }
                 keys.push(key);
             }
         }
@@ -318,29 +336,32 @@ impl PolledWatches {
     /// A watch may have started after the poll was sent. The older reply can then end it needlessly, which only costs a
     /// read. It cannot grant wrongly, because an entry that was the holder stays the holder until it is removed.
     fn apply(&self, keys: &[PolledKey], entries: &[RowKey], reply: &Result<PollReply, StepError>) {
-        let is_gone = |number| reply.as_ref().is_ok_and(|reply| reply.gone.contains(&number));
-        let gone = entries.iter().zip(1..).filter(|(_, number)| is_gone(*number));
-        let gone: HashSet<_> = gone.map(|(entry, _)| entry.numbers()).collect();
+        let gone: HashSet<_> = entries
+            .iter()
+            .zip(1..)
+            .filter(|(_, number)| reply.as_ref().is_ok_and(|reply| reply.gone.contains(number)))
+            .map(|(entry, _)| entry.numbers())
+            .collect();
+
         let mut table = lock(&self.table);
         for (index, key) in keys.iter().enumerate() {
             let found = reply.as_ref().ok().and_then(|reply| reply.names.get(index));
-            let PolledState { revision, holder } = found.copied().unwrap_or_default();
-            let has_ended = table.end_watches(key, |watch| match reply {
+            let state = found.copied().unwrap_or_default();
+            let has_ended = table.end_watches(key, |role| match reply {
                 Err(error) => Some(Err(StepError::none(error.cause.clone()))),
-                Ok(_) if watch.own_entry().is_some_and(|own| Some(own.numbers()) == holder) => Some(Ok(GRANTED)),
-                Ok(_) => {
-                    let has_changed = watch.entries.is_empty() && watch.revision != revision.unwrap_or(0);
-                    let has_lost = watch.entries.iter().any(|entry| gone.contains(&entry.numbers()));
-                    (has_changed || has_lost).then_some(Ok(WatchEvent::Changed))
-                }
+                Ok(_) => state.event_for(role, &gone).map(Ok),
             });
-            let Some(name) = table.names.get_mut(key) else { continue };
-            if std::mem::replace(&mut name.holder, holder) != holder {
-                name.moved = Instant::now();
+
+            let Some(group) = table.groups.get_mut(key) else {
+                continue;
+            };
+            if std::mem::replace(&mut group.holder, state.holder) != state.holder {
+                group.moved = Instant::now();
             }
+
             // In a long queue, a poll covers only the waiters nearest to the head. If some of their watches have ended,
             // poll again at once for the waiters behind them.
-            let has_more = has_ended && reply.is_ok() && !name.watches.is_empty();
+            let has_more = has_ended && reply.is_ok() && !group.watches.is_empty();
             let pause = if has_more { Duration::ZERO } else { table.interval(key) };
             table.poll_within(key, pause);
         }
@@ -358,10 +379,13 @@ impl PolledWatches {
 pub(super) fn watch_timeout(seen: &Snapshot, entries: &[Entry]) -> Option<Duration> {
     let awaited = if entries.is_empty() { &seen.entries } else { entries };
     let time_left = awaited.iter().filter_map(|entry| entry.time_left).min();
-    let is_ahead = |entry: &&Entry| {
-        matches!(entry.role, Role::Applicant(_)) && entries.first().is_some_and(|ahead| entry.position < ahead.position)
-    };
-    let far_ahead = seen.entries.iter().filter(is_ahead).skip(SHORT_QUEUE);
+
+    let far_ahead = seen
+        .entries
+        .iter()
+        .filter(|entry| matches!(entry.role, Role::Applicant(_)))
+        .filter(|entry| entries.first().is_some_and(|ahead| entry.position < ahead.position))
+        .skip(SHORT_QUEUE);
     let shortest = MIN_WATCH + far_ahead.map(|_| WATCH_PER_APPLICANT).sum::<Duration>();
     time_left.map(|left| left.max(shortest))
 }

@@ -1,5 +1,9 @@
 //! The table of a keeper's watches on PostgreSQL, and the schedule by which their names are polled.
 //!
+//! Each watch has a `WatchRole`: observer, waiter or holder. Watches are polled in *groups*. All observers and waiters
+//! of a name form one group, and each holder has a group of its own. The table has the groups, and two schedules that
+//! say when each is due.
+//!
 //! The interval between polls adapts. A name is polled often just after its queue has moved, and less often the longer
 //! it stands still.
 //!
@@ -13,6 +17,7 @@ use tokio::time::Instant;
 
 use crate::backend::postgres::rows::{EntryNumbers, RowKey};
 use crate::backend::session::ReplySender;
+use crate::backend::session::snapshot::{Entry, Role};
 use crate::backend::session::store::WatchEvent;
 use crate::base::random::HashMap;
 use crate::engine::StepError;
@@ -71,7 +76,7 @@ pub(super) enum PollSchedule {
 /// Orders the watches of a name: first the observers, and then the others as they are queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct WatchKey {
-    /// The position of the watch's own entry.
+    /// The position of the watch's own entry. An observer has none.
     pub(super) position: Option<i64>,
     pub(super) number: u64,
 }
@@ -98,7 +103,7 @@ pub(super) struct WatchTable {
     pub(super) is_listening: bool,
     /// The number of observers, over all names.
     pub(super) observers: u32,
-    pub(super) names: HashMap<PolledKey, PolledName>,
+    pub(super) groups: HashMap<PolledKey, PolledGroup>,
     waiter_schedule: BTreeSet<(Instant, PolledKey)>,
     holder_schedule: BTreeSet<(Instant, PolledKey)>,
     /// For each name, the state of the latest waiter's watch that was dropped without an event.
@@ -112,9 +117,9 @@ pub(super) struct WatchTable {
 
 /// The watches under one `PolledKey`, and the timing of their polls.
 #[derive(Debug)]
-pub(super) struct PolledName {
+pub(super) struct PolledGroup {
     pub(super) watches: BTreeMap<WatchKey, PolledWatch>,
-    /// When the name is polled next. `None` while a poll is in flight, unless another one has been requested since.
+    /// When the group is polled next. `None` while a poll is in flight, unless another one has been requested since.
     pub(super) due: Option<Instant>,
     /// The entry that held the mutex or the election at the last poll.
     pub(super) holder: Option<EntryNumbers>,
@@ -131,14 +136,54 @@ pub(super) struct InterruptedWatch {
     pub(super) moved: Instant,
 }
 
+/// What a watch waits for.
+#[derive(Debug)]
+pub(super) enum WatchRole {
+    /// Has no entry, and waits until the name's revision differs from the one that its caller has read.
+    Observer { seen_revision: u64 },
+    /// Waits until its own entry holds the lock, or until either entry is gone.
+    Waiter { ahead: RowKey, own: RowKey },
+    /// Waits until one of its entries is gone, as after a forced release.
+    Holder { entries: Vec<RowKey> },
+}
+
+impl WatchRole {
+    /// Tells the role from the entries that the caller wants watched.
+    pub(super) fn of(entries: &[Entry], seen_revision: u64) -> Self {
+        match entries {
+            [] => Self::Observer { seen_revision },
+            // A holder of two permits watches two entries as well.
+            [ahead, own] if own.role != Role::Permit => Self::Waiter {
+                ahead: RowKey::of(ahead),
+                own: RowKey::of(own),
+            },
+            _ => Self::Holder {
+                entries: entries.iter().map(RowKey::of).collect(),
+            },
+        }
+    }
+
+    /// The entry directly ahead of a waiter.
+    pub(super) const fn ahead(&self) -> Option<EntryNumbers> {
+        match self {
+            Self::Waiter { ahead, .. } => Some(ahead.numbers()),
+            Self::Observer { .. } | Self::Holder { .. } => None,
+        }
+    }
+
+    /// Adds the entries whose existence a poll must check.
+    pub(super) fn add_entries_to(&self, polled: &mut Vec<RowKey>) {
+        match self {
+            Self::Observer { .. } => {}
+            Self::Waiter { ahead, own } => polled.extend([ahead.clone(), own.clone()]),
+            Self::Holder { entries } => polled.extend_from_slice(entries),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct PolledWatch {
-    /// For a waiter, the entry ahead and then its own. Without entries, the watch ends when the revision changes.
-    pub(super) entries: Vec<RowKey>,
-    /// The name's revision that the caller had read before it started the watch.
-    pub(super) revision: u64,
-    /// False for the watch of a holder.
-    pub(super) is_waiting: bool,
+    pub(super) role: WatchRole,
     pub(super) event: ReplySender<WatchEvent>,
 }
 
@@ -152,7 +197,7 @@ impl WatchTable {
     }
 
     pub(super) fn unschedule(&mut self, key: &PolledKey) {
-        if let Some(due) = self.names.get_mut(key).and_then(|name| name.due.take()) {
+        if let Some(due) = self.groups.get_mut(key).and_then(|group| group.due.take()) {
             self.schedule(key.schedule()).remove(&(due, key.clone()));
         }
     }
@@ -162,19 +207,18 @@ impl WatchTable {
     /// Returns true if the new poll is the earliest of all. The caller must then wake the polling task, which may be
     /// sleeping until a later time.
     pub(super) fn poll_within(&mut self, key: &PolledKey, pause: Duration) -> bool {
+        let Some(group) = self.groups.get_mut(key) else {
+            return false;
+        };
+
         let due = Instant::now() + pause;
-        if self
-            .names
-            .get(key)
-            .is_none_or(|name| name.due.is_some_and(|earlier| earlier <= due))
-        {
+        if group.due.is_some_and(|earlier| earlier <= due) {
             return false;
         }
-        self.unschedule(key);
-        self.names
-            .get_mut(key)
-            .into_iter()
-            .for_each(|name| name.due = Some(due));
+
+        if let Some(later) = group.due.replace(due) {
+            self.schedule(key.schedule()).remove(&(later, key.clone()));
+        }
         self.schedule(key.schedule()).insert((due, key.clone()));
         self.next_due() == Some(due)
     }
@@ -191,22 +235,25 @@ impl WatchTable {
     /// It is an eighth of the time since the queue has moved, so 50 ms if the holder changed 400 ms ago. The constants
     /// at the top of this file bound it.
     pub(super) fn interval(&self, key: &PolledKey) -> Duration {
-        let (PolledKey::Waiters(_), Some(name)) = (key, self.names.get(key)) else {
+        let (PolledKey::Waiters(_), Some(group)) = (key, self.groups.get(key)) else {
             return QUIET_INTERVAL;
         };
-        let is_only_observed = name.with_entries().next().is_none();
+
+        let is_only_observed = group.with_entries().next().is_none();
         let least = INTERVAL_PER_OBSERVER * if is_only_observed { self.observers } else { 0 };
-        let ahead = name.watches.values().next().and_then(|watch| watch.entries.first());
+
         // Whether the first watch is that of the next waiter. `None` if that is unknown, because no poll has reported a
         // holder, or because the first watch is an observer's.
-        let is_next = name.holder.zip(ahead).map(|(holder, ahead)| holder == ahead.numbers());
+        let ahead = group.watches.values().next().and_then(|watch| watch.role.ahead());
+        let is_next = group.holder.zip(ahead).map(|(holder, ahead)| holder == ahead);
+
         let (shortest, longest) = match is_next {
             _ if self.is_listening => (WAITER_INTERVAL, QUIET_INTERVAL),
             Some(true) => (NEXT_INTERVAL, WAITER_INTERVAL),
             Some(false) => (MOVING_INTERVAL, QUIET_INTERVAL),
             None => (NEXT_INTERVAL, QUIET_INTERVAL),
         };
-        (name.moved.elapsed() / 8).clamp(shortest, longest).max(least)
+        (group.moved.elapsed() / 8).clamp(shortest, longest).max(least)
     }
 
     /// The names among `keys` that have an observer. Empty if notifications do not arrive.
@@ -215,34 +262,48 @@ impl WatchTable {
     /// poll registers the keeper's notification channel on the first entry of the queue. The removal of that entry then
     /// notifies this keeper.
     pub(super) fn observed<'a>(&self, keys: &'a [PolledKey]) -> Vec<&'a str> {
-        let is_observed = |name: &PolledName| self.is_listening && name.observers().next().is_some();
-        let observed = keys.iter().filter(|key| self.names.get(*key).is_some_and(is_observed));
-        observed.map(PolledKey::name).collect()
+        if !self.is_listening {
+            return Vec::new();
+        }
+
+        keys.iter()
+            .filter(|key| self.groups.get(*key).is_some_and(PolledGroup::has_observers))
+            .map(PolledKey::name)
+            .collect()
     }
 
-    /// Calls `event` for each watch that a poll covers (`first_watches`). If it returns a result, the watch ends with
+    /// Calls `event` for each watch that a poll covers (`polled_watches`). If it returns a result, the watch ends with
     /// that result. Returns whether any watch has ended.
     pub(super) fn end_watches(
         &mut self,
         key: &PolledKey,
-        event: impl Fn(&PolledWatch) -> Option<Result<WatchEvent, StepError>>,
+        event: impl Fn(&WatchRole) -> Option<Result<WatchEvent, StepError>>,
     ) -> bool {
-        let Some(name) = self.names.get_mut(key) else {
+        let Some(group) = self.groups.get_mut(key) else {
             return false;
         };
-        let first = name.first_watches();
-        let ended = Vec::from_iter(first.filter_map(|(key, watch)| Some((*key, event(watch)?))));
+        let ended: Vec<_> = group
+            .polled_watches()
+            .filter_map(|(key, watch)| Some((*key, event(&watch.role)?)))
+            .collect();
+
         let has_ended = !ended.is_empty();
         for (key, event) in ended {
-            drop(name.watches.remove(&key).map(|watch| watch.event.send(event)));
+            if let Some(watch) = group.watches.remove(&key) {
+                drop(watch.event.send(event));
+            }
         }
         has_ended
     }
 }
 
-impl PolledName {
+impl PolledGroup {
     fn observers(&self) -> impl Iterator<Item = (&WatchKey, &PolledWatch)> {
         self.watches.range(..WatchKey::AFTER_OBSERVERS)
+    }
+
+    fn has_observers(&self) -> bool {
+        self.observers().next().is_some()
     }
 
     fn with_entries(&self) -> impl Iterator<Item = (&WatchKey, &PolledWatch)> {
@@ -250,14 +311,7 @@ impl PolledName {
     }
 
     /// The watches that a poll covers.
-    pub(super) fn first_watches(&self) -> impl Iterator<Item = (&WatchKey, &PolledWatch)> {
+    pub(super) fn polled_watches(&self) -> impl Iterator<Item = (&WatchKey, &PolledWatch)> {
         self.observers().chain(self.with_entries().take(POLLED_PER_NAME))
-    }
-}
-
-impl PolledWatch {
-    /// The entry of a waiter. `None` for a holder or an observer.
-    pub(super) fn own_entry(&self) -> Option<&RowKey> {
-        self.entries.last().filter(|_| self.is_waiting)
     }
 }

@@ -100,6 +100,7 @@ BEGIN
         ELSE lockkeeper.full_block()
     END
     WHERE slot = wanted RETURNING first, last - first + 1 INTO block;
+
     IF NOT FOUND THEN
         PERFORM lockkeeper.lock_slot(wanted);
         RETURN lockkeeper.advance(wanted, turns);
@@ -122,6 +123,7 @@ BEGIN
         AND coalesce(
             (SELECT s.position > e.position FROM lockkeeper.head(changed, is_shared => true, count => 1) s), true
         );
+
     IF NOT FOUND THEN
         -- No exclusive entry is at the head. Notify the first waiters of a semaphore, a latch or a barrier, and the
         -- first readers if a writer has left. The others find out by polling.
@@ -139,6 +141,7 @@ BEGIN
         WHERE (session, owner, id) = (next.session, next.owner, next.id);
         channels := channels || lockkeeper.channel_of(next.session);
     END IF;
+
     RETURN ARRAY(
         SELECT (channel, (SELECT last || ' ' || changed FROM lockkeeper.counter WHERE slot = lockkeeper.slot(changed)))
             ::lockkeeper.message
@@ -157,6 +160,7 @@ BEGIN
     RETURNING name, position, role, observers, observers IS NOT NULL
         OR (SELECT true FROM lockkeeper.entry WHERE name = e.name AND ctid <> e.ctid LIMIT 1) AS is_awaited
     INTO deleted;
+
     IF deleted.is_awaited THEN
         RETURN lockkeeper.wake(deleted.name, deleted.position, deleted.role, deleted.observers);
     END IF;
@@ -188,6 +192,7 @@ BEGIN
             RETURN;
         END IF;
     END IF;
+
     IF batch.conditions <> '[]' THEN
         FOREACH one_slot IN ARRAY slots LOOP
             ignored := lockkeeper.lock_slot(one_slot);
@@ -202,6 +207,7 @@ BEGIN
                     SELECT true FROM lockkeeper.entry WHERE (session, owner, id) = (c.session, c.owner, c.id)
                 ) IS NULL)
         );
+
         IF skipped <> '{}' THEN
             slots := lockkeeper.slots(ARRAY(
                 SELECT name FROM jsonb_to_recordset(batch.removals || batch.additions || batch.records)
@@ -209,6 +215,7 @@ BEGIN
             ));
         END IF;
     END IF;
+
     FOREACH one_slot IN ARRAY slots LOOP
         ignored := lockkeeper.advance(one_slot, batch.turns);
     END LOOP;
@@ -225,6 +232,7 @@ BEGIN
             result.messages := result.messages || messages;
         END LOOP;
     END IF;
+
     IF batch.additions <> '[]' THEN
         INSERT INTO lockkeeper.entry (session, id, owner, name, role, is_shared, text, position, token, tokens)
         SELECT me, a.id, a.owner, a.name, a.role, a.role IN ('reader', 'permit'), a.text,
@@ -239,6 +247,7 @@ BEGIN
         WHERE a.call <> ALL (skipped);
         result.needs_flush := FOUND;
     END IF;
+
     IF batch.records <> '[]' THEN
         FOR item IN
             SELECT * FROM jsonb_to_recordset(batch.records) AS (call integer, name text, text text, is_ephemeral boolean)
@@ -254,6 +263,7 @@ BEGIN
     END IF;
 
     result.needs_flush := result.needs_flush OR batch.must_flush;
+
     -- Usually the flush comes after the commit, so that the slots are unlocked sooner. But other clients act on a new
     -- record, and on the removal of another session's entry, as soon as they see it. A crash must not undo that, so
     -- such a change is flushed by its own commit, and stays invisible until then.
@@ -261,6 +271,7 @@ BEGIN
         ignored := lockkeeper.flush_at_commit();
         result.needs_flush := false;
     END IF;
+
     result.reply := json_build_array(skipped, removed);
     result.reads := nullif(batch.reads, '[]');
 END $$;

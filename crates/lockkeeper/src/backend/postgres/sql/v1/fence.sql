@@ -44,9 +44,11 @@ BEGIN
     ELSIF name IS NULL OR (idle_timeout_ms BETWEEN 1 AND 2147483647) IS NOT TRUE THEN
         RAISE invalid_parameter_value USING MESSAGE = 'fence needs a name, and an idle timeout of at least 1 ms';
     END IF;
+
     IF idle_timeout = '0' OR idle_timeout > idle_timeout_ms * interval '1 ms' THEN
         PERFORM set_config('idle_in_transaction_session_timeout', idle_timeout_ms::text, true);
     END IF;
+
     INSERT INTO lockkeeper.fence AS stored (name, token) VALUES (name, token)
     ON CONFLICT ON CONSTRAINT fence_pkey DO UPDATE SET token = excluded.token, used_at = excluded.used_at
     WHERE stored.token <= excluded.token
@@ -74,6 +76,7 @@ BEGIN
     IF (unused_for >= '0') IS NOT TRUE THEN
         RAISE invalid_parameter_value USING MESSAGE = 'prune_fence needs a time that is longer than any hold';
     END IF;
+
     -- Let only one caller prune at a time, or one could overwrite `fence_floor` with a lower value. This lock does not
     -- block `fence`.
     LOCK TABLE lockkeeper.fence IN SHARE UPDATE EXCLUSIVE MODE;
@@ -85,6 +88,7 @@ BEGIN
         )) RETURNING token
     )
     SELECT count(*), max(token) INTO pruned, highest FROM deleted;
+
     PERFORM setval('lockkeeper.fence_floor', greatest(last_value, highest)) FROM lockkeeper.fence_floor;
     DELETE FROM lockkeeper.fence_pruned WHERE token <= highest;
     INSERT INTO lockkeeper.fence_pruned (token) SELECT highest WHERE pruned > 0;

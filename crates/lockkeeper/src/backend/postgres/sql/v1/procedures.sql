@@ -53,6 +53,7 @@ BEGIN
         ignored := lockkeeper.send(coalesce(route, me), messages);
         COMMIT AND CHAIN;
     END IF;
+
     IF reads IS NULL AND needs_flush IS NOT TRUE THEN
         RETURN;
     END IF;
@@ -60,8 +61,10 @@ BEGIN
     IF reads IS NOT NULL THEN
         reply := json_build_object('reply', reply::json, 'snapshots', lockkeeper.snapshots(reads, me));
     END IF;
+
     IF needs_flush THEN
         ignored := concat(lockkeeper.flush_at_commit(), pg_try_advisory_xact_lock(route));
+
         -- A commit flushes only if its transaction has written something. Locking a row writes to the write-ahead log,
         -- and flushing that also flushes everything before it, including the change.
         PERFORM FROM lockkeeper.session WHERE id = me FOR KEY SHARE;
@@ -87,6 +90,7 @@ BEGIN
         SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
     END IF;
     settings := lockkeeper.enter(route);
+
     fields := request::jsonb;
     CASE step
     WHEN 'transact' THEN
@@ -118,6 +122,7 @@ BEGIN
     WHEN 'list' THEN
         result.reply := lockkeeper.list_names(fields->>'from', fields->>'to', (fields->>'limit')::integer);
     END CASE;
+
     reply := result.reply;
     IF result.messages IS NOT NULL OR result.reads IS NOT NULL OR result.needs_flush THEN
         CALL lockkeeper.conclude(route, me, result.messages, result.reads, result.needs_flush, reply);
@@ -149,11 +154,13 @@ BEGIN
         SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
     END IF;
     settings := lockkeeper.enter(route);
+
     reply := lockkeeper.refusal(me, generation);
     IF reply IS NOT NULL THEN
         COMMIT;
         RETURN;
     END IF;
+
     FOREACH n IN ARRAY CASE cardinality(names) WHEN 1 THEN '{1}' ELSE lockkeeper.in_slot_order(names) END LOOP
         IF if_empty[n] THEN
             IF EXISTS (SELECT FROM lockkeeper.entry WHERE name = names[n]) THEN
@@ -162,12 +169,14 @@ BEGIN
                 CONTINUE;
             END IF;
         END IF;
+
         block := lockkeeper.advance(lockkeeper.slot(names[n]), turns => 1);
         INSERT INTO lockkeeper.entry (session, id, owner, name, role, is_shared, text, position, token, tokens)
         VALUES (me, ids[n], owners[n], names[n], roles[n], roles[n] = 'reader', texts[n], block.first,
             CASE WHEN roles[n] NOT IN ('reader', 'writer') THEN block.first END, block.size)
         RETURNING true, NOT EXISTS (SELECT FROM lockkeeper.entry WHERE name = names[n])
             AND NOT EXISTS (SELECT FROM lockkeeper.record WHERE name = names[n]) INTO has_added, is_alone;
+
         IF is_alone THEN
             numbers[2 * n - 1 : 2 * n] := ARRAY[block.first, block.size];
         ELSE
@@ -175,6 +184,7 @@ BEGIN
             reads[n] := jsonb_build_object('name', names[n], 'owners', owners[n:n]);
         END IF;
     END LOOP;
+
     reply := to_json(numbers);
     IF reads IS NULL AND cardinality(names) = 1 THEN
         -- No other caller wants the name, so its slot may stay locked during the flush. That saves a transaction.
@@ -209,6 +219,7 @@ BEGIN
         SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
     END IF;
     settings := lockkeeper.enter(route => NULL);
+
     FOREACH n IN ARRAY CASE cardinality(names) WHEN 1 THEN '{1}' ELSE lockkeeper.in_slot_order(names) END LOOP
         IF names[n] IS DISTINCT FROM advanced THEN
             advanced := names[n];
@@ -218,16 +229,19 @@ BEGIN
                 PERFORM lockkeeper.advance(lockkeeper.slot(advanced), turns => 0);
             END IF;
         END IF;
+
         DELETE FROM lockkeeper.entry e WHERE (session, owner, id) = (me, owners[n], ids[n])
         RETURNING position, role, observers, observers IS NOT NULL
             OR EXISTS (SELECT FROM lockkeeper.entry WHERE name = advanced AND ctid <> e.ctid) AS is_awaited
         INTO deleted;
         CONTINUE WHEN NOT FOUND;
+
         removed := removed || n;
         IF deleted.is_awaited THEN
             messages := messages || lockkeeper.wake(advanced, deleted.position, deleted.role, deleted.observers);
         END IF;
     END LOOP;
+
     reply := coalesce(to_json(removed), '[]');
     IF messages IS NULL THEN
         COMMIT;

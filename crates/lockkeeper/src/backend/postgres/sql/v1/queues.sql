@@ -78,6 +78,7 @@ BEGIN
         first := ARRAY(SELECT e FROM lockkeeper.head(wanted, shared, lockkeeper.excerpt_head()) e);
         entries := entries || first;
         CONTINUE WHEN cardinality(first) < lockkeeper.excerpt_head();
+
         FOREACH one IN ARRAY own LOOP
             entries := entries || ARRAY(
                 SELECT e FROM lockkeeper.entry e WHERE name = wanted AND is_shared = shared AND position < one.position
@@ -112,6 +113,7 @@ BEGIN
         SELECT unnest(places) FROM holder WHERE expires_at <= statement_timestamp()
         UNION ALL (SELECT places[1] FROM holder WHERE session <> reader ORDER BY expires_at LIMIT 1)
     ))) INTO older, entries FROM holder;
+
     older := older - cardinality(entries);
     entries := entries || ARRAY(
         SELECT e FROM lockkeeper.entry e WHERE name = wanted AND NOT (role = 'permit' AND position < first_own)
@@ -145,6 +147,7 @@ BEGIN
                 queue.entries := lockkeeper.excerpt(queue.name, reader, queue.owners);
             END IF;
         END IF;
+
         described := '{}';
         FOREACH one IN ARRAY queue.entries LOOP
             described := array_append(described, lockkeeper.describe(one, reader));

@@ -19,6 +19,7 @@ DECLARE
     opening_slots CONSTANT integer := 4;
 BEGIN
     LOCK lockkeeper.counter IN ROW EXCLUSIVE MODE;
+
     -- The advisory lock in `enter` does not limit new processes, because each has its own random numbers. So opening a
     -- session also locks one of a few negative slots. If the standby is down, only that many such requests wait for it,
     -- and the others fail after the lock timeout.
@@ -27,6 +28,7 @@ BEGIN
     EXCEPTION WHEN lock_not_available THEN
         RAISE 'other clients still wait for the disk or the synchronous standby' USING ERRCODE = 'LK002';
     END;
+
     PERFORM lockkeeper.flush_at_commit();
     INSERT INTO lockkeeper.session (id, timeout, expires_at) VALUES (me, its_timeout, clock_timestamp() + its_timeout);
     RETURN lockkeeper.expired_after(me);
@@ -67,6 +69,7 @@ DECLARE
     records text[];
 BEGIN
     result.reply := 'true';
+
     -- Several keepers may try to purge the session at once. One is enough, so the others skip the locked row and stop.
     PERFORM FROM lockkeeper.session
     WHERE id = ended AND id <> lockkeeper.no_session() AND expires_at = lockkeeper.expired_mark()
@@ -74,14 +77,17 @@ BEGIN
     IF NOT FOUND THEN
         RETURN;
     END IF;
+
     entries := ARRAY(SELECT e FROM lockkeeper.entry e WHERE session = ended LIMIT lockkeeper.purge_batch());
     records := ARRAY(SELECT name FROM lockkeeper.record WHERE session = ended LIMIT lockkeeper.purge_batch());
     PERFORM lockkeeper.advance(slot, turns => 0)
     FROM unnest(lockkeeper.slots(ARRAY(SELECT name FROM unnest(entries)) || records)) slot;
+
     FOREACH one IN ARRAY entries LOOP
         result.messages := result.messages || lockkeeper.delete_entry(ended, one.owner, one.id);
     END LOOP;
     DELETE FROM lockkeeper.record WHERE name = ANY (records) AND session = ended;
+
     IF greatest(cardinality(entries), cardinality(records)) < lockkeeper.purge_batch() THEN
         DELETE FROM lockkeeper.session WHERE id = ended;
     ELSE
@@ -120,6 +126,7 @@ BEGIN
             FOR UPDATE SKIP LOCKED
         ));
     END IF;
+
     -- This is a single statement, so that the holders and the missing entries are read at the same instant.
     RETURN json_build_array(
         ARRAY(
