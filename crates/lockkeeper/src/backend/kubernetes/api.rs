@@ -209,6 +209,7 @@ impl ApiClient {
             return Ok(None);
         }
         let stored = self.lease_in(&reply, name, Effect::Possible)?;
+
         // A cluster may have plug-ins (admission webhooks) that change an object before it is stored. If one has
         // changed the holder or shortened the duration, another candidate could take over while this one still leads.
         // So such a write counts as failed.
@@ -251,6 +252,7 @@ impl ApiClient {
         if reply.status != 200 || page["kind"] != "LeaseList" {
             return Err(self.error(&reply, Effect::None));
         }
+
         let leases = page["items"].as_array().into_iter().flatten();
         let held = leases.filter(|lease| holder_of(lease).is_some());
         let names = held.filter_map(|lease| lease["metadata"]["name"].as_str());
@@ -271,13 +273,16 @@ impl ApiClient {
         if self.now() < throttled_until.get() {
             return Err(self.throttled());
         }
+
         let time_left = options.next_timeout();
         if time_left.is_zero() {
             let timeout = options.total.unwrap_or(options.each);
             return Err(StepError::none(Cause::no_reply("reply", &self.server, timeout)));
         }
+
         self.round_trips.fetch_add(1, Ordering::Relaxed);
-        let (is_write, sent) = (matches!(request, ApiRequest::Put(..)), Instant::now());
+        let is_write = matches!(request, ApiRequest::Put(..));
+        let sent = Instant::now();
         let reply = self.transport.send(request, options.traffic, time_left).await;
         if is_write {
             self.pace.note(sent.elapsed());
@@ -285,6 +290,7 @@ impl ApiClient {
             // Reads skip the admission webhooks, so a quick one says nothing about the next write.
             self.pace.note_if_longer(sent.elapsed());
         }
+
         match reply {
             Ok(reply) if reply.status == 429 => {
                 let seconds = reply.retry_after.unwrap_or(DEFAULT_RETRY_AFTER_SECS);
@@ -295,6 +301,7 @@ impl ApiClient {
             Ok(reply) => Ok(reply),
             Err(error) => {
                 self.may_be_starting_until.raise(self.now().plus(STARTUP_TIME));
+
                 // A read has no effect, even if it has reached the server.
                 Err(if is_write {
                     self.write_error(error)
@@ -342,20 +349,24 @@ impl ApiClient {
     /// `effect` is `Possible` for a write, and `None` for a read. The error has that effect only if the reply does not
     /// show whether the request ran. A clear refusal has no effect.
     fn error(&self, reply: &ApiReply, effect: Effect) -> StepError {
-        let (server, namespace, status) = (&self.server, &self.namespace, reply.status);
+        let Self { server, namespace, .. } = self;
+        let status = reply.status;
         let message = reply.message();
+
         // A malformed reply or a server error counts as no reply at all, because it leaves the outcome open. After the
         // status 504, for example, a write can still run much later.
         let unanswered = |detail| StepError {
             cause: Cause::Unreachable(detail),
             effect,
         };
+
         let is_lasting = self.now() >= self.may_be_starting_until.get();
         let denial = if is_lasting {
             Refusal::Permission
         } else {
             Refusal::NotReady
         };
+
         match status {
             401 => StepError::refused(
                 denial,

@@ -68,6 +68,7 @@ impl KubernetesConfig {
     pub(crate) fn from_url_in(url: &str, pod: Option<PodEnvironment>) -> Result<Self, Error> {
         let url = ServerUrl::parse(url, &[])?;
         url.check_path()?;
+
         let is_encrypted = url.scheme != PROXY_SCHEME;
         let mut tls = match TlsSettings::read(&url.parameters, PROXY_SCHEME, is_encrypted) {
             // `read` rejects parameters such as `tls-ca` in an unencrypted URL. Its message would advise the scheme
@@ -75,6 +76,7 @@ impl KubernetesConfig {
             Err(_) if !is_encrypted => return Err(invalid("TLS settings need a URL with kubernetes://")),
             tls => tls?,
         };
+
         let mut namespace = url.path.trim_matches('/').to_owned();
         let (_, hosts) = url.login_and_hosts();
         let (server, token_file) = match &mut tls {
@@ -93,6 +95,7 @@ impl KubernetesConfig {
                 _ => return Err(invalid("a Kubernetes URL has one host")),
             },
         };
+
         if namespace.is_empty() {
             return Err(invalid(format!("the URL has a host, but no namespace; {URL_FORMS}")));
         }
@@ -101,12 +104,14 @@ impl KubernetesConfig {
                 "the path must be a namespace, which has lower-case letters, digits and \"-\"; {URL_FORMS}"
             )));
         }
+
         let login = url.login()?;
         if login.user.is_some() {
             return Err(invalid(
                 "Kubernetes takes a token and no user; write kubernetes://:TOKEN@HOST/NAMESPACE",
             ));
         }
+
         Ok(Self {
             server,
             namespace,

@@ -55,6 +55,7 @@ impl ApiTransport for HttpTransport {
             let mut effect = Effect::None;
             let reply = tokio::time::timeout(timeout, self.exchange(request, traffic, &mut effect)).await;
             let reply = reply.unwrap_or_else(|_| Err(Cause::no_reply("reply", self.config.address(), timeout)));
+
             // After a failure, close the idle connections. The address may lead to several servers, as with a load
             // balancer. The idle connections may all go to a faulty one, while a new connection can reach a healthy
             // one. The statuses 404 (a missing Lease) and 409 (a conflict) are ordinary replies, and not failures.
@@ -87,9 +88,11 @@ impl HttpTransport {
         let request = self.with_headers(request).await?;
         let _slot = self.slots[traffic as usize].acquire().await;
         let mut connection = self.connection().await?;
+
         *effect = Effect::Possible;
         let response = connection.send_request(request).await;
         let (head, body) = response.map_err(|error| self.http_error(&error))?.into_parts();
+
         let mut reply = ApiReply {
             status: head.status.as_u16(),
             retry_after: (head.headers.get(RETRY_AFTER)).and_then(|value| value.to_str().ok()?.parse().ok()),
@@ -115,6 +118,7 @@ impl HttpTransport {
         if let Some(token) = self.config.current_token().await.map_err(|error| error.cause)? {
             builder = builder.header(AUTHORIZATION, format!("Bearer {}", token.trim()));
         }
+
         let request = builder
             .header(HOST, self.config.address())
             .header(ACCEPT, "application/json")
@@ -125,12 +129,15 @@ impl HttpTransport {
 
     /// Takes an idle connection that is still open, or opens a new one.
     async fn connection(&self) -> Result<SendRequest<String>, Cause> {
-        let take_idle = || lock(&self.idle).pop();
-        while let Some(mut connection) = take_idle() {
+        loop {
+            let Some(mut connection) = lock(&self.idle).pop() else {
+                break;
+            };
             if connection.ready().await.is_ok() {
                 return Ok(connection);
             }
         }
+
         // The host's name may resolve to several addresses. The search takes the first one that connects.
         let search = HostSearch::of(slice::from_ref(&self.config.server));
         let opened = search.run(|address| self.open(address).boxed()).await;
@@ -142,6 +149,7 @@ impl HttpTransport {
         let stream = stream.map_err(|error| StepError::none(self.io_error(&error)))?;
         let opened = handshake(TokioIo::new(stream)).await;
         let (connection, driver) = opened.map_err(|error| StepError::none(self.http_error(&error)))?;
+
         // `driver` is hyper's future that does the connection's I/O. It ends once `connection` is dropped and no reply
         // is left to deliver.
         task::spawn(&Handle::current(), driver.map(drop));

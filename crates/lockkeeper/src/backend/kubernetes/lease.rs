@@ -42,6 +42,7 @@ pub(crate) fn check_name(name: &Name) -> Result<(), InputError> {
     if name.as_str().len() <= MAX_NAME_BYTES && name.as_str().split('.').all(is_label) {
         return Ok(());
     }
+
     let detail = format!(
         "\"{name}\" cannot name a Kubernetes Lease; use at most {MAX_NAME_BYTES} lower-case letters, digits, \"-\" and \
          \".\", with a letter or digit at both ends and around each dot, as in \"shop-janitor\""
@@ -51,8 +52,10 @@ pub(crate) fn check_name(name: &Name) -> Result<(), InputError> {
 
 /// Whether `text` has only lower-case letters, digits and inner hyphens.
 pub(super) fn is_label(text: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    !text.is_empty() && !text.starts_with('-') && !text.ends_with('-') && text.bytes().all(is_allowed)
+    let has_allowed_bytes = text
+        .bytes()
+        .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
+    !text.is_empty() && !text.starts_with('-') && !text.ends_with('-') && has_allowed_bytes
 }
 
 /// A Lease that the server has sent.
@@ -78,10 +81,12 @@ impl LeaseObject {
     ///
     /// Anything unexpected is an error. Otherwise a malformed reply would seem to have no holder, and count as free.
     pub(super) fn parse(json: Value, name: &str) -> Result<Self, UnusableLease> {
-        let (metadata, spec) = (&json["metadata"], &json["spec"]);
+        let metadata = &json["metadata"];
+        let spec = &json["spec"];
         let is_lease = json["kind"] == "Lease" && metadata["name"] == name && metadata["uid"].is_string();
         let has_annotations = matches!(metadata["annotations"], Value::Null | Value::Object(_));
         let has_holder_field = spec.is_object() && matches!(spec["holderIdentity"], Value::Null | Value::String(_));
+
         let version = metadata["resourceVersion"].as_str();
         let version = version.filter(|_| is_lease && has_annotations && has_holder_field);
         match version.ok_or(UnusableLease::Malformed)?.parse() {
@@ -98,6 +103,7 @@ impl LeaseObject {
     /// The holder's owner id. For the holder of another library, it is the whole `holderIdentity`.
     pub(super) fn owner(&self) -> Option<&str> {
         let holder = self.holder()?;
+
         // Lockkeeper writes `<host>_<owner id>`, or the owner id alone.
         let own_id = holder.rsplit('_').next().filter(|id| is_own_id(id));
         own_id.or(Some(holder))
@@ -126,6 +132,7 @@ impl LeaseObject {
     /// The holder's term. `None` for the holder of another library.
     pub(super) fn term(&self) -> Option<Token> {
         let term = self.own_annotation(TERM)?.parse().ok()?;
+
         // A grant stores the version that it replaces as the term's number, and itself gets a higher version. So a
         // number that is not below the current version is invalid.
         (1..self.version).contains(&term).then(|| Token::new(term))
@@ -138,7 +145,9 @@ impl LeaseObject {
 
     pub(super) fn process(&self) -> Option<Process> {
         let mut parts = self.own_annotation(PROCESS)?.splitn(3, ' ');
-        let (host, pid, program) = (parts.next()?, parts.next()?, parts.next()?);
+        let host = parts.next()?;
+        let pid = parts.next()?;
+        let program = parts.next()?;
         Some(Process::new(host, pid.parse().ok()?, program))
     }
 
@@ -155,6 +164,7 @@ impl LeaseObject {
     pub(super) fn granted(&self, step: &Acquire, process: Option<&Process>, now: Duration) -> LeaseWrite {
         let owner = step.owner.as_str();
         let mut write = self.without_annotations();
+
         let transitions = self.json["spec"]["leaseTransitions"].as_i64().unwrap_or(0);
         let spec = write.spec();
         // `kubectl get lease` shows this field, and in a pod the host name is the name of the pod.
@@ -165,6 +175,7 @@ impl LeaseObject {
         spec["acquireTime"] = timestamp(now);
         spec["renewTime"] = timestamp(now);
         spec["leaseTransitions"] = transitions.saturating_add(1).min(i32::MAX.into()).into();
+
         let annotations = write.annotations();
         annotations[OWNER] = owner.into();
         annotations[TERM] = self.version.to_string().into();
@@ -188,6 +199,7 @@ impl LeaseObject {
         let previous = self.json["spec"]["renewTime"].as_str();
         let previous = previous.and_then(|text| humantime::parse_rfc3339(text).ok()?.duration_since(UNIX_EPOCH).ok());
         let next_second = Duration::from_secs(previous.unwrap_or_default().as_secs() + 1);
+
         let mut write = LeaseWrite(self.json.clone());
         write.spec()["leaseDurationSeconds"] = whole_seconds(duration);
         write.spec()["renewTime"] = timestamp(now.max(next_second));

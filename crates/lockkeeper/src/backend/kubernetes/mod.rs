@@ -49,7 +49,7 @@ use crate::base::process::Process;
 use crate::base::task::join_all;
 use crate::engine::object::ServerQueue;
 use crate::engine::{
-    Answer, Cause, Channel, Cursor, ELECTION, Engine, ForceRelease, Inspect, Listing, Renew, Reply, SignalTable, Step,
+    Answer, Cause, Channel, Cursor, ELECTION, Engine, ForceRelease, Inspect, Listing, Reply, SignalTable, Step,
     StepError, StepFuture, StepOrigin, Subscription, Support, Target, Topic,
 };
 use crate::error::{Error, InputError, InvalidInput};
@@ -96,6 +96,7 @@ impl KubernetesEngine {
         let response_timeout = config.options.response_timeout;
         let client = Arc::new_cyclic(|client: &Weak<LeaseClient>| {
             let client = Weak::clone(client);
+
             // The signal table runs this task for each Lease, for as long as that Lease has a waiter.
             let watch = move |channel: Arc<Channel>| {
                 let client = client.upgrade();
@@ -106,6 +107,7 @@ impl KubernetesEngine {
                 }
                 .boxed()
             };
+
             LeaseClient {
                 api: ApiClient::new(transport, config, clock),
                 observations: LeaseObservations::default(),
@@ -116,6 +118,7 @@ impl KubernetesEngine {
                 }),
             }
         });
+
         Arc::new(Self {
             client,
             keeper,
@@ -131,7 +134,8 @@ impl Engine for KubernetesEngine {
     }
 
     fn ready(&self) -> BoxFuture<'_, Result<(), Error>> {
-        let (client, timeout) = (Arc::clone(&self.client), self.connect_timeout);
+        let client = Arc::clone(&self.client);
+        let timeout = self.connect_timeout;
         let version = async move { client.api.server_version(RequestOptions::within(timeout)).await };
         Box::pin(async move {
             let version = request_on(&self.keeper, version).await;
@@ -153,6 +157,7 @@ impl Engine for KubernetesEngine {
                 StepOrigin::Caller => RequestOptions::within(timeout),
                 StepOrigin::Background => client.api.in_background(timeout, step.lease().unwrap_or(DEFAULT_LEASE)),
             };
+
             let sent = client.api.now();
             Ok(Answer::new(client.perform(&step, options).await?, sent))
         };
@@ -160,7 +165,8 @@ impl Engine for KubernetesEngine {
     }
 
     fn list<'a>(&'a self, cursor: Cursor, _: &'a Pattern, timeout: Duration) -> Listing<'a> {
-        let (client, position) = (Arc::clone(&self.client), cursor.position::<String>());
+        let client = Arc::clone(&self.client);
+        let position = cursor.position::<String>();
         request_on(&self.keeper, async move {
             let (names, next) = client.api.list_held(&position, RequestOptions::within(timeout)).await?;
             Ok((names, next.map(Cursor::at)))
@@ -198,6 +204,7 @@ impl Engine for KubernetesEngine {
 impl LeaseClient {
     async fn perform(&self, step: &Step, options: RequestOptions) -> Result<Reply, StepError> {
         validate_step(step).map_err(|error| StepError::none(Cause::Invalid(error)))?;
+
         let of_leader = options.of(ApiTraffic::Leader);
         Ok(match step {
             Step::Acquire(acquire) => Reply::Acquired(self.acquire(acquire, options).await?),
@@ -205,9 +212,11 @@ impl LeaseClient {
                 // A request on a silent connection must time out early enough for a retry to fit into the lease. So it
                 // gets at most a third of the lease. `longest` is the hold's lease in milliseconds, or the longest
                 // one if the holder has requested several.
-                let options =
-                    |hold: &Renew| of_leader.each_within(Duration::from_millis(hold.longest) / TIMEOUTS_PER_LEASE);
-                Reply::Renewed(join_all(holds.iter().map(|hold| self.renew(hold, options(hold)))).await)
+                let renewals = holds.iter().map(|hold| {
+                    let timeout = Duration::from_millis(hold.longest) / TIMEOUTS_PER_LEASE;
+                    self.renew(hold, of_leader.each_within(timeout))
+                });
+                Reply::Renewed(join_all(renewals).await)
             }
             Step::Release(release) => Reply::released(self.release(release, of_leader).await?),
             Step::ForceRelease(ForceRelease(target)) => {

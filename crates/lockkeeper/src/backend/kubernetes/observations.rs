@@ -67,6 +67,7 @@ impl ObservedLease {
             let duration = self.lease.duration().unwrap_or(DEFAULT_LEASE).min(MAX_LEASE);
             self.reserved_until = self.reserved_until.max(Some(now.plus(duration)));
         }
+
         if was_deleted || !lease.has_same_spec(&self.lease) {
             self.changed_at = now;
         }
@@ -129,6 +130,7 @@ impl LeaseObservations {
             if all.len().is_power_of_two() {
                 all.retain(|_, observed| observed.is_worth_keeping(now));
             }
+
             let first = ObservedLease {
                 lease,
                 changed_at: now,
@@ -141,6 +143,7 @@ impl LeaseObservations {
                 has_new_holder: true,
             };
         };
+
         observed.last_seen = now;
         let is_newer = match source {
             LeaseSource::Reply { version_at_send } if version_at_send == Some(observed.lease.version) => true,
@@ -150,6 +153,7 @@ impl LeaseObservations {
         if is_newer {
             observed.replace(lease, now);
         }
+
         RememberedLease {
             latest: observed.clone(),
             has_new_holder,

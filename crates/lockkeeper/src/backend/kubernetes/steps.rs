@@ -25,12 +25,14 @@ impl LeaseClient {
     /// Starts a term for the step's owner id, unless the Lease has another holder that may still be working.
     pub(super) async fn acquire(&self, step: &Acquire, options: RequestOptions) -> Result<Acquired, StepError> {
         let name = step.target.name.as_str();
+
         // Extra fencing tokens serve only local hand-offs, which an election never makes. So one token is enough.
         let token_count = 1;
         for _ in 0..MAX_CONFLICTS {
             let Some(observed) = self.read_or_create(name, options).await? else {
                 continue;
             };
+
             let lease = &observed.lease;
             if let Some(term) = lease.term().filter(|_| lease.is_held_by(&step.owner)) {
                 // This owner id holds the Lease already: an earlier request has succeeded, but its reply was lost. The
@@ -38,11 +40,14 @@ impl LeaseClient {
                 // and the term cannot have begun before that.
                 return Ok(Acquired::granted(term.get(), token_count));
             }
+
             let busy_for = observed.busy_for(self.api.now());
             if busy_for != Some(Duration::ZERO) {
                 return Ok(Acquired::Busy(Busy::until(busy_for.map(whole_milliseconds))));
             }
+
             let grant = lease.granted(step, self.process.as_ref(), self.api.unix_time());
+
             // Note the write as in flight before it is sent, together with the version that it replaces. If no reply
             // comes, the write can still run for as long as the Lease has that version, and `release` must then prevent
             // it.
@@ -63,21 +68,28 @@ impl LeaseClient {
                 }
             }
         }
+
         Err(too_many_conflicts(name))
     }
 
     pub(super) async fn renew(&self, hold: &Renew, options: RequestOptions) -> Result<Renewed, StepError> {
         let name = hold.target.name.as_str();
-        let renewal = |observed: &ObservedLease| {
-            // The Lease may have more time left than a renewal would give it, because the user has extended the hold. A
-            // renewal must not shorten that time.
-            let time_left = observed.time_left(self.api.now()).unwrap_or_default();
-            let duration = Duration::from_millis(hold.lease).max(time_left);
-            let lease = &observed.lease;
-            (lease.is_held_by(&hold.owner)).then(|| lease.renewed(duration, self.api.unix_time()))
-        };
-        let replaced = self.update(name, Some(&hold.owner), options, renewal).await?;
+        let replaced = self
+            .update(name, Some(&hold.owner), options, |observed| {
+                self.renewal(hold, observed)
+            })
+            .await?;
         Ok(replaced.map_or(Renewed::Gone, |_| Renewed::Held))
+    }
+
+    /// The write that renews the hold, or `None` if its owner id does not hold the Lease.
+    fn renewal(&self, hold: &Renew, observed: &ObservedLease) -> Option<LeaseWrite> {
+        // The Lease may have more time left than a renewal would give it, because the user has extended the hold. A
+        // renewal must not shorten that time.
+        let time_left = observed.time_left(self.api.now()).unwrap_or_default();
+        let duration = Duration::from_millis(hold.lease).max(time_left);
+        let lease = &observed.lease;
+        (lease.is_held_by(&hold.owner)).then(|| lease.renewed(duration, self.api.unix_time()))
     }
 
     /// Ends the owner's term, and makes sure that no unanswered acquire of that owner can start one later.
@@ -90,17 +102,21 @@ impl LeaseClient {
         // 2. The acquire runs, starts a term, and gets its reply.
         // 3. The release finds no unanswered acquire, and so writes nothing.
         let open_version = step.unanswered.as_ref().and_then(|requests| requests.open_until());
+
         let release = |ObservedLease { lease, .. }: &ObservedLease| {
             if lease.is_held_by(&step.owner) {
                 return Some(lease.released(self.api.unix_time()));
             }
+
             // The owner id holds nothing yet. But if the Lease still has `open_version`, the unanswered acquire could
             // run later. `touched` only gives the Lease a new version, so that the acquire meets a conflict.
             (open_version == Some(UseBy::At(lease.version))).then(|| lease.touched())
         };
+
         let name = step.target.name.as_str();
         let replaced = self.update(name, Some(&step.owner), options, release).await?;
         let was_held = replaced.is_some_and(|lease| lease.is_held_by(&step.owner));
+
         // `receivers` is the number of subscribers that got the release's signal. Kubernetes reports no such number.
         let receivers = 0;
         Ok(Released::of(was_held.then_some(receivers)))
@@ -119,10 +135,13 @@ impl LeaseClient {
         let Some(observed) = self.read(name, options).await? else {
             return Ok(Inspection::default());
         };
-        let (lease, time_left) = (&observed.lease, observed.time_left(self.api.now()));
+
+        let lease = &observed.lease;
+        let time_left = observed.time_left(self.api.now());
         let Some(owner) = lease.owner().filter(|_| time_left != Some(Duration::ZERO)) else {
             return Ok(Inspection::default());
         };
+
         let holder = Holder {
             process: lease.process(),
             ..Holder::new(owner.to_owned(), time_left.map(whole_milliseconds))
@@ -151,6 +170,7 @@ impl LeaseClient {
     ) -> Result<Option<LeaseObject>, StepError> {
         let mut known = self.observations.latest(name);
         known = known.filter(|known| likely_holder.is_some_and(|owner| known.lease.is_held_by(owner)));
+
         for _ in 0..MAX_CONFLICTS {
             let current = match known.take() {
                 None => self.read(name, options).await?,
@@ -163,6 +183,7 @@ impl LeaseClient {
                 return Ok(Some(current.lease));
             }
         }
+
         Err(too_many_conflicts(name))
     }
 
@@ -173,7 +194,9 @@ impl LeaseClient {
         if let Some(observed) = self.read(name, options).await? {
             return Ok(Some(observed));
         }
+
         let empty = LeaseWrite::creating(name, self.api.unix_time());
+
         // A Lease without a holder grants nothing. So a failure is reported as having no effect, even if the write may
         // have run: the caller has nothing to revoke.
         let created = self.write(name, &empty, options).await;

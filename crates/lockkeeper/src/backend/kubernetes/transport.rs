@@ -68,10 +68,14 @@ impl ApiReply {
 
     /// The server's explanation, shortened and without control characters.
     pub(super) fn message(&self) -> String {
-        let (json, text) = (self.json(), String::from_utf8_lossy(&self.body));
+        let json = self.json();
+        let text = String::from_utf8_lossy(&self.body);
         let message = json["message"].as_str().unwrap_or(&text).trim();
-        let printable = |character: char| if character.is_control() { ' ' } else { character };
-        message.chars().take(MAX_MESSAGE_CHARS).map(printable).collect()
+        message
+            .chars()
+            .take(MAX_MESSAGE_CHARS)
+            .map(|character| if character.is_control() { ' ' } else { character })
+            .collect()
     }
 }
 

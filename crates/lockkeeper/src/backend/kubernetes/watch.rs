@@ -27,9 +27,12 @@ use crate::engine::{Channel, StepError};
 impl LeaseClient {
     /// Starts one watch after another, until the task is aborted.
     pub(super) async fn keep_watching(&self, channel: &Channel, response_timeout: Duration) {
-        let (mut after_failure, mut after_denial) = (Backoff::new(), Backoff::after_denial());
+        let mut after_failure = Backoff::new();
+        let mut after_denial = Backoff::after_denial();
+
         loop {
             let began = Instant::now();
+
             // The server ends each watch after `WATCH_DURATION`. If it does not, the connection has fallen silent.
             let watching = self.watch(channel, response_timeout);
             let ended = timeout(WATCH_DURATION + response_timeout, watching).await;
@@ -39,6 +42,7 @@ impl LeaseClient {
                 after_failure.reset();
                 continue;
             }
+
             channel.set_live(false);
             let backoff = match ended {
                 // The server has refused the watch, as for a missing permission. Such pauses are longer.
@@ -55,11 +59,13 @@ impl LeaseClient {
     /// that starts the watch.
     async fn watch(&self, channel: &Channel, response_timeout: Duration) -> Result<(), StepError> {
         let name = &**channel.name();
+
         // On a slow server, `in_background` lets the timeout grow, up to a third of the lease that it is given. A
         // watch serves all waiters, and so has no lease of its own. The default lease supplies that cap instead.
         let options = self.api.in_background(response_timeout, DEFAULT_LEASE);
         let mut chunks = self.api.watch(name, options).await?;
         channel.set_live(true);
+
         // Each event is one line of JSON, which may arrive in several chunks.
         let mut buffer = Vec::new();
         while buffer.len() <= MAX_REPLY_BYTES
@@ -69,6 +75,7 @@ impl LeaseClient {
             while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
                 let mut event: Value = serde_json::from_slice(&buffer[..end]).unwrap_or_default();
                 buffer.drain(..=end);
+
                 let object = event.get_mut("object").map(Value::take).unwrap_or_default();
                 match (event["type"].as_str(), LeaseObject::parse(object, name)) {
                     (Some("ADDED" | "MODIFIED"), Ok(lease)) => drop(self.observe(name, lease, LeaseSource::WatchEvent)),
