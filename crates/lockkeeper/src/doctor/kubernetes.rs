@@ -27,14 +27,21 @@ const GUARANTEE: Guarantee = Guarantee {
 /// Diagnoses the namespace. The trials use the Lease `name`, and do not change it. Without a name there are no trials.
 pub(super) async fn diagnose(builder: KeeperBuilder, url: &str, name: Option<&str>) -> Result<Diagnosis, Error> {
     let name = name.map(Name::new).transpose()?;
-    name.as_ref().map_or(Ok(()), check_name)?;
+    if let Some(name) = &name {
+        check_name(name)?;
+    }
+
     let config = KubernetesConfig::from_url(url)?;
-    let (server, timeout) = (config.address(), config.options.round_trip_timeout());
+    let server = config.address();
+    let timeout = config.options.round_trip_timeout();
     let (keeper, engine) = builder.build_on_kubernetes(config)?;
+
     let diagnosing = async move {
-        let (api, mut out) = (&engine.client.api, Findings::default());
+        let api = &engine.client.api;
         let version = api.server_version(RequestOptions::within(timeout)).await?;
         let version = format!("Kubernetes {}", version.as_deref().unwrap_or("of an unknown version"));
+
+        let mut out = Findings::default();
         let trials = match name {
             Some(name) => run_trials(api, name.as_str(), timeout, &mut out).await,
             None => Vec::new(),
@@ -44,6 +51,7 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str, name: Option<&st
             ..Diagnosis::new(server, version, Some(GUARANTEE), out)
         })
     };
+
     // `run_on` fails only if the keeper's thread has stopped.
     let diagnosis = run_on(keeper.core.executor.handle(), diagnosing).await;
     let diagnosis = diagnosis.map_err(|_| Error::Closed)?;
@@ -68,6 +76,7 @@ async fn run_trials(api: &ApiClient, name: &str, timeout: Duration, out: &mut Fi
         "listed the Leases",
         api.list_held(first_page, options()).await.map(drop),
     );
+
     match election.verdict {
         Verdict::Works => {}
         Verdict::Forbidden => out
@@ -79,16 +88,19 @@ async fn run_trials(api: &ApiClient, name: &str, timeout: Duration, out: &mut Fi
             .why("A service would get the same error.")
             .remedy("See the cause above."),
     }
+
     if watch.verdict != Verdict::Works {
         out.add(Note, "no-signals", "this account cannot watch the Lease")
             .why("Candidates poll once a second instead, and take over up to two seconds later.")
             .remedy("Grant watch on leases.");
     }
+
     if list.verdict != Verdict::Works {
         out.add(Note, "no-listing", "this account cannot list Leases")
             .why("Elections work, but scans and the commands ls, watch and console do not.")
             .remedy("If you need those, grant list on leases, without resourceNames.");
     }
+
     vec![election, watch, list]
 }
 

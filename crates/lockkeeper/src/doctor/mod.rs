@@ -82,6 +82,7 @@ fn diagnose<'a>(
         if store_of(url.reveal())? == "kubernetes" {
             return Ok(vec![kubernetes::diagnose(builder, url.reveal(), name).await?]);
         }
+
         let mut names = Vec::new();
         if let Some(name) = name {
             let start = format!("{}:doctor-{}", Name::new(name)?.as_str(), ProcessId::random());
@@ -89,6 +90,7 @@ fn diagnose<'a>(
             // The suffix may have made the names too long.
             Name::new(&names[0])?;
         }
+
         let SettingsReport {
             mut diagnoses,
             allows_trials,
@@ -100,6 +102,7 @@ fn diagnose<'a>(
             // This is never reached, because `StoreUrl::parse` has rejected a store whose cargo feature is missing.
             _ => Err::<SettingsReport, _>(Error::Closed),
         }?;
+
         if allows_trials && !names.is_empty() {
             let mut out = Findings::default();
             diagnoses[0].trials = trials::run(builder, &url, &names, &mut out).await;
@@ -116,6 +119,7 @@ async fn on_redis(builder: &KeeperBuilder, url: &StoreUrl, name: Option<&String>
     let name = name
         .map(|name| deployment.prefix().name(&format!("{name}:commands")))
         .transpose()?;
+
     let redis::Diagnosed { mut diagnoses, masters } = redis::diagnose(deployment).await?;
     if let Some(name) = name {
         // The check may create a key, and deletes it at the end. It runs as a task, so that cancelling the caller
@@ -123,6 +127,7 @@ async fn on_redis(builder: &KeeperBuilder, url: &StoreUrl, name: Option<&String>
         let checked = tokio::spawn(masters.check_commands(name)).await;
         diagnoses[0].add(checked.map_err(|_| Error::Closed)?);
     }
+
     Ok(SettingsReport {
         diagnoses,
         allows_trials: true,

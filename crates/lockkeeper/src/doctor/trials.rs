@@ -12,7 +12,7 @@ use super::report::Severity::{Serious, Warning};
 use super::report::{Findings, Trial, Verdict};
 use crate::base::lease::DEFAULT_LEASE;
 use crate::engine::Topic;
-use crate::error::{Error, NodeOutcome, NodeReport, Refusal};
+use crate::error::{Error, NodeOutcome, Refusal};
 use crate::keeper::{Keeper, KeeperBuilder, StoreUrl};
 
 /// A verdict, and what was observed.
@@ -27,10 +27,12 @@ pub(super) async fn run(builder: KeeperBuilder, url: &StoreUrl, names: &[String]
         Ok(keepers) => keepers,
         Err(error) => return vec![judge("connecting", Err(error), out)],
     };
+
     let mut trials = vec![judge("mutex", mutexes(&first, &second, names).await, out)];
     if trials[0].verdict == Verdict::Works {
         trials.push(judge("signal", signal(&first, &second, &names[0], timeout).await, out));
     }
+
     join(first.close_within(timeout), second.close_within(timeout)).await;
     trials
 }
@@ -56,6 +58,7 @@ async fn excludes(first: &Keeper, second: &Keeper, name: &str) -> Result<bool, E
         Err(error) if error.is_busy() => {}
         Err(error) => return Err(error),
     }
+
     guard.extend(DEFAULT_LEASE).await?;
     guard.unlock().await?;
     Ok(true)
@@ -68,6 +71,7 @@ async fn excludes(first: &Keeper, second: &Keeper, name: &str) -> Result<bool, E
 async fn signal(first: &Keeper, second: &Keeper, name: &str, timeout: Duration) -> TrialResult {
     let guard = first.mutex(name).try_lock().await?;
     let mutex = second.mutex(name);
+
     // The handle's wait queue is needed only for its target.
     let subscription = second.core.engine.subscribe(&mutex.queue.get()?.target, &Topic::CHANGE);
     let channel = subscription.channel();
@@ -77,12 +81,14 @@ async fn signal(first: &Keeper, second: &Keeper, name: &str, timeout: Duration) 
             format!("the server confirmed no subscription in {timeout:?}"),
         ));
     }
+
     // A channel counts its signals, and the trial waits for that count to change. But the confirmation of the
     // subscription raises the count too, and must not be mistaken for the release. The `extend` serves only as a delay
     // of one round trip, so that the confirmation is counted first.
     guard.extend(DEFAULT_LEASE).await?;
     let seen = channel.count();
     guard.unlock().await?;
+
     // The count also changes if the subscription breaks, so check that it is still live.
     if time::timeout(timeout, channel.changed(seen)).await.is_err() || !channel.is_live() {
         return Ok((Verdict::Slow, "the subscription delivered no signal".to_owned()));
@@ -97,6 +103,7 @@ fn judge(what: &'static str, result: TrialResult, out: &mut Findings) -> Trial {
         Err(error) if is_forbidden(&error) => (Verdict::Forbidden, error.to_string()),
         Err(error) => (Verdict::Fails, error.to_string()),
     };
+
     match verdict {
         Verdict::Works => {}
         Verdict::Slow => out
@@ -112,15 +119,17 @@ fn judge(what: &'static str, result: TrialResult, out: &mut Findings) -> Trial {
             .why("A service would get the same error.")
             .remedy("See the cause above, and the other findings. On Redis, ACL LOG names a missing permission."),
     }
+
     Trial { what, verdict, detail }
 }
 
 /// Whether the server, or a node of the quorum, has denied a permission.
 fn is_forbidden(error: &Error) -> bool {
-    let has_denied = |node: &NodeReport| matches!(node.outcome, NodeOutcome::Refused(Refusal::Permission, _));
     match error {
         Error::Refused { refusal, .. } => *refusal == Refusal::Permission,
-        Error::NoQuorum { nodes, .. } => nodes.iter().any(has_denied),
+        Error::NoQuorum { nodes, .. } => nodes
+            .iter()
+            .any(|node| matches!(node.outcome, NodeOutcome::Refused(Refusal::Permission, _))),
         _ => false,
     }
 }

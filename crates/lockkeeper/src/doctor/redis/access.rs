@@ -44,11 +44,14 @@ impl Masters {
         let target = Target::new(&MUTEX, name);
         let mut commands = service_commands(&self.nodes, self.pubsub);
         commands.retain(|command| !OPTIONAL.contains(&&**command));
+
         // `service_commands` leaves out what only a listing of names needs.
         commands.insert("scan".to_owned());
         let results = join_all(self.nodes.iter().map(|node| missing_on(node, &commands, &target))).await;
+
         // A master that cannot be reached is skipped.
-        let missing = BTreeSet::from_iter(results.into_iter().flatten().flatten());
+        let missing: BTreeSet<_> = results.into_iter().flatten().flatten().collect();
+
         let mut out = Findings::default();
         if !missing.is_empty() {
             self.report(&missing, &mut out);
@@ -58,20 +61,32 @@ impl Masters {
 
     /// Adds one finding that lists the missing commands, and the objects that need them.
     fn report(&self, missing: &BTreeSet<&str>, out: &mut Findings) {
-        let rules = Vec::from_iter(missing.iter().map(|command| format!("+{command}"))).join(" ");
-        let objects = BTreeSet::from_iter(missing.iter().flat_map(|command| self.objects_that_need(command)));
+        let rules: Vec<_> = missing.iter().map(|command| format!("+{command}")).collect();
+        let objects: BTreeSet<_> = missing
+            .iter()
+            .flat_map(|command| self.objects_that_need(command))
+            .collect();
+
         // A service may lack the commands of objects that it does not use, but nearly all use the mutex.
         let is_common = objects.contains(EVERY_OBJECT) || objects.contains(&*MUTEX.to_string());
-        let found = format!("this user lacks {rules}, for: {}", Vec::from_iter(objects).join(", "));
+        let objects: Vec<_> = objects.into_iter().collect();
+        let found = format!("this user lacks {}, for: {}", rules.join(" "), objects.join(", "));
         out.add(if is_common { Warning } else { Note }, "missing-commands", &found)
             .why("A service needs the commands of the objects that it uses, some of them only under contention.")
             .remedy("Grant them with ACL SETUSER, on each master and replica. A renamed command needs its name back.");
     }
 
     fn objects_that_need(&self, command: &str) -> Vec<&'static str> {
-        let is_same = |needed: &String| spelled(needed, self.pubsub) == command;
-        let needing = OBJECT_NEEDS.iter().filter(|needs| needs.commands.iter().any(is_same));
-        let objects = Vec::from_iter(needing.map(|needs| &*needs.object));
+        let objects: Vec<_> = OBJECT_NEEDS
+            .iter()
+            .filter(|needs| {
+                needs
+                    .commands
+                    .iter()
+                    .any(|needed| spelled(needed, self.pubsub) == command)
+            })
+            .map(|needs| &*needs.object)
+            .collect();
         if objects.is_empty() {
             vec![EVERY_OBJECT]
         } else {
@@ -91,16 +106,13 @@ async fn missing_on<'a>(
         let error = try_command(connection, command, target).await.err()?;
         lacks_command(&error).then_some(command)
     };
-    let mut missing = Vec::from_iter(join_all(DELETING.map(send)).await.into_iter().flatten());
+    let mut missing: Vec<_> = join_all(DELETING.map(send)).await.into_iter().flatten().collect();
+
     // Some commands create the key. So the remaining commands are tried only if this user can delete that key
     // afterwards.
     if let Some(delete) = DELETING.iter().find(|command| !missing.contains(command)) {
-        missing.extend(
-            join_all(commands.iter().map(String::as_str).map(send))
-                .await
-                .into_iter()
-                .flatten(),
-        );
+        let results = join_all(commands.iter().map(String::as_str).map(send)).await;
+        missing.extend(results.into_iter().flatten());
         drop(connection.request(cmd(delete).arg(target.name.stored())).await);
     }
     Ok(missing)
@@ -120,8 +132,9 @@ async fn try_command(connection: &AdminConnection, command: &str, target: &Targe
     } else {
         target.name.stored()
     };
+
     let mut request = redis::Cmd::new();
-    request.arg(Vec::from_iter(command.to_uppercase().split('|')));
+    request.arg(command.to_uppercase().split('|').collect::<Vec<_>>());
     for _ in 0..=MAX_ARGUMENTS {
         match connection.request(&request).await {
             Err(error) if error.to_string().contains("wrong number of arguments") => _ = request.arg(argument),

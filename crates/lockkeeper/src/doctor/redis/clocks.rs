@@ -23,6 +23,7 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
             .why("The offset itself is harmless, but a wrong clock may be stepped later or differ from a replica's.")
             .remedy("Synchronize the clocks of all machines.");
     }
+
     for (replica, offset) in &facts.replica_clocks {
         if offset.unsigned_abs() > MAX_REPLICA_OFFSET {
             let offset = describe(*offset);

@@ -91,8 +91,12 @@ fn diagnose_server(config: RedisConfig) -> BoxFuture<'static, Result<(Diagnosis,
             }
             facts => facts?,
         };
+
         let mut out = Findings::default();
-        CHECKS.iter().for_each(|check| check(&facts, &mut out));
+        for check in CHECKS {
+            check(&facts, &mut out);
+        }
+
         let (program, version) = facts.program_and_version();
         let version = format!("{program} {version}");
         let guarantee = guarantee::of_server(&facts);
@@ -111,13 +115,23 @@ async fn diagnose_masters(
 ) -> Diagnosed {
     let results = join_all(masters.iter().map(|master| diagnose_server(master.clone()))).await;
     let servers: Vec<_> = masters.iter().map(RedisConfig::server).collect();
-    let (mut diagnoses, mut reached) = (Vec::new(), Vec::new());
+
+    let mut diagnoses = Vec::new();
+    let mut reached = Vec::new();
     for (server, result) in servers.iter().zip(results) {
-        let failed = |error: Error| Diagnosis::failed(server.clone(), &error.to_string(), report_unreachable);
-        let (diagnosis, facts) = result.unwrap_or_else(|error| (failed(error), None));
-        diagnoses.push(diagnosis);
-        reached.extend(facts);
+        match result {
+            Ok((diagnosis, facts)) => {
+                diagnoses.push(diagnosis);
+                reached.extend(facts);
+            }
+            Err(error) => diagnoses.push(Diagnosis::failed(
+                server.clone(),
+                &error.to_string(),
+                report_unreachable,
+            )),
+        }
     }
+
     diagnoses.insert(0, of_whole(&servers.join(", "), &reached));
     with_masters(diagnoses, &reached)
 }
@@ -127,15 +141,18 @@ async fn diagnose_masters(
 /// If the URL sets a prefix, the first diagnosis also gets the ACL rule that confines a user to it on those masters.
 fn with_masters(mut diagnoses: Vec<Diagnosis>, reached: &[ServerFacts]) -> Diagnosed {
     // From version 7 on, a cluster uses sharded pub/sub. Its commands have other names, so the ACL rule differs.
-    let is_sharded = |facts: &ServerFacts| facts.config.of_cluster && facts.version() >= (7, 0, 0);
+    let is_sharded = reached
+        .iter()
+        .all(|facts| facts.config.of_cluster && facts.version() >= (7, 0, 0));
     let masters = Masters {
         nodes: reached.iter().map(|facts| facts.config.clone()).collect(),
-        pubsub: if reached.iter().all(is_sharded) {
+        pubsub: if is_sharded {
             PubSubKind::Sharded
         } else {
             PubSubKind::Ordinary
         },
     };
+
     let oldest = reached.iter().map(ServerFacts::version).min();
     diagnoses[0].acl_rule = oldest.and_then(|oldest| confining_rule(&masters.nodes, masters.pubsub, oldest));
     Diagnosed { diagnoses, masters }

@@ -70,6 +70,7 @@ pub(crate) static OBJECT_NEEDS: LazyLock<Vec<ObjectCommands>> = LazyLock::new(||
     let mut all: Vec<ObjectCommands> = Vec::new();
     for spec in all_specs() {
         let commands = calls_of(spec).scripts().into_iter().flat_map(Script::commands);
+
         // Specs with the same display name share a row, as the reader and the writer of a read-write lock do.
         match all.iter_mut().find(|needs| needs.object == spec.to_string()) {
             Some(needs) => needs.commands.extend(commands),
@@ -79,12 +80,14 @@ pub(crate) static OBJECT_NEEDS: LazyLock<Vec<ObjectCommands>> = LazyLock::new(||
             }),
         }
     }
+
     for (object, more) in [("inspecting a name", None), (LISTING, Some("scan".to_owned()))] {
         all.push(ObjectCommands {
             object: object.to_owned(),
             commands: INSPECT.commands().into_iter().chain(more).collect(),
         });
     }
+
     for needs in &mut all {
         needs.commands.retain(|command| !EVERY_STEP.contains(&command.as_str()));
         needs.commands.sort_unstable();
@@ -96,7 +99,9 @@ pub(crate) static OBJECT_NEEDS: LazyLock<Vec<ObjectCommands>> = LazyLock::new(||
 /// The ACL rules of a user who may use every object under the prefix of these servers. `None` without a prefix.
 pub(crate) fn confining_rule(nodes: &[RedisConfig], pubsub: PubSubKind, version: VersionNumbers) -> Option<String> {
     let node = nodes.first().filter(|node| !node.prefix.as_str().is_empty())?;
-    let (mut keys, mut channels) = (BTreeSet::new(), BTreeSet::new());
+    let mut keys = BTreeSet::new();
+    let mut channels = BTreeSet::new();
+
     // Find the patterns by building all keys for the placeholder name `\0`. No prefix has a control character, so the
     // text before `\0` is the fixed start of a key. Names with a hash tag get differently formed helper keys, so both
     // forms are built.
@@ -105,8 +110,10 @@ pub(crate) fn confining_rule(nodes: &[RedisConfig], pubsub: PubSubKind, version:
         for spec in all_specs() {
             let target = Target::new(spec, name.clone());
             keys.extend(target.possible_keys());
+
             // The channels of the waiting processes start with the name of the queue's key.
             channels.extend([target.channel(), target.queue_key()].map(str::to_owned));
+
             // A quorum cleans up after a failed attempt with a release that publishes on a separate channel, so that it
             // wakes no waiter.
             if node.is_quorum_node() {
@@ -114,19 +121,23 @@ pub(crate) fn confining_rule(nodes: &[RedisConfig], pubsub: PubSubKind, version:
             }
         }
     }
+
     let pattern = |key: &String| key.split('\0').next().unwrap_or_default().to_owned() + "*";
     let channels: BTreeSet<_> = channels.iter().map(pattern).collect();
+
     // Scripts receive channel names as keys, so each channel needs a key pattern too.
     let mut keys = &keys.iter().map(pattern).collect::<BTreeSet<_>>() | &channels;
+
     // Three kinds of keys belong to no name: the clock keys from which fencing tokens come, the keys with which the
     // client probes for a sharding proxy, and the process records. `????` matches the hash tag of a clock key, which
     // has four letters.
     let any_clock_key = clock_key_with("????", node.prefix.as_str());
     keys.extend([&any_clock_key, PROBE_PREFIX, PROCESS_RECORD_PREFIX].map(|start| format!("{start}*")));
-    let commands = service_commands(nodes, pubsub);
+
     // In an ACL rule, `~` allows a key pattern, `&` a channel pattern, and `+` a command.
-    let [keys, channels, commands] = [('~', keys), ('&', channels), ('+', commands)]
-        .map(|(sign, words)| Vec::from_iter(words.iter().map(|word| format!("{sign}{word}"))).join(" "));
+    let keys = rules('~', &keys);
+    let channels = rules('&', &channels);
+    let commands = rules('+', &service_commands(nodes, pubsub));
     Some(if version < CHANNEL_RULES_SINCE {
         format!("resetkeys {keys} -@all {commands}")
     } else {
@@ -134,10 +145,18 @@ pub(crate) fn confining_rule(nodes: &[RedisConfig], pubsub: PubSubKind, version:
     })
 }
 
+fn rules(sign: char, words: &BTreeSet<String>) -> String {
+    let rules: Vec<_> = words.iter().map(|word| format!("{sign}{word}")).collect();
+    rules.join(" ")
+}
+
 /// The commands of a service that uses every object on these servers.
 pub(super) fn service_commands(nodes: &[RedisConfig], pubsub: PubSubKind) -> BTreeSet<String> {
     let of_objects = OBJECT_NEEDS.iter().filter(|needs| needs.object != LISTING);
-    let mut commands = Vec::from_iter(of_objects.flat_map(|needs| &needs.commands).map(String::as_str));
+    let mut commands: Vec<_> = of_objects
+        .flat_map(|needs| &needs.commands)
+        .map(String::as_str)
+        .collect();
     commands.extend(BASE.iter().flat_map(|(_, commands)| *commands));
     for (applies, more) in BY_DEPLOYMENT {
         if nodes.iter().any(applies) {

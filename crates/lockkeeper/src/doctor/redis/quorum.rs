@@ -12,13 +12,18 @@ use crate::doctor::report::{Findings, counted};
 
 /// Returns the diagnosis of the whole quorum, followed by those of its nodes.
 pub(super) async fn diagnose(nodes: &[RedisConfig]) -> Diagnosed {
-    let (count, majority) = (nodes.len(), nodes.len() / 2 + 1);
-    let of_whole = |servers: &str, reached: &[ServerFacts]| {
-        let size = format!("{count} nodes, majority of {majority}");
-        let (guarantee, findings) = (guarantee::of_quorum(count), check_quorum(count, majority, reached));
-        Diagnosis::new(format!("quorum of {servers}"), size, Some(guarantee), findings)
-    };
-    diagnose_masters(nodes, report_unreachable, of_whole).await
+    diagnose_masters(nodes, report_unreachable, |servers, reached| {
+        of_whole(nodes.len(), servers, reached)
+    })
+    .await
+}
+
+fn of_whole(count: usize, servers: &str, reached: &[ServerFacts]) -> Diagnosis {
+    let majority = count / 2 + 1;
+    let size = format!("{count} nodes, majority of {majority}");
+    let guarantee = guarantee::of_quorum(count);
+    let findings = check_quorum(count, majority, reached);
+    Diagnosis::new(format!("quorum of {servers}"), size, Some(guarantee), findings)
 }
 
 fn report_unreachable(error: &str, out: &mut Findings) {
@@ -41,6 +46,7 @@ fn check_quorum(nodes: usize, majority: usize, reached: &[ServerFacts]) -> Findi
             .why("If one more node fails, no lock can be acquired or renewed.")
             .remedy("See the findings for each node below.");
     }
+
     // Each Redis process has a random run id. If an id occurs twice, two addresses lead to the same process.
     let run_ids: Vec<_> = reached.iter().flat_map(|facts| &facts.run_ids).collect();
     if (1..run_ids.len()).any(|index| run_ids[..index].contains(&run_ids[index])) {
@@ -63,6 +69,7 @@ pub(super) fn check_node(facts: &ServerFacts, out: &mut Findings) {
     let Some(quarantine) = facts.config.quorum_quarantine else {
         return;
     };
+
     let quarantine_secs = quarantine.as_secs();
     if facts.config.durable {
         if facts.syncs_every_write() == Some(false) {
@@ -81,6 +88,7 @@ pub(super) fn check_node(facts: &ServerFacts, out: &mut Findings) {
             .why("The node may have lost locks, so until then the other nodes must form a majority without it.")
             .remedy("Wait, and find out why the node restarted.");
     }
+
     if facts.known_replicas() > 0 {
         let found = format!("the node has {}", counted(facts.known_replicas(), "replica"));
         out.add(Warning, "member-with-replicas", &found)

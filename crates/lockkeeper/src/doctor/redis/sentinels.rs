@@ -11,34 +11,41 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
     let Some(survey) = &facts.sentinels else { return };
     let views = &survey.views;
     let configured = views.len() + survey.refused + survey.silent.len();
+
     // The sentinels may know of others that the URL does not list.
     let total = views.iter().map(|view| view.others + 1).fold(configured, usize::max);
+
     if !survey.silent.is_empty() {
         let found = format!("these sentinels do not reply: {}", survey.silent.join(", "));
         out.add(Warning, "sentinels-silent", &found)
             .why("With half of the sentinels down, clients find no master and no failover happens.")
             .remedy("Restart these sentinels, or update the list in the URL.");
     }
+
     if survey.refused > 0 {
         let found = format!("{} of the sentinels refused SENTINEL MASTER", survey.refused);
         out.add(Note, "sentinels-hidden", &found)
             .why("The number of sentinels and their agreement could not be checked.")
             .remedy("Run the diagnosis as a user with +sentinel|master, or ask the sentinels' administrator.");
     }
+
     if configured < total {
         let found = format!("the URL lists only {configured} of {total} sentinels");
         out.add(Warning, "sentinels-unnamed", &found)
             .why("A majority of the listed sentinels may be a minority of all, and still report an old master.")
             .remedy("List all sentinels in the URL.");
     }
+
     if total < 3 {
         let found = format!("the deployment has only {}", counted(total as u64, "sentinel"));
         out.add(Warning, "too-few-sentinels", &found)
             .why("If one sentinel fails, no majority is left to promote a replica.")
             .remedy("Run at least three sentinels, on separate machines.");
     }
+
     // A sentinel's quorum is how many sentinels must agree that the master is down before a failover starts.
     let quorum = views.iter().map(|view| view.quorum).max().unwrap_or(0);
+
     // A sentinel that has refused the query is running, so it counts too.
     let reachable = views.len() + survey.refused;
     if reachable < quorum {
@@ -47,6 +54,7 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
             .why("No failover can happen. If the master fails, no lock is granted until it returns.")
             .remedy("Restart the missing sentinels, or set the quorum to a majority of the sentinels.");
     }
+
     if views.iter().any(|view| view.master != views[0].master) {
         out.add(Warning, "sentinels-disagree", "the sentinels report different masters")
             .why("A failover is in progress, or some sentinels are cut off from the others.")

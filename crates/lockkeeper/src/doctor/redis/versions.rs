@@ -27,6 +27,7 @@ fn is_vulnerable(is_valkey: bool, version: &str) -> Option<bool> {
     let (major, minor, patch) = parse_version(version)?;
     let fixes: &[_] = if is_valkey { &FIXED_VALKEY } else { &FIXED_REDIS };
     let of_series = fixes.iter().find(|fix| (fix.0, fix.1) == (major, minor));
+
     // An unlisted series is either newer than the last fix, or too old to receive one. Comparing it with the last fix
     // gives the right result in both cases.
     Some((major, minor, patch) < *of_series.or(fixes.last())?)

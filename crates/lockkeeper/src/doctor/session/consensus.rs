@@ -5,6 +5,8 @@
 //! this file checks how many more members may fail, whether all belong to one ensemble, and whether the connection is
 //! secure.
 
+use std::time::Duration;
+
 use futures_util::future::{join, join_all};
 use tokio::time::timeout;
 
@@ -59,6 +61,41 @@ pub(super) enum MemberRole {
     Observer,
 }
 
+/// A member that the URL names, and the result of its survey.
+struct SurveyedMember {
+    address: String,
+    facts: Result<MemberFacts, StepError>,
+}
+
+impl SurveyedMember {
+    async fn ask(address: String, survey: SessionFuture<'_, MemberFacts>, limit: Duration) -> Self {
+        let facts = match timeout(limit, survey).await {
+            Ok(facts) => facts,
+            Err(_) => Err(StepError::none(Cause::no_reply("reply", &address, limit))),
+        };
+        Self { address, facts }
+    }
+
+    /// The member's facts, if it is *serving*: it has replied, and has a leader.
+    fn serving_facts(&self) -> Option<&MemberFacts> {
+        self.facts
+            .as_ref()
+            .ok()
+            .filter(|facts| facts.role != Some(MemberRole::Leaderless))
+    }
+}
+
+/// The numbers that decide how many more members may fail.
+#[derive(Clone, Copy)]
+struct MemberCounts {
+    /// The ensemble's voting members, whether or not the URL names them.
+    voters: usize,
+    /// The members that the URL names.
+    listed: usize,
+    /// The listed members that are serving.
+    serving: usize,
+}
+
 /// Returns the diagnosis of the whole deployment, followed by one for each member in the URL.
 ///
 /// `survey` queries one member, given its index in the URL. The surveys and `session` run concurrently.
@@ -67,58 +104,92 @@ pub(super) async fn diagnose<'a>(
     survey: impl Fn(usize) -> SessionFuture<'a, MemberFacts>,
     session: SessionFuture<'a, SessionFacts>,
 ) -> Result<SettingsReport, StepError> {
-    let addresses = config.addresses();
-    let survey_timeout = config.options.round_trip_timeout();
-    let surveys = Vec::from_iter((0..addresses.len()).map(|member| timeout(survey_timeout, survey(member))));
+    let limit = config.options.round_trip_timeout();
+    let mut surveys = Vec::new();
+    for (index, address) in config.addresses().into_iter().enumerate() {
+        surveys.push(SurveyedMember::ask(address, survey(index), limit));
+    }
     let (members, session) = join(join_all(surveys), session).await;
-    let silence = |address| Err(StepError::none(Cause::no_reply("reply", address, survey_timeout)));
-    let members = members.into_iter().zip(&addresses);
-    let members = Vec::from_iter(members.map(|(facts, address)| facts.unwrap_or_else(|_| silence(address))));
-    let has_leader = |facts: &&MemberFacts| facts.role != Some(MemberRole::Leaderless);
-    let serving: Vec<_> = members.iter().flatten().filter(has_leader).collect();
-    let voters = serving.iter().filter_map(|facts| facts.voters).max();
-    let size = voters.map(|count| counted(count as u64, "voting member"));
-    let mut summary = size.unwrap_or_else(|| "unknown size".to_owned());
 
-    let mut out = Findings::default();
-    match session {
-        Ok(session) => {
-            summary += &format!(", session timeout {:?}", session.granted_timeout);
-            out = session.findings;
-        }
-        // No session could be opened although a member is serving. The trials will get the same error and report it.
-        Err(_) if !serving.is_empty() => {}
-        // The URL's only member has failed too, or the error is permanent, such as a wrong password. The whole
-        // diagnosis then fails.
-        Err(error) if matches!(members[..], [Err(_)]) || !error.is_transient() => return Err(error),
-        Err(_) => out
-            .add(Serious, "no-quorum", "no member serves requests")
-            .why("No lock can be acquired or renewed until a majority of the members has elected a leader.")
-            .remedy("See the findings for each member below."),
-    }
-    if let Some(voters) = voters {
-        check_size(voters, addresses.len(), serving.len(), &mut out);
-    }
-    check_unity(&serving, &mut out);
-    check_security(config, &mut out);
-    let server = format!("ensemble of {}", addresses.join(", "));
-    let guarantee = serving.first().map(|facts| guarantee(facts.guarantee_id, voters));
-    let whole = Diagnosis::new(server, format!("({summary})"), guarantee, out);
-    let members = addresses.into_iter().zip(members).map(of_member);
+    let session = match session {
+        Err(error) if prevents_diagnosis(&error, &members) => return Err(error),
+        session => session.ok(),
+    };
+
+    let mut diagnoses = vec![diagnose_ensemble(config, &members, session)];
+    diagnoses.extend(members.into_iter().map(diagnose_member));
     Ok(SettingsReport {
-        diagnoses: [whole].into_iter().chain(members).collect(),
+        diagnoses,
         allows_trials: true,
     })
 }
 
+/// Whether the failure to open a session makes the whole diagnosis fail.
+fn prevents_diagnosis(session_error: &StepError, members: &[SurveyedMember]) -> bool {
+    // If a member is serving, the trials will get the same error and report it.
+    if members.iter().any(|member| member.serving_facts().is_some()) {
+        return false;
+    }
+
+    // Nothing is left to report if the URL's only member has failed too, or after an error such as a wrong password.
+    let only_member_has_failed = matches!(members, [only] if only.facts.is_err());
+    only_member_has_failed || !session_error.is_transient()
+}
+
+/// `session` is `None` if no session could be opened.
+fn diagnose_ensemble(config: &SessionConfig, members: &[SurveyedMember], session: Option<SessionFacts>) -> Diagnosis {
+    let serving: Vec<_> = members.iter().filter_map(SurveyedMember::serving_facts).collect();
+    let voters = serving.iter().filter_map(|facts| facts.voters).max();
+    let summary = summary(voters, session.as_ref());
+
+    let mut out = Findings::default();
+    if let Some(session) = session {
+        out = session.findings;
+    } else if serving.is_empty() {
+        out.add(Serious, "no-quorum", "no member serves requests")
+            .why("No lock can be acquired or renewed until a majority of the members has elected a leader.")
+            .remedy("See the findings for each member below.");
+    }
+
+    if let Some(voters) = voters {
+        let counts = MemberCounts {
+            voters,
+            listed: members.len(),
+            serving: serving.len(),
+        };
+        check_size(counts, &mut out);
+    }
+    check_one_ensemble(&serving, &mut out);
+    check_security(config, &mut out);
+
+    let server = format!("ensemble of {}", config.addresses().join(", "));
+    let guarantee = serving.first().map(|facts| guarantee(facts.guarantee_id, voters));
+    Diagnosis::new(server, summary, guarantee, out)
+}
+
+/// What the ensemble's diagnosis shows in place of a version, such as `(3 voting members, session timeout 30s)`.
+fn summary(voters: Option<usize>, session: Option<&SessionFacts>) -> String {
+    let size = match voters {
+        Some(count) => counted(count as u64, "voting member"),
+        None => "unknown size".to_owned(),
+    };
+    match session {
+        Some(session) => format!("({size}, session timeout {:?})", session.granted_timeout),
+        None => format!("({size})"),
+    }
+}
+
 /// Checks how many more members may fail.
-///
-/// The ensemble has `voters` voting members. The URL names `listed` members, of which `serving` have replied and have a
-/// leader.
-fn check_size(voters: usize, listed: usize, serving: usize, out: &mut Findings) {
+fn check_size(counts: MemberCounts, out: &mut Findings) {
+    let MemberCounts {
+        voters,
+        listed,
+        serving,
+    } = counts;
     let majority = voters / 2 + 1;
     let failed = listed - serving;
     let size = format!("the ensemble has {}", counted(voters as u64, "voting member"));
+
     if voters < 3 {
         out.add(Warning, "too-few-members", &size)
             .why("It survives no failure: while one member is down, no lock can be acquired or renewed.")
@@ -129,6 +200,7 @@ fn check_size(voters: usize, listed: usize, serving: usize, out: &mut Findings) 
             .why("If one more member fails, no lock can be acquired or renewed.")
             .remedy("See the findings for each member below.");
     }
+
     if listed < voters {
         let found = format!("{size}, but the URL names {listed}");
         out.add(Note, "members-not-listed", &found)
@@ -141,13 +213,14 @@ fn check_size(voters: usize, listed: usize, serving: usize, out: &mut Findings) 
 ///
 /// etcd reports a cluster id, which must be the same on all. Without such ids, a second leader reveals a second
 /// ensemble.
-fn check_unity(serving: &[&MemberFacts], out: &mut Findings) {
+fn check_one_ensemble(serving: &[&MemberFacts], out: &mut Findings) {
     let leaders = serving.iter().filter(|facts| facts.role == Some(MemberRole::Leader));
     let ids: Vec<_> = serving.iter().filter_map(|facts| facts.cluster_id).collect();
     let is_split = match ids.first() {
         Some(first) => ids.iter().any(|id| id != first),
         None => leaders.count() > 1,
     };
+
     if is_split {
         let found = "the members in the URL follow different leaders";
         out.add(Serious, "separate-ensembles", found)
@@ -162,6 +235,7 @@ fn check_security(config: &SessionConfig, out: &mut Findings) {
             .why("Any client that reaches the servers can acquire and release the same locks.")
             .remedy("Use a password or a client certificate, and add require-auth=true to the URL.");
     }
+
     if !config.is_local() && config.options.tls.is_none() {
         out.add(Warning, "plain-text", "the connection is not encrypted")
             .why("An eavesdropper can read passwords, and use them to release locks.")
@@ -186,14 +260,15 @@ const fn guarantee(id: &'static str, voters: Option<usize>) -> Guarantee {
     }
 }
 
-fn of_member((server, facts): (String, Result<MemberFacts, StepError>)) -> Diagnosis {
+fn diagnose_member(SurveyedMember { address, facts }: SurveyedMember) -> Diagnosis {
     let mut facts = match facts {
         Ok(facts) => facts,
         Err(error) => {
             let error = error.into_nameless_error("connecting");
-            return Diagnosis::failed(server, &error.to_string(), report_unavailable);
+            return Diagnosis::failed(address, &error.to_string(), report_unavailable);
         }
     };
+
     let role = match facts.role {
         Some(MemberRole::Leader) => ", leader",
         Some(MemberRole::Follower) => ", follower",
@@ -206,12 +281,13 @@ fn of_member((server, facts): (String, Result<MemberFacts, StepError>)) -> Diagn
             .why("It serves no requests until a majority of the members has elected a leader.")
             .remedy("Leave this member and its data alone. Start the other members, or repair the network to them.");
     }
+
     let guarantee = Guarantee {
         deployment: "a member of the ensemble",
         promise: "that of the ensemble",
         ..guarantee(facts.guarantee_id, facts.voters)
     };
-    Diagnosis::new(server, facts.version + role, Some(guarantee), facts.findings)
+    Diagnosis::new(address, facts.version + role, Some(guarantee), facts.findings)
 }
 
 fn report_unavailable(error: &str, out: &mut Findings) {
@@ -235,7 +311,12 @@ mod tests {
             (5, 5, 3, "no-member-to-spare"),
         ] {
             let mut out = Findings::default();
-            check_size(voters, listed, serving, &mut out);
+            let counts = MemberCounts {
+                voters,
+                listed,
+                serving,
+            };
+            check_size(counts, &mut out);
             let ids: String = out.0.iter().map(|finding| finding.id).collect();
             assert_eq!(ids, expected, "{serving} of {listed} of {voters}");
         }

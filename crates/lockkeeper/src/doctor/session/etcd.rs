@@ -18,6 +18,7 @@ pub(super) async fn survey(config: &SessionConfig, index: usize) -> Result<Membe
     };
     facts.cluster_id = replies.cluster_id;
     facts.voters = replies.voters;
+
     let out = &mut facts.findings;
     match replies.status {
         Ok(status) => {
@@ -27,6 +28,7 @@ pub(super) async fn survey(config: &SessionConfig, index: usize) -> Result<Membe
                 MemberRole::Follower
             });
             facts.version = format!("etcd {}", status.version);
+
             check_version(&status.version, out);
             for alarm in status.errors.iter().filter(|error| error.contains("alarm:")) {
                 out.add(Serious, "alarm", &format!("an alarm is active ({})", alarm.trim()))

@@ -69,6 +69,7 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<Settin
         }
         store => return Err(missing_feature(store)),
     };
+
     // All requests of a session run on the keeper's thread.
     let diagnoses = run_on(keeper.core.executor.handle(), diagnosing).await;
     keeper.close().await;
@@ -88,15 +89,17 @@ async fn check_session(engine: &Arc<SessionEngine>) -> Result<SessionFacts, Step
             .why("A crashed holder blocks others for that long, and a longer outage ends every hold.")
             .remedy("If that matters, change etcd's --election-timeout, or ZooKeeper's tickTime or session limits.");
     }
-    let read = |id| engine.processes(ProcessRequest::Read(id), engine.config.options.response_timeout);
-    // If the read fails, the process record counts as missing.
-    if let Some(id) = engine.process_record_id
-        && read(id).await.unwrap_or_default().processes.is_empty()
-    {
-        out.add(Note, "no-process-record", "the record of this process was not stored")
-            .why("Locks work, but their holders are shown without program, host and pid.")
-            .remedy("Let this user read and write everything below the URL's path.");
+
+    if let Some(id) = engine.process_record_id {
+        // If the read fails, the process record counts as missing.
+        let read = engine.processes(ProcessRequest::Read(id), engine.config.options.response_timeout);
+        if read.await.unwrap_or_default().processes.is_empty() {
+            out.add(Note, "no-process-record", "the record of this process was not stored")
+                .why("Locks work, but their holders are shown without program, host and pid.")
+                .remedy("Let this user read and write everything below the URL's path.");
+        }
     }
+
     Ok(SessionFacts {
         granted_timeout: granted,
         findings: out,

@@ -27,24 +27,27 @@ pub(super) async fn survey(config: &SessionConfig, member: usize) -> Result<Memb
     config.members = vec![config.members.swap_remove(member)];
     let alone = ZooKeeperEnsemble::new(&config, Arc::new(SystemClock));
     let alone = alone.map_err(|error| StepError::not_sent(error.to_string()))?;
-    let read = |address| read_status(address, config.options.tls.as_ref()).boxed();
+
     // The member's host name may have several addresses. The search races `read` on them.
+    let read = |address| read_status(address, config.options.tls.as_ref()).boxed();
     let reading = HostSearch {
         timeout: Some(config.options.response_timeout),
         ..HostSearch::of(&config.members)
     };
     let (servers, status) = join(alone.read_node("/zookeeper/config"), reading.run(read)).await;
+
     // The status is optional, so it is empty if `srvr` has failed.
-    let (status, mut facts) = (status.unwrap_or_default(), MemberFacts::new("ZooKeeper", "P10"));
+    let status = status.unwrap_or_default();
+    let mut facts = MemberFacts::new("ZooKeeper", "P10");
     let servers = match servers {
         // A member without a leader opens no session, but still replies to `srvr`, with this text.
         Err(_) if status.contains("not currently serving requests") => return Ok(facts.without_leader()),
         servers => servers?,
     };
+
     // The node has one line for each member, and those of voting members contain `:participant`. It is empty on a
     // standalone server, which counts as one voter.
-    let count = |data: &[u8]| String::from_utf8_lossy(data).matches(":participant").count().max(1);
-    facts.voters = servers.as_deref().map(count);
+    facts.voters = servers.map(|data| String::from_utf8_lossy(&data).matches(":participant").count().max(1));
     add_status(&status, &mut facts);
     Ok(facts)
 }
@@ -59,6 +62,7 @@ async fn read_status(address: HostAddress, tls: Option<&TlsSettings>) -> Result<
         stream.flush().await?;
         stream.take(MAX_STATUS_BYTES).read_to_end(&mut reply).await
     };
+
     match ask.await {
         // The server may reset the connection after its reply.
         Err(error) if reply.is_empty() => Err(StepError::not_sent(error.to_string())),
@@ -74,6 +78,7 @@ fn add_status(status: &str, facts: &mut MemberFacts) {
         "follower" => MemberRole::Follower,
         _ => MemberRole::Observer,
     });
+
     let out = &mut facts.findings;
     let Some(version) = field("Zookeeper version: ").and_then(|text| text.split(['-', ',']).next()) else {
         let found = "the command srvr returned no version of ZooKeeper";
@@ -82,6 +87,7 @@ fn add_status(status: &str, facts: &mut MemberFacts) {
             .why("The member's version was not checked.")
             .remedy("Make sure that the server is ZooKeeper 3.6 or later.");
     };
+
     facts.version = format!("ZooKeeper {version}");
     if parse_version(version).is_some_and(|numbers| numbers < (3, 6, 0)) {
         out.add(Serious, "too-old", &format!("ZooKeeper {version} is too old"))

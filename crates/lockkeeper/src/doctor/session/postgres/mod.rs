@@ -52,16 +52,19 @@ pub(super) async fn diagnose(
 ) -> Result<SettingsReport, StepError> {
     let config = servers.config();
     let surveys = join_all(config.session.members.iter().map(|host| survey(servers, host))).await;
-    let mut hosts = Vec::from_iter(config.session.addresses().into_iter().zip(surveys));
+    let mut hosts: Vec<_> = config.session.addresses().into_iter().zip(surveys).collect();
     let is_primary = |(_, facts): &(_, Result<PostgresFacts, _>)| facts.as_ref().is_ok_and(|facts| !facts.is_standby);
     let primaries = hosts.iter().filter(|host| is_primary(host)).count();
+
     // The checks below are about the first primary. If no host is one, they use the first host.
     let (server, facts) = hosts.remove(hosts.iter().position(is_primary).unwrap_or(0));
-    let (facts, mut out) = (facts?, Findings::default());
+    let facts = facts?;
+    let mut out = Findings::default();
     let mut version = format!("PostgreSQL {}, primary", facts.version);
     if let Some(InstalledVersions { current, oldest_client }) = facts.installed {
         version += &format!(", schema version {current} (oldest client: {oldest_client})");
     }
+
     // An obstacle is an error that prevents a session, such as a missing privilege or a schema that is not installed.
     let obstacle = servers.obstacle().await;
     let allows_trials = obstacle.is_none();
@@ -77,6 +80,7 @@ pub(super) async fn diagnose(
             }
         }
     }
+
     // The primary may not know of a standby that is down. So each host in the URL that is not a primary counts as a
     // standby. The `+ 1` is the host that was removed from `hosts` above.
     let standbys = facts.standbys.max(hosts.len() + 1 - primaries.max(1));
@@ -87,6 +91,7 @@ pub(super) async fn diagnose(
     if servers.drops_notifications().await {
         server::report_pooler(&facts, &mut out);
     }
+
     let others = hosts.into_iter().map(|(server, facts)| match facts {
         Ok(facts) => {
             let role = if facts.is_standby { "standby" } else { "primary" };
@@ -113,6 +118,7 @@ fn check_failover(facts: &PostgresFacts, standbys: usize, primaries: usize, out:
             .why("Unless they lead to one server, clients that connect to different ones do not exclude each other.")
             .remedy("Name only one primary and its standbys. Keep an old primary down until it is a standby.");
     }
+
     let found = format!("the server has {}", counted(standbys as u64, "standby"));
     match (facts.is_synchronous, standbys) {
         (false, 0) => return ONE_SERVER,

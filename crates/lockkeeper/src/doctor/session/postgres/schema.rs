@@ -14,9 +14,12 @@ use crate::error::Refusal;
 pub(super) fn check(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Findings) {
     check_rights(config, facts, out);
     check_publications(facts, out);
+
     if !facts.other_schemas.is_empty() {
-        let (ours, others) = (&facts.schema, facts.other_schemas.join(", "));
+        let ours = &facts.schema;
+        let others = facts.other_schemas.join(", ");
         let found = format!("the URL leads to the schema {ours}, and this database has locks in {others}");
+
         // If the URL's schema is not installed, locks in another schema suggest a wrong URL.
         let severity = if facts.installed.is_some() { Note } else { Warning };
         out.add(severity, "other-schemas", &found)
@@ -39,6 +42,7 @@ pub(super) fn report_skipped_trials(facts: &PostgresFacts, obstacle: StepError, 
             );
         return;
     }
+
     let (severity, reason) = match obstacle.cause {
         Cause::Refused(Refusal::Unsupported, reason) => (Serious, reason),
         Cause::Refused(_, reason) => (Warning, reason),
@@ -70,6 +74,7 @@ fn check_rights(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Findin
             .why("Locks work, but this role cannot fence its transactions.")
             .remedy("GRANT EXECUTE ON FUNCTION lockkeeper.fence TO the role.");
     }
+
     if let Some(risk) = &facts.risk {
         let found = format!("others can change the code in the schema {}: {risk}", facts.schema);
         out.add(Warning, "foreign-code", &found)
@@ -79,6 +84,7 @@ fn check_rights(config: &PostgresConfig, facts: &PostgresFacts, out: &mut Findin
                  CREATE, TRIGGER and REFERENCES there.",
             );
     }
+
     if !facts.row_security.is_empty() {
         let found = format!("row security is enabled on {}", facts.row_security.join(", "));
         out.add(Serious, "row-security", &found)

@@ -23,16 +23,19 @@ pub(super) fn check(facts: &PostgresFacts, out: &mut Findings) {
             .why("Locks can be inspected, but not acquired, renewed or released.")
             .remedy("Find out why default_transaction_read_only is on. Providers set it when the disk is full.");
     }
+
     if !facts.syncs {
         out.add(Serious, "no-fsync", "fsync is off")
             .why("A power cut can lose a lock, which is then granted twice.")
             .remedy("Set fsync = on.");
     }
+
     if !facts.vacuums {
         out.add(Warning, "no-autovacuum", "autovacuum is off")
             .why("Each released lock leaves a dead row, so the tables grow.")
             .remedy("Set autovacuum = on.");
     }
+
     if let Some(TransactionSnapshot { owner, age }) = &facts.oldest_snapshot
         && *age >= OLD_SNAPSHOT
     {
@@ -41,12 +44,14 @@ pub(super) fn check(facts: &PostgresFacts, out: &mut Findings) {
             .why("Released locks cannot be vacuumed, so locking gets slower until that snapshot ends.")
             .remedy("Run dumps at a quiet time. End forgotten transactions with idle_in_transaction_session_timeout.");
     }
+
     if !facts.logging.is_empty() {
         let found = format!("the server logs every statement ({})", facts.logging.join(", "));
         out.add(Warning, "log-volume", &found)
             .why("Each lock, unlock, heartbeat and poll is written to the log.")
             .remedy("Give the keeper a role of its own, and turn these settings off for it with ALTER ROLE.");
     }
+
     for ConnectionLimit { setting, allowed, used } in &facts.connection_limits {
         if allowed - used < MIN_FREE_CONNECTIONS.max(allowed / 10) {
             let found = format!("other clients use {used} of the {allowed} connections that {setting} allows");
@@ -64,6 +69,7 @@ pub(super) fn report_pooler(facts: &PostgresFacts, out: &mut Findings) {
     out.add(Note, "pooler", found)
         .why("Locks work. Waiters poll, so a lock passes between processes more slowly.")
         .remedy("Give the keeper a role, and so a pool, of its own. For speed, give it the server's own address.");
+
     // A pooler keeps one pool for each role.
     if let Some(table) = &facts.application_table {
         let found = format!("the role may also write {table}, so it seems to share the application's pool");
