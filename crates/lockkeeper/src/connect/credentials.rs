@@ -129,8 +129,10 @@ impl CredentialsSource {
                 result = async { function(server).await } => drop(sender.send(result.map_err(|error| describe(&*error)))),
             }
         };
+
         // If the thread is gone, the call is dropped together with `sender`, and the next line reports a failure.
         drop(queue.send(Box::pin(call)).await);
+
         // If the function panics, only its task ends, and the thread keeps serving. The task drops `sender` without a
         // result.
         result.await.map_err(|_| "panicked".to_owned())?
@@ -159,6 +161,7 @@ fn start_thread() -> io::Result<CredentialsQueue> {
             task::spawn(&Handle::current(), call);
         }
     };
+
     let thread = thread::Builder::new().name("lockkeeper-auth".to_owned());
     thread.spawn(move || runtime.block_on(serve))?;
     Ok(queue)

@@ -110,6 +110,7 @@ fn configure(stream: &TcpStream) -> io::Result<()> {
         .with_interval(Duration::from_secs(1));
     #[cfg(any(target_os = "linux", target_os = "android", target_os = "macos", target_os = "ios"))]
     let keepalive = keepalive.with_retries(3);
+
     let socket = SockRef::from(stream);
     socket.set_tcp_keepalive(&keepalive)?;
     #[cfg(any(target_os = "linux", target_os = "android"))]

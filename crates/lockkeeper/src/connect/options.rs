@@ -50,6 +50,7 @@ impl ConnectOptions {
         if response_timeout > RESPONSE_TIMEOUT {
             return Err(invalid("response-timeout must be at most 2s"));
         }
+
         Ok(Self {
             login,
             credentials: None,
@@ -77,6 +78,7 @@ impl ConnectOptions {
                 "connecting without a password: any client that reaches this server can acquire and release every lock"
             );
         }
+
         self.tls.as_ref().map_or(Ok(()), TlsSettings::check)
     }
 
@@ -95,11 +97,13 @@ impl ConnectOptions {
         let Some(source) = &self.credentials else {
             return Ok(self.login.clone());
         };
+
         let credentials = source.fetch(server, self.connect_timeout).await?;
         let login = Login {
             user: credentials.user.or_else(|| self.login.user.clone()),
             password: Some(credentials.password),
         };
+
         if self.require_auth && !self.authenticates(&login) {
             let why = "the credentials function returned no password, but require-auth is set";
             return Err(StepError::not_sent(why));

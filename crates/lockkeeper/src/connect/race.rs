@@ -60,9 +60,11 @@ impl Race {
         let began = Instant::now();
         let mut running = FuturesUnordered::new();
         let mut errors = vec![None; candidates];
+
         // When each candidate is tried next, counted from `began`.
         let mut due = BTreeMap::from([(0, Duration::ZERO)]);
         let mut unstarted = (0..candidates).peekable();
+
         while errors.contains(&None) && self.timeout.is_none_or(|timeout| began.elapsed() < timeout) {
             let now = began.elapsed();
             if let Some((&next, &time)) = due.iter().min_by_key(|(_, time)| **time)
@@ -80,6 +82,7 @@ impl Race {
                 }
                 continue;
             }
+
             let ended = match due.values().chain(&self.timeout).min() {
                 Some(wake) => time::timeout(wake.saturating_sub(now), running.next())
                     .await
@@ -102,6 +105,7 @@ impl Race {
                 None => {}
             }
         }
+
         Err(summary(errors.into_iter().flatten().collect()))
     }
 }

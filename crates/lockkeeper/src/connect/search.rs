@@ -6,8 +6,8 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, TryFutureExt};
 
 use super::{HostAddress, Race, authority, resolve};
 use crate::engine::{Cause, StepError};
@@ -55,17 +55,20 @@ impl<'a> HostSearch<'a> {
             retry_after: self.retry_after,
             timeout: self.timeout,
         };
+
         // The first error that is not transient. Suppose that one address of a host rejects the password, and another
         // stays silent. That host's race then never ends, and so never reports the wrong password. Without this cell,
         // the search would report only a timeout.
         let refusal = OnceLock::new();
+
         // Begin after the previous host and wrap around, so that this host comes last.
         let first = self.previous.map_or(self.first, |previous| previous.index + 1);
-        let host = |number| {
-            self.search_host((first + number) % self.hosts.len(), &attempt, &refusal)
-                .boxed()
-        };
-        let found = race.run(self.hosts.len(), host).await;
+        let found = race
+            .run(self.hosts.len(), |number| {
+                let index = (first + number) % self.hosts.len();
+                self.search_host(index, &attempt, &refusal).boxed()
+            })
+            .await;
         found.map_err(|cause| self.error(refusal.into_inner().or(cause)))
     }
 
@@ -77,24 +80,30 @@ impl<'a> HostSearch<'a> {
         refusal: &OnceLock<Cause>,
     ) -> Result<T, StepError> {
         let (host, port) = &self.hosts[index];
-        let unresolved = |error| StepError::not_sent(format!("{}: {error}", authority(host, *port)));
-        let mut sockets = resolve(host, *port).await.map_err(unresolved)?;
+        let mut sockets = resolve(host, *port)
+            .await
+            .map_err(|error| StepError::not_sent(format!("{}: {error}", authority(host, *port))))?;
         let previous = self.previous.map(|previous| previous.socket);
         if let Some(position) = sockets.iter().position(|socket| Some(*socket) == previous) {
             sockets.rotate_left(position + 1);
         }
-        let address = |number: usize| HostAddress {
-            index,
-            host: host.clone(),
-            socket: sockets[number],
-        };
-        let note = |error: &StepError| {
-            if !error.is_transient() {
-                refusal.get_or_init(|| error.cause.clone());
-            }
-        };
-        let attempt = |number| attempt(address(number)).inspect_err(note).boxed();
-        let race = Race::staggered(self.stagger).run(sockets.len(), attempt);
+
+        let race = Race::staggered(self.stagger).run(sockets.len(), |number| {
+            let attempt = attempt(HostAddress {
+                index,
+                host: host.clone(),
+                socket: sockets[number],
+            });
+            Box::pin(async move {
+                let result = attempt.await;
+                if let Err(error) = &result
+                    && !error.is_transient()
+                {
+                    refusal.get_or_init(|| error.cause.clone());
+                }
+                result
+            })
+        });
         race.await.map_err(|cause| self.error(cause))
     }
 

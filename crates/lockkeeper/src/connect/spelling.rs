@@ -10,7 +10,7 @@ pub(super) fn nearest<'a>(typed: &str, known: &[&'a str]) -> Option<&'a str> {
 /// How many bytes must be inserted, removed or replaced to turn `from` into `to`.
 fn edit_distance(from: &str, to: &str) -> usize {
     // The distance from the bytes read so far to each prefix of `to`.
-    let mut distances = Vec::from_iter(0..=to.len());
+    let mut distances: Vec<_> = (0..=to.len()).collect();
     for read in from.bytes() {
         let before = distances.clone();
         distances[0] += 1;

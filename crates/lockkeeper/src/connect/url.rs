@@ -59,6 +59,7 @@ impl<'a> ServerUrl<'a> {
         let scheme = scheme_of(url)?;
         let (_, rest) = url.trim().split_once("://").unwrap_or_default();
         let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
+
         // The `redis` crate skips the check of the TLS certificate if its URL ends in `#insecure`. Lockkeeper never
         // does, so a user who brings such a URL gets specific advice.
         if fragment == "insecure" {
@@ -69,8 +70,10 @@ impl<'a> ServerUrl<'a> {
         if !fragment.is_empty() {
             return Err(invalid("nothing may follow a #; in a password, write it as %23"));
         }
+
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, path) = split_authority(rest);
+
         // The `?` may be part of a password, as in `redis://user:pa?ss@host`. The apparent query is then the rest of
         // that password, and an error must not quote it. So it counts as a real query only if valid hosts precede it,
         // which `user:pa` is not.
@@ -81,6 +84,7 @@ impl<'a> ServerUrl<'a> {
         } else {
             QueryText::MaybePassword
         };
+
         Ok(Self {
             scheme,
             authority,
@@ -115,11 +119,13 @@ impl<'a> ServerUrl<'a> {
     /// Returns at least one host with its port.
     pub(crate) fn hosts(&self, default_port: u16) -> Result<Vec<(String, u16)>, Error> {
         let (_, hosts) = self.login_and_hosts();
+
         // In `etcd://http://a`, the host appears to be `http:`, and the path `//a`.
         if self.path.starts_with("//") && hosts.ends_with(':') {
             return Err(invalid("a server is host:port, without http:// or https://"));
         }
         self.check_path()?;
+
         // A connection string of .NET has its settings among the hosts, as in `host:6380,password=KEY,ssl=True`.
         if hosts.contains('=') {
             return Err(invalid(
@@ -136,11 +142,13 @@ impl<'a> ServerUrl<'a> {
     /// Otherwise returns this URL alone. For example, `ann:pw,x@host1,host2` has only one `@`, and so one login, whose
     /// password is `pw,x`.
     pub(crate) fn split_by_login(self) -> Vec<Self> {
-        let of_host = |authority| Self {
-            authority,
-            ..self.clone()
-        };
-        parts_by_login(self.authority).into_iter().map(of_host).collect()
+        parts_by_login(self.authority)
+            .into_iter()
+            .map(|authority| Self {
+                authority,
+                ..self.clone()
+            })
+            .collect()
     }
 }
 
@@ -154,8 +162,8 @@ fn split_authority(rest: &str) -> (&str, &str) {
 /// They do if the authority has at least two `@`, and no part between commas has more than one. Two `@` in one part are
 /// taken for a single login with an `@` in its password.
 fn parts_by_login(authority: &str) -> Vec<&str> {
-    let (parts, logins) = (authority.split(','), |part: &str| part.matches('@').count());
-    if logins(authority) < 2 || parts.clone().any(|part| logins(part) > 1) {
+    let parts = authority.split(',');
+    if authority.matches('@').count() < 2 || parts.clone().any(|part| part.matches('@').count() > 1) {
         return vec![authority];
     }
     parts.collect()
@@ -179,29 +187,32 @@ pub(crate) fn printable(url: &str) -> String {
 /// Replaces each login with what `user_of` returns for it, and removes the secret parameters.
 fn with_only_users(url: &str, user_of: fn(&str) -> Option<String>) -> String {
     if let Some(nodes) = quorum_urls(url) {
-        let nodes = Vec::from_iter(
-            nodes
-                .split(char::is_whitespace)
-                .map(|node| with_only_users(node, user_of)),
-        );
+        let nodes: Vec<_> = nodes
+            .split(char::is_whitespace)
+            .map(|node| with_only_users(node, user_of))
+            .collect();
         return format!("quorum:{}", nodes.join(" "));
     }
+
     let Some((scheme, rest)) = url.split_once("://") else {
         return url.to_owned();
     };
     let (authority, rest) = split_authority(rest);
     let form = scheme.to_ascii_lowercase();
+
     // Only in a quorum or a cluster can each host have its own login.
     let parts = if form.ends_with("quorum") || form.ends_with("cluster") {
         parts_by_login(authority)
     } else {
         vec![authority]
     };
-    let without_password = |part: &str| {
+
+    let without_passwords = parts.into_iter().map(|part| {
         let (login, hosts) = part.rsplit_once('@').unwrap_or(("", part));
         user_of(login).map_or(hosts.to_owned(), |user| format!("{user}@{hosts}"))
-    };
-    let authority = Vec::from_iter(parts.into_iter().map(without_password)).join(",");
+    });
+    let authority = without_passwords.collect::<Vec<_>>().join(",");
+
     let url = format!("{scheme}://{authority}{rest}");
     SECRET_PARAMETERS
         .iter()
@@ -224,10 +235,15 @@ pub(crate) fn or_parameter(url: &str, name: &str, value: &str) -> String {
     if quorum_urls(url).map_or(has_parameter(url), |nodes| nodes.split_whitespace().any(has_parameter)) {
         return url.to_owned();
     }
+
     if let Some(nodes) = quorum_urls(url) {
-        let nodes = Vec::from_iter(nodes.split_whitespace().map(|node| or_parameter(node, name, value)));
+        let nodes: Vec<_> = nodes
+            .split_whitespace()
+            .map(|node| or_parameter(node, name, value))
+            .collect();
         return format!("quorum:{}", nodes.join(" "));
     }
+
     let separator = if url.contains('?') { '&' } else { '?' };
     format!(
         "{url}{separator}{name}={}",
@@ -279,6 +295,7 @@ impl UrlParameters {
         let listed = [&COMMON_PARAMETERS, own].concat();
         let known = [&listed, unlisted].concat();
         let mut parameters = Self(Vec::new());
+
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {
             if name == "protocol" {
                 // URLs that are shared with the `redis` crate may have this parameter. It is ignored, because
@@ -291,8 +308,10 @@ impl UrlParameters {
                      host/shop, and lockkeeper-schema=shop on PostgreSQL",
                 ));
             }
+
             let Some(&name) = known.iter().find(|known| **known == name) else {
                 let is_name = !value.is_empty() && name.chars().all(|c| c.is_ascii_alphabetic() || "-_".contains(c));
+
                 // The unknown name may be a piece of a password in two cases:
                 //
                 // - The query has an `@`, so the `?` may have been inside the password before that `@`.
@@ -300,6 +319,7 @@ impl UrlParameters {
                 let follows_login = query.contains('@') || parameters.get("sentinel-login").is_some();
                 let may_quote = text == QueryText::Parameters && is_name && !follows_login;
                 let quoted = may_quote.then(|| format!(" \"{name}\""));
+
                 let advice = match nearest(&name, &known) {
                     Some(nearest) => format!("did you mean {nearest}?"),
                     None => format!("the known ones are {}", listed.join(", ")),
@@ -309,6 +329,7 @@ impl UrlParameters {
                     quoted.unwrap_or_default()
                 )));
             };
+
             if parameters.get(name).is_some() {
                 return Err(invalid(format!("{name} is given twice")));
             }
@@ -329,8 +350,9 @@ impl UrlParameters {
         expected: &str,
         convert: fn(&str) -> Option<T>,
     ) -> Result<Option<T>, Error> {
-        let read = |value| convert(value).ok_or_else(|| invalid(format!("{name} must be {expected}")));
-        self.get(name).map(read).transpose()
+        self.get(name)
+            .map(|value| convert(value).ok_or_else(|| invalid(format!("{name} must be {expected}"))))
+            .transpose()
     }
 
     /// Reads a duration such as `250ms`, which must be at least a millisecond.
@@ -351,9 +373,11 @@ impl UrlParameters {
 /// accepts only a short text with the characters of a scheme, and its own error quotes nothing.
 pub(crate) fn scheme_of(url: &str) -> Result<String, Error> {
     let (scheme, _) = url.trim().split_once("://").unwrap_or_default();
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.');
+    let has_allowed_bytes = scheme
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.'));
     let starts_with_letter = scheme.starts_with(|first: char| first.is_ascii_alphabetic());
-    if scheme.len() <= 24 && starts_with_letter && scheme.bytes().all(is_allowed) {
+    if scheme.len() <= 24 && starts_with_letter && has_allowed_bytes {
         return Ok(scheme.to_ascii_lowercase());
     }
     Err(invalid(
@@ -392,6 +416,7 @@ fn host_and_port(address: &str, default_port: u16) -> Option<(String, u16)> {
         },
         None => address.split_once(':').unwrap_or((address, "")),
     };
+
     let is_host = !host.is_empty() && !host.contains(char::is_whitespace) && !host.contains('=');
     let port = if port.is_empty() {
         default_port

@@ -58,11 +58,13 @@ impl TlsSettings {
             None if self.certificate_check == CertificateCheck::None => Vec::new(),
             None => system_roots(),
         };
-        let (provider, mut roots) = (provider()?, RootCertStore::empty());
+        let provider = provider()?;
+        let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
         if let Some(ca) = self.ca.as_ref().filter(|_| roots.is_empty()) {
             return Err(unusable(ca, "no valid certificate in PEM format"));
         }
+
         let verifier = ServerVerifier {
             check: self.certificate_check,
             trusted,
@@ -75,6 +77,7 @@ impl TlsSettings {
             // rustls requires `dangerous` for any custom verifier. `verifier.rs` says how ours differs.
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
+
         let mut config = match &self.identity {
             Some(ClientIdentity { certificate, key: file }) => {
                 // The parser's error is dropped, because its message may quote the private key.
@@ -100,6 +103,7 @@ impl TlsSettings {
         if let Some(advice) = version_advice(error, "subjectAltName=DNS:HOST") {
             return Some(Cause::Tls(fault, format!("{server}: {advice}")));
         }
+
         let remedy = match fault {
             TlsFault::UnknownIssuer => "list the server's certificate or its authority in tls-ca=FILE",
             TlsFault::WrongName => {
@@ -125,6 +129,7 @@ fn provider() -> Result<Arc<CryptoProvider>, Error> {
         #[cfg(feature = "tls")]
         rustls::crypto::aws_lc_rs::default_provider,
     ];
+
     let installed = CryptoProvider::get_default().cloned();
     let provider = installed.or_else(|| built_in.first().map(|provider| Arc::new(provider())));
     provider.ok_or_else(|| invalid(

@@ -85,6 +85,7 @@ impl TlsSettings {
             key: parameters.get("tls-key"),
             server_name: parameters.get("tls-server-name"),
         };
+
         if is_encrypted {
             Self::new(values, plain_scheme).map(Some)
         } else if values == TlsParameters::default() {
@@ -101,6 +102,7 @@ impl TlsSettings {
         if !cfg!(feature = "tls-no-provider") {
             return Err(missing_feature("tls"));
         }
+
         let identity = match (values.certificate, values.key) {
             (Some(certificate), Some(key)) => Some(ClientIdentity {
                 certificate: certificate.into(),
@@ -109,6 +111,7 @@ impl TlsSettings {
             (None, None) => None,
             _ => return Err(invalid("tls-cert and tls-key belong together: give both or none")),
         };
+
         Ok(Self {
             ca: values.ca.map(PathBuf::from),
             identity,

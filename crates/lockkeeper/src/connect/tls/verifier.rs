@@ -46,10 +46,12 @@ impl ServerCertVerifier for ServerVerifier {
         if self.check == CertificateCheck::None {
             return Ok(ServerCertVerified::assertion());
         }
+
         // Do not fail on a parse error yet, because only the checks of the chain and of the name need the result.
         // Rustls cannot parse a certificate of X.509 version 1. Such a certificate is still acceptable if it is trusted
         // directly and its name is not checked.
         let parsed = ParsedCertificate::try_from(certificate);
+
         // A certificate that is trusted directly needs no chain, only valid dates. The chain check would even reject
         // one made by `openssl req -x509`. That command marks it as an authority, and rustls does not accept an
         // authority's certificate as a server's own.
@@ -59,6 +61,7 @@ impl ServerCertVerifier for ServerVerifier {
             let parsed = parsed.as_ref().map_err(Error::clone)?;
             verify_server_cert_signed_by_trust_anchor(parsed, &self.roots, chain, now, self.algorithms.all)?;
         }
+
         if self.check == CertificateCheck::IssuerAndName {
             verify_server_name(&parsed?, name)?;
         }
