@@ -74,9 +74,11 @@ impl ConfirmingPool {
             };
             Ok(self.wrap(connection, slot))
         };
+
         let missing = "free connection on which replicas could confirm";
-        let timed_out = |_| StepError::none(Cause::NoReply(missing.to_owned(), began.elapsed()));
-        timeout_at(until, checkout).await.map_err(timed_out)?
+        timeout_at(until, checkout)
+            .await
+            .map_err(|_| StepError::none(Cause::NoReply(missing.to_owned(), began.elapsed())))?
     }
 
     /// Opens a second connection for a step whose first one is silent, so that `hedging.rs` can send the step again.

@@ -68,7 +68,8 @@ impl Contention {
 
     #[cfg(test)]
     pub(super) fn forget(&self) {
-        let entries = self.of_names.iter().chain([&self.of_all_acquires]);
-        entries.for_each(|until| until.set(Moment::ZERO));
+        for until in self.of_names.iter().chain([&self.of_all_acquires]) {
+            until.set(Moment::ZERO);
+        }
     }
 }

@@ -47,7 +47,9 @@ pub(super) struct DriverConnection {
 
 impl Drop for DriverConnection {
     fn drop(&mut self) {
-        self.task.iter().for_each(AbortHandle::abort);
+        if let Some(task) = &self.task {
+            task.abort();
+        }
     }
 }
 
@@ -74,6 +76,7 @@ pub(super) fn connect<'a>(
             on_push(push);
             Ok::<(), ()>(())
         });
+
     let failed = move |error| not_connected(deployment, &error);
     Box::pin(async move {
         let hosts = match target.info.addr() {
@@ -86,6 +89,7 @@ pub(super) fn connect<'a>(
             } => [(host.clone(), *port)],
             _ => return open_by_driver(target, &settings).await.map_err(failed),
         };
+
         let settings = &settings;
         let attempt = |address| async move { open(target, &address, settings.clone()).await.map_err(failed) }.boxed();
         HostSearch::of(&hosts).run(attempt).await

@@ -56,6 +56,7 @@ pub(super) async fn perform(
         delay: delay_of(step, timeout, confirming.is_some()),
         until: sent + timeout,
     };
+
     let connection = if let (None, Some(connection)) = (confirming, reconnecting.current()) {
         StepConnection::Shared(Checkout::new(reconnecting, connection))
     } else {
@@ -63,6 +64,7 @@ pub(super) async fn perform(
         sent = Instant::now();
         connection
     };
+
     // If the count of replies rises later, the connection is alive, even if this step has had no reply yet.
     let before = ReplyCount {
         connection_id: connection.id,
@@ -72,6 +74,7 @@ pub(super) async fn perform(
     if let Ok(result) = timeout_at(hedge.until.min(sent + hedge.delay), &mut first).await {
         return result;
     }
+
     hedge.race(first, before, sent).boxed().await
 }
 
@@ -90,6 +93,7 @@ fn delay_of(step: &Step, timeout: Duration, waits_for_replicas: bool) -> Duratio
         Step::Operate(step) if matches!(step.action, Action::Barrier(BarrierAction::Leave { .. })) => return timeout,
         _ => timeout,
     };
+
     // The server replies only after the replicas have confirmed, and no other step's replies arrive on that connection
     // meanwhile. So a longer silence is normal.
     if waits_for_replicas {
@@ -148,8 +152,10 @@ impl<'a> HedgedStep<'a> {
             retry_after: Some(self.delay.max(timeout / 4)),
             timeout: Some(timeout),
         };
+
         // The id of the connection on which the step was last sent.
         let latest_id = AtomicU64::new(before.connection_id);
+
         // `Race` runs numbered candidates concurrently, and starts a silent one once more after each `retry_after`.
         //
         // - Candidate 0 waits for the first request. That future exists only once, so further starts do nothing.
@@ -159,6 +165,7 @@ impl<'a> HedgedStep<'a> {
             0 => first.take().unwrap_or_else(|| pending().boxed()),
             _ => self.resend(before, &latest_id).boxed(),
         };
+
         // The error for a timeout says how long the server was silent: from `sent` to the end of the timeout. Reading
         // the clock after the race would overstate that time, because an overloaded client notices the timeout late.
         let silence = Cause::no_reply("reply", self.reconnecting.server.description(), self.until - sent);
@@ -183,12 +190,14 @@ impl<'a> HedgedStep<'a> {
             last.replies = first.replies();
             sleep(self.delay).await;
         }
+
         let connection = self.connect(Some(latest_id.load(Ordering::Relaxed))).await?;
         // `connect` returns the silent connection if that has replied to some request after all. The step was already
         // sent on it, so there is nothing to send.
         if latest_id.swap(connection.id, Ordering::Relaxed) == connection.id {
             return Err(StepError::not_sent("this connection has the request already"));
         }
+
         match self.request(connection).await {
             // This request was sent and may have run, but it has no reply, so the race must continue. The error only
             // serves that purpose, and never reaches the caller. If no request gets a reply, `race` returns an error of
@@ -210,6 +219,7 @@ impl<'a> HedgedStep<'a> {
                 Some(_) => pool.checkout_new().await?,
             })));
         }
+
         let pace = ConnectPace {
             stalled_after: Some(self.delay.min(NO_REPLY_AFTER)),
             // A renewal caps the backoff, because its lease would run out meanwhile. Other steps set no cap, or many

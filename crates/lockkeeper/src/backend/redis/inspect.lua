@@ -35,14 +35,19 @@ local function range(key, ...)
   local members = pcall('ZRANGEBYSCORE', key, '-inf', '+inf', 'LIMIT', 0, ARGV.limit, ...)
   return members.err and {} or members
 end
-local kind, ttl, after_now = call('TYPE', KEYS.main).ok, call('PTTL', KEYS.main), '(' .. integer(now_ms)
+
+local kind = call('TYPE', KEYS.main).ok
+local ttl = call('PTTL', KEYS.main)
+local after_now = '(' .. integer(now_ms)
 local has_mode = kind == 'hash' and call('HEXISTS', KEYS.main, 'mode') == 1
+
 local content = ''
 if kind == 'string' then
   content = call('GETRANGE', KEYS.main, 0, 1023)
 elseif kind == 'hash' and is_small(KEYS.main, ARGV.limit + 0, has_mode and 2097152 or 4096) then
   content = call('HGETALL', KEYS.main)
 end
+
 local fair_queue = {}
 -- `ipairs` finds no elements in an error.
 for _, waiter in ipairs(pcall('LRANGE', KEYS.fair_queue, 0, ARGV.limit - 1)) do
@@ -50,21 +55,30 @@ for _, waiter in ipairs(pcall('LRANGE', KEYS.fair_queue, 0, ARGV.limit - 1)) do
   fair_queue[#fair_queue + 1] = waiter
   fair_queue[#fair_queue + 1] = type(timeout) == 'string' and timeout or ''
 end
+
 local read_holds = {}
 if has_mode and content ~= '' then
   local are_too_many = has_too_many_holds(content)
   for i = 1, #content, 2 do
     local owner, holds = content[i], content[i + 1]
-    read_holds[#read_holds + 1] = owner == 'mode' and 0 or are_too_many and ttl
-      or reader_ttl(KEYS.hold_prefix, owner, holds)
+    if owner == 'mode' then
+      read_holds[#read_holds + 1] = 0
+    elseif are_too_many then
+      read_holds[#read_holds + 1] = ttl
+    else
+      read_holds[#read_holds + 1] = reader_ttl(KEYS.hold_prefix, owner, holds)
+    end
   end
 end
-local held, expired, permits = -1, -1, {}
+
+local held, expired = -1, -1
+local permits = {}
 if call('TYPE', KEYS.leased).ok == 'zset' then
   expired = call('ZCOUNT', KEYS.leased, 0, now_ms)
   held = call('ZCARD', KEYS.leased) - expired
   permits = call('ZRANGEBYSCORE', KEYS.leased, after_now, '+inf', 'WITHSCORES', 'LIMIT', 0, ARGV.limit)
 end
+
 local queue = {}
 -- A mutex with a fair queue is a fair mutex, and has no other queue.
 local entries = #fair_queue == 0 and range(KEYS.queue) or {}
@@ -76,6 +90,7 @@ for _, entry in ipairs(entries) do
     queue[#queue + 1] = entry
   end
 end
+
 return {
   ${DONE}, now, kind, ttl, string_or_empty(KEYS.grant_record), string_or_empty(KEYS.peer_token), content, fair_queue,
   range(KEYS.tickets), range(KEYS.readers), read_holds, string_or_empty(KEYS.kind_record),

@@ -26,7 +26,9 @@ pub(super) async fn inspect(connection: &Connection, name: &Name) -> Result<Answ
     let call = inspect_call(name.clone());
     let sent = connection.server.now();
     run(connection, &call, sent, &|reply| {
-        (reply.status == status::DONE).then_some(())?;
+        if reply.status != status::DONE {
+            return None;
+        }
         let stored = read(reply.rest, reply.server_time)?;
         Some(Reply::Inspected(Box::new(recipes::inspect(stored))))
     })
@@ -59,6 +61,7 @@ pub(super) fn inspect_call(name: Name) -> ScriptCall {
 /// Parses the script's reply after its status and `server_time`, which is in microseconds.
 fn read(rest: &[Value], server_time: u64) -> Option<StoredKeys> {
     let now = server_time / 1000;
+
     // The header of `inspect.lua` describes each element.
     let [
         kind,
@@ -81,11 +84,13 @@ fn read(rest: &[Value], server_time: u64) -> Option<StoredKeys> {
     else {
         return None;
     };
-    let (mut holders, mut parties) = (timed(permits, now, hex)?, timed(parties, now, any_text)?);
+
+    let mut holders = timed(permits, now, hex)?;
+    let mut parties = timed(parties, now, any_text)?;
     for members in [&mut holders, &mut parties] {
         members.sort_unstable_by(|one, next| (&one.owner, one.time_left).cmp(&(&next.owner, next.time_left)));
     }
-    let (held, expired) = (*held, *expired);
+
     Some(StoredKeys {
         time_left: time_left(left),
         grant: text(grant).and_then(GrantRecord::parse),
@@ -93,7 +98,11 @@ fn read(rest: &[Value], server_time: u64) -> Option<StoredKeys> {
         server_time,
         number_kind: Some(any_text(number_kind)).filter(|kind| !kind.is_empty()),
         // The script reports -1 if there is no set of leased permits.
-        permits: (held >= 0).then_some(LeasedPermits { held, expired, holders }),
+        permits: (*held >= 0).then_some(LeasedPermits {
+            held: *held,
+            expired: *expired,
+            holders,
+        }),
         read_holds: read_holds_of(content, read_holds)?,
         queue: queued(queue)?,
         fair_queue: timed(fair_queue, now, any_text)?,
@@ -110,10 +119,11 @@ fn content_of(kind: &str, content: &Value) -> KeyContent {
     match (kind, content.as_map_iter()) {
         ("none", _) => KeyContent::Nothing,
         ("string", _) => KeyContent::Text(any_text(content)),
-        ("hash", Some(fields)) => {
-            let as_text = |(field, value)| (any_text(field), any_text(value));
-            KeyContent::Fields(fields.map(as_text).collect())
-        }
+        ("hash", Some(fields)) => KeyContent::Fields(
+            fields
+                .map(|(field, value)| (any_text(field), any_text(value)))
+                .collect(),
+        ),
         // The script leaves out the fields of a hash that is too large to be a lock.
         ("hash", None) => KeyContent::Other("hash"),
         (kind, _) => {
@@ -144,11 +154,13 @@ fn timed(pairs: &Value, now: u64, member: fn(&Value) -> String) -> Option<Vec<Ho
     pairs
         .map(|pair| {
             let [name, moment] = pair else { return None };
+
             // An expiry is the score of a sorted set, so Redis may write it as a float with an exponent.
             let moment = text(moment).and_then(|moment| moment.parse::<f64>().ok());
             // Formatting and parsing turns the float into an integer, and fails for one that is too large.
             let moment = moment.and_then(|moment| format!("{:.0}", moment.max(0.0)).parse::<u64>().ok());
             let moment = moment.filter(|moment| *moment < NEVER.unsigned_abs());
+
             let left = moment.map(|moment| moment.saturating_sub(now));
             Some(Holder::new(member(name), left))
         })

@@ -95,6 +95,7 @@ pub(super) fn list<'a>(
         };
         scan.arg((at.cursor, "MATCH", glob, "COUNT", KEYS_PER_STEP));
         let reply = connection.request(&scan, until).await?;
+
         let (cursor, mut keys) = parse_page(&reply).ok_or_else(not_understood)?;
         keys.retain(|key| match at.pass {
             ScanPass::MainKeys => pattern.matches(key),
@@ -110,6 +111,7 @@ pub(super) fn list<'a>(
         }
         at.cursor = cursor;
         at.failovers = failovers;
+
         let names = keys.iter().filter_map(|key| name_of(key)).map(str::to_owned);
         Ok((names.collect(), (!is_last).then(|| Cursor::at(at))))
     })
@@ -128,11 +130,12 @@ async fn possible_objects(
     until: Instant,
 ) -> Result<Vec<String>, StepError> {
     let mut types = pipe();
-    let mut values = pipe();
     for key in &keys {
         types.cmd("TYPE").arg(key);
     }
     let types = run_pipeline(connection, &types, until).await?;
+
+    let mut values = pipe();
     let mut kept = Vec::new();
     let mut strings = Vec::new();
     for (key, key_type) in keys.into_iter().zip(types) {
@@ -149,6 +152,7 @@ async fn possible_objects(
             Some(_) => {}
         }
     }
+
     let values = run_pipeline(connection, &values, until).await?;
     for (key, replies) in strings.into_iter().zip(values.chunks(2)) {
         if let [ttl, value @ Value::BulkString(_)] = replies {

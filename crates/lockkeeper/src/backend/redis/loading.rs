@@ -69,9 +69,11 @@ pub fn scripts() -> Vec<LuaScript> {
         hash: text.hash.clone(),
         text: text.source.clone(),
     };
+
     let mut scripts = Vec::new();
     for script in all() {
-        let (plain, sharded) = (script.text(PubSubKind::Ordinary), script.text(PubSubKind::Sharded));
+        let plain = script.text(PubSubKind::Ordinary);
+        let sharded = script.text(PubSubKind::Sharded);
         scripts.push(describe(script.name().to_owned(), plain));
         if sharded != plain {
             scripts.push(describe(format!("{} sharded", script.name()), sharded));
@@ -109,6 +111,7 @@ pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Res
             }
             _ => deployment.nodes().to_vec(),
         };
+
         let mut results = Vec::new();
         for node in masters {
             match AdminConnection::open(&node).await {
@@ -117,6 +120,7 @@ pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Res
                         server: master.peer().server(),
                         result: load_into(&master).await,
                     });
+
                     for replica in master.replicas().await {
                         let result = async { load_into(&AdminConnection::open(&replica).await?).await }.await;
                         results.push(ScriptLoad {

@@ -43,6 +43,7 @@ pub(super) fn perform(
     Box::pin(async move {
         let connection = reconnecting.checkout(until).await?;
         let config = &connection.server.config;
+
         match request {
             ProcessRequest::Write(ttl) => {
                 let naming = if connection.is_named { NAMED } else { "unnamed" };
@@ -59,6 +60,7 @@ pub(super) fn perform(
             ProcessRequest::Read(id) => {
                 let arguments = (process_record_key(id), 0, MAX_PROCESS_RECORD_BYTES);
                 let process_record = any_text(&connection.request(cmd("GETRANGE").arg(arguments), until).await?);
+
                 let mut words = process_record.split(' ');
                 Ok(match words.next().and_then(parse_name) {
                     Some((id, process)) => {
@@ -87,6 +89,7 @@ fn parse_clients(clients: &str, own_id: ProcessId) -> ProcessList {
             list.processes.insert(id, KnownProcess { process, is_listable });
         }
     }
+
     // The list must contain this keeper's own connection. If it does not, a proxy may be hiding the names, and the
     // absence of another process proves nothing.
     list.is_complete = list.processes.contains_key(&own_id);

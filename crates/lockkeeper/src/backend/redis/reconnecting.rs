@@ -150,10 +150,12 @@ impl ReconnectingConnection {
                 if let Some(connection) = self.current().filter(|connection| Some(connection.id) != silent) {
                     return Ok(connection);
                 }
+
                 // `due` is when to look again. If the backoff delays the next attempt, that is the end of the backoff.
                 // Otherwise an attempt is running or has just succeeded, and it is the end of the caller's timeout.
                 let due = self.start_connecting(silent, pace).unwrap_or(pace.until);
                 let now = Instant::now();
+
                 // Give up at the timeout. Give up at once if the last attempt has failed, and the next one would start
                 // too late for this caller.
                 if now >= pace.until || (due > pace.until && last_error.borrow().is_some()) {
@@ -161,11 +163,14 @@ impl ReconnectingConnection {
                     let silence = Cause::no_reply("connection", self.server.description(), pace.until - began);
                     return Err(last_error.borrow().clone().unwrap_or(StepError::none(silence)));
                 }
+
                 let pause = capped(due.min(pace.until) - now, pace.stalled_after);
                 if timeout(pause, last_error.changed()).await.is_ok() {
                     // An attempt has ended, or a failover has reset the state. Even the connection that was silent will
                     // do from here on, because an attempt keeps it only if it has replied after all.
-                    last_error.borrow().clone().map_or(Ok(()), Err)?;
+                    if let Some(error) = last_error.borrow().clone() {
+                        return Err(error);
+                    }
                     silent = None;
                 }
             }
@@ -200,6 +205,7 @@ impl ReconnectingConnection {
         let mut state = self.write();
         let now = Instant::now();
         state.connection = state.open_connection();
+
         let current = state.connection.clone();
         let running = state.attempt.upgrade();
         let is_replaced = current.as_ref().is_some_and(|current| Some(current.id) != silent);
@@ -207,18 +213,21 @@ impl ReconnectingConnection {
         if is_replaced || running.as_deref().is_some_and(is_recent) {
             return None;
         }
+
         let due = state
             .pause
             .map(|pause| pause.since + capped(pause.length, pace.max_pause));
         if due.is_some_and(|due| due > now) {
             return due.filter(|_| running.is_none());
         }
+
         let began = Arc::new(now);
         state.attempt = Arc::downgrade(&began);
         state.pause = Some(ReconnectPause {
             since: now,
             length: state.backoff.next(),
         });
+
         let this = Arc::downgrade(self);
         let server = Arc::clone(&self.server);
         // The attempt has its own task, so a caller that times out does not cancel it for the others.
@@ -236,6 +245,7 @@ impl ReconnectingConnection {
         let mut state = self.write();
         // This marks the attempt as ended, because `state.attempt` is a weak reference to `began`.
         drop(began);
+
         match &result {
             Ok(connection) => {
                 state.connection = Some(Arc::clone(connection));
@@ -257,15 +267,19 @@ impl ReconnectingConnection {
         if state.probe.strong_count() > 0 {
             return;
         }
+
         let running = Arc::new(());
         let this = Arc::downgrade(self);
         let connection = Arc::clone(connection);
         state.probe = Arc::downgrade(&running);
+
         spawn(&self.runtime, async move {
             let _running = running;
             let replies = connection.replies();
             drop(timeout(NO_REPLY_AFTER, connection.ping()).await);
-            if let Some(this) = this.upgrade().filter(|_| connection.replies() == replies) {
+            if let Some(this) = this.upgrade()
+                && connection.replies() == replies
+            {
                 // If the backoff allows no attempt now, the next unanswered request starts one.
                 this.start_connecting(Some(connection.id), ConnectPace::unhurried(Instant::now()));
             }
@@ -278,6 +292,7 @@ impl ReconnectingConnection {
 /// So a server that is only slow keeps its connection.
 async fn connect_beside(silent: Option<Arc<Connection>>, server: &Arc<Server>) -> ConnectResult {
     let replies = silent.as_ref().map(|silent| silent.replies());
+
     // The race numbers its candidates, and starts them all at once. Candidate 0 is the silent connection, if there is
     // one, and the last candidate is the new connection.
     //
@@ -291,14 +306,17 @@ async fn connect_beside(silent: Option<Arc<Connection>>, server: &Arc<Server>) -
     };
     let race = Race::staggered(Duration::ZERO).run(1 + usize::from(silent.is_some()), attempt);
     let result = race.await.expect("the last candidate always has a result");
+
     let server = server.config.server();
-    match silent {
+    match (silent, &result) {
         // The old connection has received a reply meanwhile, so it works, and is kept even if the new one has won the
         // race. The reply to the ping may merely be queued behind the replies to other requests.
-        Some(slow) if Some(slow.replies()) != replies => Ok(slow),
-        Some(_) if result.is_ok() => result.inspect(|_| tracing::debug!(%server, "a silent connection is replaced")),
-        _ => result.inspect_err(|error| tracing::debug!(%server, ?error, "no connection")),
+        (Some(slow), _) if Some(slow.replies()) != replies => return Ok(slow),
+        (Some(_), Ok(_)) => tracing::debug!(%server, "a silent connection is replaced"),
+        (None, Ok(_)) => {}
+        (_, Err(error)) => tracing::debug!(%server, ?error, "no connection"),
     }
+    result
 }
 
 /// A shared connection that a caller is using for one request.

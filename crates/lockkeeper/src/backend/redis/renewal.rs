@@ -31,8 +31,9 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
     let scope = BatchScope::of(connection);
     let batches = batches(entries, scope);
     let send = async |batch: &Vec<usize>| {
-        let holds = Vec::from_iter(batch.iter().map(|index| &entries[*index]));
+        let holds: Vec<_> = batch.iter().map(|index| &entries[*index]).collect();
         let answer = renew_batch(connection, &holds, until).await;
+
         // Whether the batch's result for the hold at this index is unreliable, so that the hold must be renewed again,
         // alone. A proxy routes the batch by its first key, so "lost" is reliable only for that key.
         let is_doubtful = |place: &usize| match &answer {
@@ -45,6 +46,7 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
             // Neither must cost the other holds their renewal.
             Err(error) => holds.len() > 1 && !error.is_transient(),
         };
+
         let send_alone = async |place: usize| {
             let alone = renew_batch(connection, &holds[place..=place], until).await;
             if answer.is_ok() && alone.as_ref().is_ok_and(|alone| alone.reply != [Ok(Renewed::Gone)]) {
@@ -53,16 +55,20 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
             }
             (vec![batch[place]], alone)
         };
+
         let mut answers = join_all((0..batch.len()).filter(is_doubtful).map(send_alone)).await;
         answers.insert(0, (batch.clone(), answer));
         answers
     };
+
     // The result of a hold that was renewed alone comes later in this list, and replaces that of its batch.
     let (batches, answers): (Vec<_>, Vec<_>) = join_all(batches.iter().map(send)).await.into_iter().flatten().unzip();
+
     // A deadline counts from when its request was sent. The earliest of these times is safe for all holds.
     let now = connection.server.now();
     let sent = answers.iter().flatten().map(|answer| answer.sent).fold(now, Ord::min);
     let server_time = answers.iter().flatten().filter_map(|answer| answer.server_time).min();
+
     let mut results = vec![Ok(Renewed::Gone); entries.len()];
     for (batch, answer) in batches.into_iter().zip(answers) {
         let replies = answer.map_or_else(|error| vec![Err(error); batch.len()], |answer| answer.reply);
@@ -70,6 +76,7 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
             results[index] = reply;
         }
     }
+
     let reply = Reply::Renewed(results);
     Ok(Answer {
         reply,
@@ -105,7 +112,8 @@ impl BatchScope {
 ///
 /// A script call has only one set of arguments for all of its holds, so they must agree in those (see `Calls::renew`).
 fn batch_key(entry: &Renew, scope: BatchScope) -> impl Ord {
-    let (spec, key) = (entry.target.spec, entry.target.key());
+    let spec = entry.target.spec;
+    let key = entry.target.key();
     let group = match scope {
         BatchScope::Together => (None, None),
         BatchScope::BySlot => (Some(slot_of(key)), None),
@@ -119,8 +127,9 @@ fn batch_key(entry: &Renew, scope: BatchScope) -> impl Ord {
 /// Splits the indices of the entries into batches.
 fn batches(entries: &[Renew], scope: BatchScope) -> Vec<Vec<usize>> {
     let key = |index: &usize| batch_key(&entries[*index], scope);
-    let mut indices = Vec::from_iter(0..entries.len());
+    let mut indices: Vec<_> = (0..entries.len()).collect();
     indices.sort_by_cached_key(key);
+
     let alike = indices.chunk_by(|one, next| key(one) == key(next));
     alike
         .flat_map(|alike| alike.chunks(MAX_BATCH_LEN))
@@ -152,12 +161,14 @@ fn renew_once<'a>(
         let sent = connection.server.now();
         let window = Window::of(connection, sent, until);
         let call = calls_of(batch[0].target.spec).renew(batch, window);
+
         // Note the request and its use-by with each hold before sending it. If the reply is lost, a revocation of the
         // hold must know until when this renewal can still run.
         let requests: Vec<_> = batch
             .iter()
             .map(|entry| entry.requests.sending_until(sent, window.use_by))
             .collect();
+
         let wait = || wait_command(&connection.server.config, until).into_iter().collect();
         let parse = |reply: &ScriptReply<'_>| {
             let mut results = vec![Ok(Renewed::Held); batch.len()];
@@ -167,11 +178,15 @@ fn renew_once<'a>(
             (reply.status == status::DONE).then_some(Reply::Renewed(results))
         };
         let result = run_with(connection, &call, &wait, sent, &parse).await;
+
         // A request that was answered, or never sent, cannot run later, so a revocation need not wait for its use-by.
         // Any other request still counts as unanswered.
         if result.as_ref().err().is_none_or(StepError::is_final) {
-            requests.into_iter().for_each(|request| request.answered());
+            for request in requests {
+                request.answered();
+            }
         }
+
         let (answer, confirmed) = result?;
         let mut answer = answer.of::<Vec<Renew>>()?;
         if let Err(cause) = check_confirmed(&connection.server.config, confirmed.first()) {

@@ -30,6 +30,7 @@ impl<'a> ScriptReply<'a> {
         else {
             return Err(not_understood());
         };
+
         Ok(Self {
             status: *status,
             server_time: number(server_time).ok_or_else(not_understood)?,
@@ -76,6 +77,7 @@ pub(crate) fn time_reply(reply: &Value) -> Option<u64> {
     let [seconds, microseconds] = reply.as_sequence()? else {
         return None;
     };
+
     // Redis replies with two strings, but Dragonfly, a compatible server, replies with integers.
     let number = |value| number(value).or_else(|| text(value)?.parse().ok());
     number(seconds)?

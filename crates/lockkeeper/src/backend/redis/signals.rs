@@ -47,6 +47,7 @@ pub(super) fn start(server: &Arc<Server>, keeper: &Handle) -> Arc<SignalTable> {
     // The table reports its changes to the task. Sending fails only after the keeper's runtime has shut down. That
     // error can be ignored: the affected subscription just never becomes live.
     let table = Arc::new(SignalTable::new(move |change| drop(sender.send(change))));
+
     let subscriber = Subscriber {
         server: Arc::clone(server),
         changes,
@@ -88,6 +89,7 @@ impl Subscriber {
     async fn run(mut self, table: Weak<SignalTable>) {
         loop {
             self.apply_pending_changes();
+
             // Wait until a channel is in use. `recv` returns `None` once the table is dropped, which ends the task.
             // `wanted` is always empty by then, because each subscription keeps the table alive.
             while self.wanted.is_empty() {
@@ -96,6 +98,7 @@ impl Subscriber {
                 };
                 self.apply(change);
             }
+
             let pushes = Arc::new(PushState::default());
             let handler = Arc::clone(&pushes);
             let table = table.clone();
@@ -114,11 +117,15 @@ impl Subscriber {
                 if self.changes.is_closed() {
                     return;
                 }
-                self.wanted.values().for_each(|channel| channel.set_live(false));
+
+                for channel in self.wanted.values() {
+                    channel.set_live(false);
+                }
                 tracing::debug!(server = %self.server.config.server(), "the signal connection was lost");
             } else {
                 tracing::debug!(server = %self.server.config.server(), "no signal connection");
             }
+
             sleep(self.backoff.next()).await;
         }
     }
@@ -145,6 +152,7 @@ impl Subscriber {
         self.subscribed.clear();
         self.refused.clear();
         self.dirty = self.wanted.keys().cloned().collect();
+
         loop {
             self.apply_pending_changes();
             let batch = self.next_batch();
@@ -153,6 +161,7 @@ impl Subscriber {
                 self.backoff.reset();
                 continue;
             }
+
             let retry = self.refused.values().map(|refused| refused.retry_at).min();
             tokio::select! {
                 change = self.changes.recv() => self.apply(change?),
@@ -181,6 +190,7 @@ impl Subscriber {
             if batch.len() == MAX_BATCH {
                 return true;
             }
+
             match (self.wanted.get(name), self.subscribed.contains(name)) {
                 // The last waiter left and a new one came before any `UNSUBSCRIBE` was sent. The old subscription
                 // serves the new waiter.
@@ -204,6 +214,7 @@ impl Subscriber {
             (false, PubSubKind::Ordinary) => ("UNSUBSCRIBE", PushKind::Unsubscribe),
             (false, PubSubKind::Sharded) => ("SUNSUBSCRIBE", PushKind::SUnsubscribe),
         };
+
         let mut commands = redis::pipe();
         for name in &batch {
             commands.cmd(command_for(name).0).arg(&**name);
@@ -211,6 +222,7 @@ impl Subscriber {
                 pushes.expected_unsubscribes.fetch_add(1, Ordering::AcqRel);
             }
         }
+
         let until = Instant::now() + PING_INTERVAL;
         let replies = connection.request_all(&commands, until).await.ok()?;
         pushes.had_traffic.store(true, Ordering::Release);
@@ -232,6 +244,7 @@ impl Subscriber {
                         backoff: Backoff::after_denial(),
                     });
                     refused.retry_at = now + refused.backoff.next();
+
                     if !std::mem::replace(&mut self.has_warned, true) {
                         let error = format!("{} {}", error.code(), error.details().unwrap_or_default());
                         tracing::warn!(

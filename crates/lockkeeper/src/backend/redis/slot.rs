@@ -31,6 +31,7 @@ fn tag_of(key: &str) -> &str {
 /// A hash tag for each slot: the alphabetically first word of four lower-case letters that hashes to that slot.
 static SLOT_TAGS: LazyLock<Vec<[u8; 4]>> = LazyLock::new(|| {
     let mut tags = vec![[0; 4]; SLOTS.into()];
+
     // The words that start with `a` to `e` are enough to reach all slots. The loops run backwards, so that the first
     // word of each slot is written last, and overwrites the others.
     for first in (b'a'..=b'e').rev() {

@@ -60,6 +60,7 @@ pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Inst
     let sent = sending_time(connection, &step.requests)?;
     let window = Window::of(connection, sent, until);
     let request = step.requests.acquiring(sent, UseBy::At(window.use_by))?;
+
     let wait = || wait_command(&connection.server.config, until).into_iter().collect();
     let result = match uncontended::acquire(connection, step, window, sent).await.transpose() {
         Some(result) => result.map(|answer| (answer, Vec::new())),
@@ -71,6 +72,7 @@ pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Inst
         Err(_) => {}
     }
     let (answer, after) = result?;
+
     // A busy reply grants nothing, so it needs no confirmation.
     if !matches!(answer.reply, Reply::Acquired(Acquired::Busy(_)))
         && let Err(cause) = check_confirmed(&connection.server.config, after.first())
@@ -127,15 +129,18 @@ fn parse_rank(rank: &Value) -> Option<Rank> {
 /// `WAIT` should report missing replicas before the client gives up on the reply. So its timeout is at most half of the
 /// response timeout, and at most seven eighths of the time that is left before `until`.
 pub(super) fn wait_command(config: &RedisConfig, until: Instant) -> Option<Cmd> {
-    (config.replicas > 0).then(|| {
-        let left = until.saturating_duration_since(Instant::now());
-        let timeout = (config.options.response_timeout / 2).min(left - left / 8);
-        // A timeout of 0 would wait forever.
-        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).max(1);
-        let mut command = redis::cmd("WAIT");
-        command.arg(config.replicas).arg(timeout_ms);
-        command
-    })
+    if config.replicas == 0 {
+        return None;
+    }
+
+    let left = until.saturating_duration_since(Instant::now());
+    let timeout = (config.options.response_timeout / 2).min(left - left / 8);
+    // A timeout of 0 would wait forever.
+    let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).max(1);
+
+    let mut command = redis::cmd("WAIT");
+    command.arg(config.replicas).arg(timeout_ms);
+    Some(command)
 }
 
 /// Checks that enough replicas have confirmed. `reply` is the reply to [`wait_command`], if one was sent.
@@ -143,8 +148,10 @@ pub(super) fn check_confirmed(config: &RedisConfig, reply: Option<&Value>) -> Re
     if let Some(Value::ServerError(error)) = reply {
         return Err(server_refused(config, error).cause);
     }
+
     let count = reply.and_then(number).unwrap_or(0);
-    let (confirmed, wanted) = (u32::try_from(count).unwrap_or(0), config.replicas);
+    let confirmed = u32::try_from(count).unwrap_or(0);
+    let wanted = config.replicas;
     if confirmed < wanted {
         return Err(Cause::Unconfirmed { confirmed, wanted });
     }
@@ -155,6 +162,7 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<A
     if let Some(answer) = uncontended::release(connection, step).await? {
         return Ok(answer);
     }
+
     let call = calls_of(step.target.spec).release(step)?;
     let parse = |reply: &ScriptReply<'_>| {
         Some(Reply::released(match (reply.status, reply.rest) {
@@ -188,16 +196,24 @@ pub(super) async fn operate(connection: &Connection, step: &Operation, until: In
     let calls = calls_of(step.target.spec);
     let call = calls.operate(step, window)?;
     let request = step.requests.sending_until(sent, window.use_by);
+
     let parse = |reply: &ScriptReply<'_>| {
         let outcome = calls.outcome(step.action, reply.rest)?;
         (reply.status == status::DONE).then_some(Reply::Operated(outcome))
     };
-    let (config, must_confirm) = (&connection.server.config, needs_confirmation(step));
-    let wait = || Vec::from_iter(wait_command(config, until).filter(|_| must_confirm));
+    let config = &connection.server.config;
+    let must_confirm = needs_confirmation(step);
+    let wait = || {
+        wait_command(config, until)
+            .filter(|_| must_confirm)
+            .into_iter()
+            .collect()
+    };
     let result = run_with(connection, &call, &wait, sent, &parse).await;
     if result.as_ref().err().is_none_or(StepError::is_final) {
         request.answered();
     }
+
     let (answer, after) = result?;
     if must_confirm {
         check_confirmed(config, after.first()).map_err(StepError::possible)?;
@@ -238,6 +254,7 @@ pub(super) fn run_with<'a>(
         let reply = ScriptReply::parse(&value)?;
         let server_time = reply.server_time;
         connection.offset.learn(server_time, sent, connection.server.now());
+
         reply.check()?;
         let answer = Answer::new(parse(&reply).ok_or_else(not_understood)?, sent).ran_at(server_time);
         Ok((answer, after))

@@ -31,7 +31,9 @@ pub(super) async fn acquire(
     window: Window,
     sent: Moment,
 ) -> Result<Option<Answer>, StepError> {
-    let (contention, name) = (&connection.server.contention, &step.target.name);
+    let contention = &connection.server.contention;
+    let name = &step.target.name;
+
     // The small script is skipped in two cases in which the lock may well be uncontended:
     // - Replicas must confirm grants. Each request is then followed by `WAIT`, so even a declined one would have to
     //   wait for the replicas.
@@ -43,10 +45,12 @@ pub(super) async fn acquire(
     if !is_worth_trying || step.lease == 0 || contention.affects_acquire(name, sent) {
         return Ok(None);
     }
+
     let Some((script, command)) = calls_of(step.target.spec).acquire_uncontended(step, window) else {
         return Ok(None);
     };
     let (reply, _) = connection.evaluate(script, &command, NO_FOLLOW_UPS).await?;
+
     let now = connection.server.now();
     match reply {
         Value::Int(status::NAME_DECLINED) => contention.note(name, now),
@@ -68,7 +72,9 @@ pub(super) async fn acquire(
 /// unanswered. The client must then know whether the release ran after that request's use-by (see "Revocation" in
 /// `ARCHITECTURE.md`). For such a release, `step.may_skip_general_script()` is false, and the general script runs.
 pub(super) async fn release(connection: &Connection, step: &Release) -> Result<Option<Answer>, StepError> {
-    let (server, sent) = (&connection.server, connection.server.now());
+    let server = &connection.server;
+    let sent = server.now();
+
     // `config.asking` is set while a cluster moves the lock's slot to this server. The server then accepts a command
     // only directly after `ASKING`, so the pipeline of three commands would not work.
     if !step.may_skip_general_script()
@@ -77,6 +83,7 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<O
     {
         return Ok(None);
     }
+
     let receivers = if step.target.spec == &PLAIN_MUTEX {
         let (script, command) = plain_mutex::release_uncontended_call(step);
         // `status::DECLINED` is negative, and so becomes `None`.
@@ -93,6 +100,7 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<O
 async fn release_natively(connection: &Connection, step: &Release) -> Result<Option<u64>, StepError> {
     let commands = mutex::native_release(step, connection.server.config.pub_sub);
     let replies = connection.send_all(&commands).await?;
+
     // The replies are those of `HDEL`, `PUBLISH` and `EXISTS`.
     let (receivers, keys_of_waiters) = match &replies[..] {
         [Value::Int(1..), receivers, keys_of_waiters] => (number(receivers).unwrap_or(0), keys_of_waiters),
@@ -113,6 +121,7 @@ async fn release_natively(connection: &Connection, step: &Release) -> Result<Opt
     if *keys_of_waiters == Value::Int(0) {
         return Ok(Some(receivers));
     }
+
     let server = &connection.server;
     server.contention.note(&step.target.name, server.now());
     Ok(Some(

@@ -51,9 +51,10 @@ impl Uptime {
 
     /// Remembers the run and the uptime from a reply to `INFO server`.
     pub(crate) fn learn(&self, info: &Result<Value, StepError>, now: Moment) {
-        let incomplete = || StepError::not_sent("INFO server has no run_id or no uptime_in_seconds");
-        let reported = info.as_ref().map_err(StepError::clone);
-        let reported = reported.and_then(|info| parse(info, now).ok_or_else(incomplete));
+        let reported = info.as_ref().map_err(StepError::clone).and_then(|info| {
+            parse(info, now).ok_or_else(|| StepError::not_sent("INFO server has no run_id or no uptime_in_seconds"))
+        });
+
         let mut known = lock(&self.0);
         *known = Some(reported.map(|new| match known.take() {
             // The server has not restarted. Its reported uptime is ignored, because its clock may have been changed.

@@ -45,9 +45,10 @@ impl SlotMap {
 
     /// Parses the reply of the node `source` to `CLUSTER SLOTS`.
     pub(super) fn parse(reply: &Value, source: &RedisConfig) -> Result<Self, StepError> {
-        let parse = |ranges: &[Value]| ranges.iter().map(|range| parse_range(range, source)).collect();
-        let invalid = || StepError::none(Cause::Unreachable("unexpected reply to CLUSTER SLOTS".to_owned()));
-        let mut ranges: Vec<_> = reply.as_sequence().and_then(parse).ok_or_else(invalid)?;
+        let mut ranges: Vec<_> = reply
+            .as_sequence()
+            .and_then(|ranges| ranges.iter().map(|range| parse_range(range, source)).collect())
+            .ok_or_else(|| StepError::none(Cause::Unreachable("unexpected reply to CLUSTER SLOTS".to_owned())))?;
 
         // A node that was removed, or has not joined yet, would make the client forget all masters.
         if ranges.is_empty() {
@@ -98,6 +99,7 @@ impl SlotMap {
                 });
             }
         }
+
         self.0.push(SlotRange {
             first: slot,
             last: slot,
@@ -148,6 +150,7 @@ impl Redirect {
         let (host, port) = words.next()?.rsplit_once(':')?;
         let host = if host.is_empty() { source_host } else { host };
         let to = (host.to_owned(), port.parse().ok()?);
+
         match kind {
             "MOVED" => Some(Self::Moved { slot, to }),
             "ASK" => Some(Self::Ask(to)),

@@ -75,6 +75,7 @@ fn in_slot(
     Box::pin(async move {
         let until = Instant::now() + timeout;
         let mut engine = shards.master_of(slot, until).await?;
+
         // A redirect alone does not prove that the step has not run. On a silent connection, the engine sends the step
         // a second time (`hedging.rs`). The first request may then have run without a reply, and the second be
         // redirected. `may_have_run` remembers this across redirects, and `after_unanswered` adjusts the final result.
@@ -84,6 +85,7 @@ fn in_slot(
             for _ in 0..MAX_REDIRECTS {
                 let timeout = until.saturating_duration_since(Instant::now());
                 let result = engine.perform(origin, step.clone(), timeout).await;
+
                 // A redirect is normally the error of the whole step. But a step that renews several holds has a result
                 // for each of them, so a redirect may also be inside its reply.
                 let error = result.as_ref().map_or_else(Some, renewal_error);
@@ -95,6 +97,7 @@ fn in_slot(
             }
             Err(not_ready(format!("gave up after {MAX_REDIRECTS} cluster redirects")))
         };
+
         if may_have_run { after_unanswered(result) } else { result }
     })
 }
@@ -122,6 +125,7 @@ async fn processes(shards: Arc<Shards>, request: ProcessRequest, timeout: Durati
     let shards = &*shards;
     let until = Instant::now() + timeout;
     let left = || until.saturating_duration_since(Instant::now());
+
     let id = match request {
         // A keeper writes only its own process record. Its process id is in `template`, the configuration from which
         // that of each node is made.
@@ -134,6 +138,7 @@ async fn processes(shards: Arc<Shards>, request: ProcessRequest, timeout: Durati
             return Ok(ProcessList::merged(lists));
         }
     };
+
     let engine = shards.master_of(slot_of(&process_record_key(id)), until).await?;
     let result = engine.processes(request, left()).await;
     let error = result.as_ref().err();
@@ -175,11 +180,13 @@ impl Engine for ClusterEngine {
             if at.masters.is_empty() {
                 at.masters.clone_from(&masters);
             }
+
             let engine = match at.masters.get(at.server) {
                 Some(address) if masters.contains(address) => self.shards.master_at(address.clone()),
                 Some(_) => return Err(master_replaced()),
                 None => return Err(not_ready("no master of the cluster is known".to_owned())),
             };
+
             let servers = at.masters.len();
             let (names, next) = engine.list(Cursor::at(at.clone()), pattern, timeout).await?;
             Ok((names, next.or_else(|| at.next_server(servers))))

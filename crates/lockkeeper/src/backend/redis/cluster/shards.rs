@@ -90,11 +90,14 @@ impl RoutingTable {
 impl Shards {
     /// Starts without a slot map. The settings of the first seed apply to all masters.
     pub(super) fn new(seeds: &[RedisConfig], clock: &Arc<dyn Clock>, keeper: &Handle) -> Arc<Self> {
-        let engine = |seed: &RedisConfig| RedisEngine::new(seed.clone(), Arc::clone(clock), keeper.clone());
         let table = RoutingTable {
-            seed_engines: seeds.iter().map(engine).collect(),
+            seed_engines: seeds
+                .iter()
+                .map(|seed| RedisEngine::new(seed.clone(), Arc::clone(clock), keeper.clone()))
+                .collect(),
             ..RoutingTable::default()
         };
+
         let addresses = seeds.iter().filter_map(RedisConfig::host_and_port);
         let shards = Arc::new(Self {
             template: seeds[0].clone(),
@@ -107,6 +110,7 @@ impl Shards {
             generation: watch::Sender::new(0),
             refresh_wanted: Notify::new(),
         });
+
         task::spawn(keeper, refresh_on_demand(Arc::downgrade(&shards)));
         shards
     }
@@ -128,6 +132,7 @@ impl Shards {
                     Err(error) => errors.push(StepError::none(error.cause)),
                 }
             }
+
             // Report an error reply if there is one. A wrong password, for example, explains more than a seed that is
             // down.
             let most_telling = errors.into_iter().min_by_key(StepError::is_unanswered);
@@ -153,6 +158,7 @@ impl Shards {
             if let Some(engine) = self.known_master(slot) {
                 return Ok(engine);
             }
+
             if self.read().has_first_map() {
                 self.refresh_wanted.notify_one();
             } else {
@@ -191,10 +197,12 @@ impl Shards {
         if let Some(engine) = self.read().engines.get(&route) {
             return Arc::clone(engine);
         }
+
         let mut table = self.write();
         if let Some(engine) = table.engines.get(&route) {
             return Arc::clone(engine);
         }
+
         let engine = self.new_engine(&route);
         if matches!(route, SlotRoute::Master(_)) {
             // `reach` starts to open the engine's background connection, and goes on although its future is dropped.
@@ -210,6 +218,7 @@ impl Shards {
         let mut config = self.template.at(host, *port);
         config.pub_sub = self.pub_sub.get().copied().unwrap_or_default();
         config.asking = matches!(route, SlotRoute::Importing(_));
+
         let mut server = Server::new(config, Arc::clone(&self.clock));
         server.disconnections = Arc::clone(&self.disconnections);
         RedisEngine::on(server, self.keeper.clone())
@@ -243,12 +252,14 @@ impl Shards {
     /// The engines of `Importing` routes are dropped too. The next `ASK` error creates such an engine again.
     fn install(&self, map: SlotMap) {
         let routes: Vec<_> = map.masters().into_iter().map(SlotRoute::Master).collect();
+
         let mut table = self.write();
         let removed: Vec<_> = table.engines.extract_if(|route, _| !routes.contains(route)).collect();
         table.past_round_trips += removed.iter().map(|(_, engine)| engine.round_trips()).sum::<u64>();
         table.map = map;
         let seed_engines = std::mem::take(&mut table.seed_engines);
         drop(table);
+
         // Dropping an engine may wake other tasks, so it happens outside the lock.
         drop((removed, seed_engines));
         self.generation.send_modify(|generation| *generation += 1);
@@ -260,6 +271,7 @@ impl Shards {
         addresses.extend_from_slice(&self.seeds);
         addresses.sort_unstable();
         addresses.dedup();
+
         let mut queries = Vec::new();
         for route in addresses.into_iter().map(SlotRoute::Master) {
             let known = self.read().engines.get(&route).cloned();
@@ -268,6 +280,7 @@ impl Shards {
             let engine = known.unwrap_or_else(|| self.new_engine(&route));
             queries.push(async move { read_map(&engine, Instant::now() + MAP_TIMEOUT).await }.boxed());
         }
+
         if !queries.is_empty()
             && let Ok((map, _)) = select_ok(queries).await
         {
@@ -313,8 +326,10 @@ async fn refresh_on_demand(shards: Weak<Shards>) {
         } else {
             continue;
         }
+
         shards.refresh().await;
         drop(shards);
+
         // This pause limits the rate of refreshes when many requests fail at once.
         sleep(MIN_POLL_PAUSE).await;
     }

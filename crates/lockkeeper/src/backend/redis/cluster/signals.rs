@@ -22,9 +22,13 @@ pub(super) async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
             let _ = map_changes.changed().await;
             continue;
         };
+
         let subscription = master.listen(channel.name());
         let source = subscription.channel();
-        let (mut seen, mut messages_seen, mut zeros_seen) = (source.count(), source.messages(), source.zeros());
+        let mut seen = source.count();
+        let mut messages_seen = source.messages();
+        let mut zeros_seen = source.zeros();
+
         loop {
             // Each change of this wakes the waiters, so that they retry.
             channel.set_live(source.is_live());
@@ -57,8 +61,10 @@ pub(super) async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
             while let Some(message) = source.next_notice() {
                 channel.notify(message);
             }
-            (messages_seen, zeros_seen) = (messages, zeros);
+            messages_seen = messages;
+            zeros_seen = zeros;
         }
+
         // Messages can be missed until the new master has confirmed the subscription.
         channel.set_live(false);
     }

@@ -123,6 +123,7 @@ impl RedisConfig {
             ConnectionAddr::TcpTls { host, port, .. } => (*host, *port) = (new_host.to_owned(), new_port),
             plain => *plain = ConnectionAddr::Tcp(new_host.to_owned(), new_port),
         }
+
         Self {
             info: self.info.clone().set_addr(address),
             sentinels: None,

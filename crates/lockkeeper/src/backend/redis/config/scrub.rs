@@ -28,6 +28,7 @@ impl RedisConfig {
         let source = self.options.credentials.as_ref();
         let mut users = source.map(|source| source.users()).unwrap_or_default();
         users.extend(self.logins().filter_map(|login| login.user.clone()));
+
         // `default` is the built-in user of Redis. That name is no secret.
         for user in users.iter().filter(|user| !matches!(user.as_str(), "" | "default")) {
             clean = replace_word(&clean, user, "<user>");

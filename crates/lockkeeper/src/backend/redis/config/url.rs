@@ -42,6 +42,7 @@ impl Deployment {
 
     fn from_parts(url: ServerUrl<'_>) -> Result<Self, Error> {
         let scheme = url.scheme.clone();
+
         // A scheme is `protocol+form`, as in `rediss+cluster`, where the form names the deployment. A scheme without
         // `+` gets the form "one server", except that `unix` and `quorum` are short for `redis+unix` and
         // `redis+quorum`.
@@ -54,11 +55,13 @@ impl Deployment {
             ("rediss" | "valkeys", "one server" | "sentinel" | "cluster" | "quorum") => true,
             _ => return Err(unknown_scheme(&scheme)),
         };
+
         for (parameter, its_form) in [("sentinel-login", "sentinel"), ("db", "unix")] {
             if form != its_form && url.parameters.get(parameter).is_some() {
                 return Err(invalid(format!("{parameter} needs a redis+{its_form}:// URL")));
             }
         }
+
         let one = match form {
             "cluster" => return cluster(each_host(url, is_encrypted)?),
             "quorum" => return quorum(each_host(url, is_encrypted)?),
@@ -76,19 +79,19 @@ impl Deployment {
     #[cfg(feature = "redis-1")]
     pub(crate) fn from_client(client: &redis::Client, parameters: &str) -> Result<Self, Error> {
         let info = client.get_connection_info();
-        let (settings, is_encrypted) = (
-            info.redis_settings(),
-            matches!(info.addr(), ConnectionAddr::TcpTls { .. }),
-        );
+        let settings = info.redis_settings();
+        let is_encrypted = matches!(info.addr(), ConnectionAddr::TcpTls { .. });
         if let ConnectionAddr::TcpTls { insecure: true, .. } = info.addr() {
             return Err(invalid(
                 "certificates are always verified: use a client without the insecure option",
             ));
         }
+
         let login = Login {
             user: settings.username().map(str::to_owned),
             password: settings.password().map(str::to_owned),
         };
+
         let known = ["prefix", "replicas", "quarantine"];
         let parameters = UrlParameters::parse(parameters, &known, &[], crate::connect::url::QueryText::Parameters)?;
         let is_tls_setting = |name: &&str| name.starts_with("tls-") && parameters.get(name).is_some();
@@ -101,6 +104,7 @@ impl Deployment {
                 "the client has its own certificates, so TLS parameters would have no effect",
             ));
         }
+
         let tls = TlsSettings::read(&parameters, "redis", is_encrypted)?;
         let options = ConnectOptions::new(login, &parameters, tls)?;
         let config = RedisConfig::new(info.clone(), &settings.db().to_string(), options, &parameters)?;
@@ -150,6 +154,7 @@ impl RedisConfig {
             "" => 0,
             number => number.parse().map_err(|_| invalid("the database must be a number"))?,
         };
+
         let tcp = info.tcp_settings().clone().set_nodelay(true);
         Ok(Self {
             info: info.set_tcp_settings(tcp),
@@ -179,6 +184,7 @@ fn each_host(url: ServerUrl<'_>, is_encrypted: bool) -> Result<Vec<RedisConfig>,
                     "a server listens on a wildcard address, but a client needs a real one",
                 ));
             }
+
             // The `redis` crate may have been built without TLS. So it gets a plain TCP address even for `rediss://`.
             // Lockkeeper opens and encrypts the stream itself, and gives the crate the finished stream.
             let address = ConnectionAddr::Tcp(host, port);
@@ -196,6 +202,7 @@ fn socket(url: &ServerUrl<'_>) -> Result<RedisConfig, Error> {
     if !matches!(url.login_and_hosts().1, "" | "localhost") || url.path.is_empty() {
         return Err(invalid("the form is unix://user:password@/path?db=1"));
     }
+
     let address = ConnectionAddr::Unix(decode(url.path)?.into());
     let database = url.parameters.get("db").unwrap_or_default();
     let is_encrypted = false;
@@ -209,6 +216,7 @@ fn behind_sentinels(url: &ServerUrl<'_>, is_encrypted: bool) -> Result<RedisConf
     if has_duplicates(&hosts) {
         return Err(invalid("a sentinel is listed twice"));
     }
+
     let path = url.path.strip_prefix('/').unwrap_or_default();
     let (master, database) = path.split_once('/').unwrap_or((path, ""));
     // Sentinel allows only these characters in a name.
@@ -219,8 +227,10 @@ fn behind_sentinels(url: &ServerUrl<'_>, is_encrypted: bool) -> Result<RedisConf
              letters, digits, dots, dashes and underscores",
         ));
     }
+
     let with_password = |text: &str| Some(Login::parse(text)).filter(|login| login.password.is_some());
     let login = (url.parameters).read("sentinel-login", "USER:PASSWORD or :PASSWORD", with_password)?;
+
     // This address is never used. The sentinels supply the master's address when the client connects.
     let placeholder = ConnectionAddr::Tcp("localhost".to_owned(), DEFAULT_PORT);
     Ok(RedisConfig {
@@ -256,12 +266,14 @@ fn quorum(mut nodes: Vec<RedisConfig>) -> Result<Deployment, Error> {
             "a quorum node cannot use Sentinel: a promoted replica may lack locks that its master granted",
         ));
     }
-    if has_duplicates(&Vec::from_iter(nodes.iter().map(RedisConfig::server))) {
+    let servers: Vec<_> = nodes.iter().map(RedisConfig::server).collect();
+    if has_duplicates(&servers) {
         return Err(invalid("a quorum must not name the same node twice"));
     }
     if nodes.iter().any(|node| node.prefix != nodes[0].prefix) {
         return Err(invalid("each URL of a quorum must have the same prefix"));
     }
+
     let quarantine = nodes.iter().filter_map(|node| node.quorum_quarantine).max();
     let quarantine = quarantine.unwrap_or(DEFAULT_QUORUM_QUARANTINE);
     for node in &mut nodes {

@@ -84,16 +84,19 @@ impl Connection {
         if self.checks_slots() {
             return Ok(Sharding::BySlot);
         }
+
         // Sentinels name a real server, never a proxy.
         if self.server.config.has_sentinels() {
             return Ok(Sharding::None);
         }
+
         // The client may already know of a proxy that spreads the keys, from an earlier probe or from a renewal. One
         // script renews many holds, and such a proxy sends it to the server of the first hold only. The holds on other
         // servers then look lost. If renewing one of them alone succeeds, that reveals the proxy (`redis/renewal.rs`).
         if self.server.is_spread() {
             return Ok(Sharding::ByProxy);
         }
+
         // The probe's key expires by itself, so a failed probe leaves nothing that the caller must undo.
         self.probe_round().await.map_err(|error| StepError::none(error.cause))
     }
@@ -104,6 +107,7 @@ impl Connection {
         // simulation or by the application, and two clients could then choose the same key.
         let mut random = fastrand::Rng::with_seed(u64::from_ne_bytes(crate::base::random::bytes()));
         let key = probe_key(random.u64(..));
+
         // These calls are pipelined right behind the write: all the lookups, and then the removal. They are built by a
         // closure because `evaluate` sends them again if it must first load the script.
         let follow_ups = || {
@@ -111,19 +115,25 @@ impl Connection {
             let finds = (0..ROUTES).map(|_| probe_call(&probe_key(routes.u64(..)), &key, "find").1);
             finds.chain([probe_call(&key, &key, "remove").1]).collect()
         };
+
         let (script, write) = probe_call(&key, &key, "write");
         let (_, replies) = self.evaluate(script, &write, &follow_ups).await?;
         if replies.iter().all(|reply| *reply == FOUND) {
             return Ok(Sharding::None);
         }
-        let errors = Vec::from_iter(replies.iter().filter_map(|reply| match reply {
-            Value::ServerError(error) => Some(server_refused(&self.server.config, error)),
-            _ => None,
-        }));
+
+        let errors: Vec<_> = replies
+            .iter()
+            .filter_map(|reply| match reply {
+                Value::ServerError(error) => Some(server_refused(&self.server.config, error)),
+                _ => None,
+            })
+            .collect();
         if errors.iter().any(is_cross_slot) {
             self.has_refused_slots.store(true, Ordering::Relaxed);
             return Ok(Sharding::BySlot);
         }
+
         // A lookup may have found no key, or a server that lacks the script. That alone does not prove a second server,
         // because the key could have expired, or the script cache could have been flushed. The final removal rules that
         // out. If it has run and found the key, then the key's server still had the script and the key after all
@@ -132,6 +142,7 @@ impl Connection {
             self.server.note_spread();
             return Ok(Sharding::ByProxy);
         }
+
         let refusal = errors.into_iter().find(|error| !is_script_missing(error));
         Err(refusal.unwrap_or_else(|| StepError::not_sent("the server lost the probe's key or script")))
     }

@@ -47,6 +47,7 @@ impl Transaction {
                     result => return result,
                 }
             }
+
             let connection = pool.open().await.map_err(|error| failed(error.cause, error.effect))?;
             Self::read(connection, keys).await
         })
@@ -62,11 +63,13 @@ impl Transaction {
         if keys.is_empty() {
             return Ok(this);
         }
+
         let mut commands = redis::pipe();
         commands.cmd("WATCH").arg(keys);
         for key in keys {
             commands.cmd("GET").arg(*key);
         }
+
         // Reply 0 is that of `WATCH`, and reply `index` is that of the `GET` of `keys[index - 1]`.
         for (index, reply) in this.send(&commands, Effect::None).await?.into_iter().enumerate() {
             match reply {
@@ -95,12 +98,14 @@ impl Transaction {
                 }
                 return Ok(CommitOutcome::Done);
             }
+
             let mut commands = redis::pipe();
             commands.cmd("MULTI");
             for change in changes {
                 commands.add_command(change);
             }
             let replies = self.send(commands.cmd("EXEC"), Effect::Possible).await?;
+
             let outcome = match replies.last() {
                 Some(Value::Nil) => CommitOutcome::Conflict,
                 Some(Value::Array(results)) => match first_error(results) {
@@ -115,6 +120,7 @@ impl Transaction {
                 }
                 _ => return Err(not_understood(Effect::Possible)),
             };
+
             pool.put_back(self.connection);
             Ok(outcome)
         })

@@ -63,6 +63,7 @@ impl Sentinels {
         let mut template = config.with_login(&group.login);
         // A sentinel has no databases, so the connection must not select the one that the URL names for the master.
         template.database = 0;
+
         let members = group.hosts.iter().map(|(host, port)| template.at(host, *port));
         Self {
             members: members.collect(),
@@ -81,11 +82,13 @@ impl Sentinels {
             state.next_lookup += 1;
             state.next_lookup - 1
         };
+
         let query = |sentinel| self.query(sentinel, "GET-MASTER-ADDR-BY-NAME");
         let mut pending: FuturesUnordered<_> = self.members.iter().map(query).collect();
         let mut votes: Vec<Option<HostAndPort>> = Vec::new();
         let mut failures = Vec::new();
         let mut most_votes = 0;
+
         // Go on only while the leading address could still reach a majority with the replies that are outstanding.
         while most_votes + pending.len() >= self.group.majority()
             && let Some(reply) = pending.next().await
@@ -104,6 +107,7 @@ impl Sentinels {
                 Err(error) => failures.push(error),
             }
         }
+
         Err(self.no_majority(&votes, &failures))
     }
 
@@ -126,6 +130,7 @@ impl Sentinels {
         {
             return error.clone();
         }
+
         let mut details = Vec::new();
         for vote in votes {
             let count = votes.iter().filter(|other| *other == vote).count();
@@ -145,6 +150,7 @@ impl Sentinels {
             let reason = reason.unwrap_or_default();
             details.push(format!("{} are unavailable{reason}", failures.len()));
         }
+
         let group = self.config.server();
         let all = self.members.len();
         let details = details.join(", ");
@@ -157,6 +163,7 @@ impl Sentinels {
     fn query<'a>(&'a self, sentinel: &'a RedisConfig, subcommand: &str) -> BoxFuture<'a, Result<Value, StepError>> {
         let mut command = redis::cmd("SENTINEL");
         command.arg(subcommand).arg(&self.group.master);
+
         let reply = async move {
             let mut driver = connect(sentinel, &self.config, Box::new(drop)).await?;
             match driver.multiplexed.send_packed_command(&command).await {
@@ -166,10 +173,10 @@ impl Sentinels {
         };
         let group = self.config.server();
         let timeout = self.query_timeout();
-        let timed_out =
-            move |_| StepError::not_sent(format!("timed out after {timeout:?} waiting for a sentinel of {group}"));
         Box::pin(async move {
-            let reply = time::timeout(timeout, reply).await.map_err(timed_out)?;
+            let reply = time::timeout(timeout, reply).await.map_err(|_| {
+                StepError::not_sent(format!("timed out after {timeout:?} waiting for a sentinel of {group}"))
+            })?;
             reply.map_err(note_sentinel_login)
         })
     }
@@ -190,10 +197,12 @@ impl Sentinels {
         {
             return Arc::clone(endpoint);
         }
+
         let endpoint = Endpoint::new(self.config.at(&address.0, address.1));
         state.stale_below = state.next_lookup;
         let previous = state.master.replace((address, Arc::clone(&endpoint)));
         drop(state);
+
         if let Some((_, previous)) = previous {
             let _ = previous.retired.set(());
             tracing::info!(master = %self.group.master, address = %endpoint.config.server(), "the master has changed");

@@ -48,6 +48,7 @@ impl Sentinels {
     async fn verify_announcements(self: Arc<Self>) {
         loop {
             self.recheck.notified().await;
+
             let mut backoff = Backoff::new();
             for _ in 0..MAX_LOOKUPS {
                 // `endpoint` performs the lookup. Its result is not needed here, because it switches the client to the
@@ -103,6 +104,7 @@ impl Sentinels {
             (PushKind::Disconnection, _) => on_disconnect.notify_one(),
             _ => {}
         };
+
         let command = cmd("SUBSCRIBE").arg(FAILOVER_CHANNEL).clone();
         let subscribing = async {
             let mut driver = connect(sentinel, &self.config, Box::new(on_push)).await.ok()?;
@@ -112,8 +114,10 @@ impl Sentinels {
         let Ok(Some(mut driver)) = timeout(self.query_timeout(), subscribing).await else {
             return SubscriptionEnd::NeverBegan;
         };
+
         // A failover may have been announced before the subscription took effect, so look up the master again.
         self.recheck.notify_one();
+
         // A connection can also die silently, as when a firewall drops it. So ping the sentinel regularly, and treat a
         // missing reply like a reported disconnection.
         while timeout(PING_INTERVAL, disconnected.notified()).await.is_err() {
