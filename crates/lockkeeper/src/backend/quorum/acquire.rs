@@ -70,12 +70,14 @@ pub(super) async fn acquire(call: &QuorumCall, mut step: Acquire) -> Result<Acqu
                 let granted_at = state.lock().nodes[node].held_at.unwrap_or_default();
                 write_back_token(call, step, &grants, token, granted_at).await?;
                 quorum.backoff.reset(&step.target.name);
+
                 // `in_flight` is deliberately not marked as answered, because the requests to slow nodes may still be
                 // on their way. When the hold ends, the service layer therefore retries its release until all nodes are
                 // clean.
                 let token_count = 1;
                 return Ok(Acquired::granted(*state.token.get_or_init(|| token), token_count));
             }
+
             state.lock().was_busy = true;
             // Report the time until a majority could be free. The nodes that have granted count as free, and the busy
             // ones follow in the order in which their holds expire. With five nodes and one grant, two more nodes are
@@ -97,6 +99,7 @@ pub(super) async fn acquire(call: &QuorumCall, mut step: Acquire) -> Result<Acqu
         }
         Err(error) => Err(error),
     };
+
     if state.is_clean() {
         in_flight.answered();
         // `requests` is still open if an earlier step of this owner id was never marked as answered. The service layer
@@ -119,9 +122,11 @@ async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>)
         let vote = vote(call.clone(), node, step.clone(), Arc::clone(state));
         broadcast.send(node, vote.inspect(|_| drop(acquiring)));
     }
+
     let majority = call.quorum.majority;
     let mut tally = NodeTally::new(&call.quorum);
-    let (mut grants, mut busy_replies) = (NodeGrants::new(majority), Vec::new());
+    let mut grants = NodeGrants::new(majority);
+    let mut busy_replies = Vec::new();
     while let Some((node, reply)) = broadcast.next().await {
         match reply.and_then(Acquire::reply) {
             Ok(Acquired::Granted { first_token, .. } | Acquired::InSession { first_token, .. }) => {
@@ -135,6 +140,7 @@ async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>)
             }
             Err(error) => tally.failed(node, &error),
         }
+
         let replied = grants.count() + busy_replies.len();
         if grants.count() >= majority || replied + broadcast.pending() < majority {
             break;
@@ -144,6 +150,7 @@ async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>)
             broadcast.limit_wait(if is_busy { BUSY_GRACE } else { UNDECIDED_GRACE });
         }
     }
+
     if grants.count() + busy_replies.len() >= majority {
         return Ok(FirstRound { grants, busy_replies });
     }
@@ -171,11 +178,13 @@ async fn vote(call: QuorumCall, node: usize, step: Acquire, state: Arc<OwnerStat
         run = quorum.nodes[node].check_uptime(&call) => run?,
         () = state.wait_until(OwnerState::is_revoked) => return Err(StepError::none(Cause::Revoked)),
     };
+
     // The keeper also checks for duplicates when it connects (`Engine::ready`), but misses nodes that are down then.
     if quorum.is_duplicate(node) {
         let cause = Cause::Refused(Refusal::Other, DUPLICATE_NODE.to_owned());
         return Err(StepError::none(cause));
     }
+
     let acquired = acquire_on_node(&call, node, step, &state).await?;
     if !matches!(acquired, Acquired::Busy(_)) && !quorum.nodes[node].is_in_run(run) {
         let left = quorum.quarantine();
@@ -195,6 +204,7 @@ pub(super) async fn acquire_on_node(
     if state.is_revoked() {
         return Err(StepError::none(Cause::Revoked));
     }
+
     // The second round writes back a single token, so the acquire must not reserve further ones for local hand-offs.
     step.block = 1;
     // Each node would start its yields at other times, and reply busy during them. Holds would then get only a bare
@@ -235,6 +245,7 @@ async fn write_back_token(
             tally.set(node, NodeOutcome::Done);
             continue;
         }
+
         let raise = Operation {
             served_ticket: step.ticket_role.ticket().cloned(),
             ..Operation::new(&step.target, Action::RaiseToken { token, granted_at }, &step.owner)
@@ -242,6 +253,7 @@ async fn write_back_token(
         let call = call.clone();
         broadcast.send(node, async move { call.on_node(node, raise.into()).await.map(drop) });
     }
+
     while !tally.has_majority() {
         if tally.count(&NodeOutcome::Done) + broadcast.pending() >= call.quorum.majority
             && let Some((node, result)) = broadcast.next().await

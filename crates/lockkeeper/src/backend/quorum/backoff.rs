@@ -48,10 +48,12 @@ impl ContentionBackoff {
     pub(super) fn next_pause_ms(&self, name: &Name, granting_nodes: usize, now: Moment) -> u64 {
         let is_split = granting_nodes > 0;
         let is_recent = |streak: &BusyStreak| streak.last.is_some_and(|last| now.since(last) < RESET_AFTER);
+
         let mut names = lock(&self.0);
         if names.len() >= MIN_SWEEP_SIZE {
             names.retain(|_, streak| is_recent(streak));
         }
+
         let streak = names.entry(name.clone()).or_default();
         if !is_recent(streak) {
             *streak = BusyStreak::default();
@@ -60,6 +62,7 @@ impl ContentionBackoff {
         streak.split = if is_split { streak.split + 1 } else { 0 };
         streak.unanimous += u32::from(!is_split);
         let count = if is_split { streak.split } else { streak.unanimous };
+
         // The pause doubles with each attempt. `min(10)` only keeps the shift from overflowing.
         let pause = (FIRST_PAUSE_MS << (count - 1).min(10)).min(MAX_PAUSE_MS);
         fastrand::u64(pause / 4..=pause)

@@ -81,6 +81,7 @@ impl<T: Send + 'static> Broadcast<T> {
                 self.limit_wait(grace);
             }
         }
+
         tally.has_majority().then_some(replies).ok_or_else(|| tally.no_quorum())
     }
 

@@ -67,7 +67,9 @@ impl NodeGrants {
     /// The nodes whose token is too far ahead count as failed.
     pub(super) fn report(&self, tally: &mut NodeTally<'_>) {
         let (counted, ahead) = self.tokens.split_at(self.count());
-        counted.iter().for_each(|&(_, node)| tally.set(node, NodeOutcome::Done));
+        for &(_, node) in counted {
+            tally.set(node, NodeOutcome::Done);
+        }
         for &(_, node) in ahead {
             tally.set(node, NodeOutcome::Refused(Refusal::Other, FAR_AHEAD.to_owned()));
         }

@@ -15,6 +15,7 @@ use crate::engine::{Holder, Inspect, Inspection, NodeInspection, ProcessList, Pr
 pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspection, StepError> {
     let majority = call.quorum.majority;
     let replies = call.on_all_nodes(step.into(), NO_REPLY_AFTER).await?;
+
     let mut merged = Inspection::default();
     let mut views = Vec::new();
     for (node, reply) in call.quorum.nodes.iter().zip(replies) {
@@ -25,9 +26,11 @@ pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspecti
         });
         views.extend(view);
     }
+
     let kinds = || views.iter().map(|view| (view.kind, view.layout));
     let most_common = kinds().max_by_key(|kind| kinds().filter(|other| other == kind).count());
     (merged.kind, merged.layout) = most_common.unwrap_or_default();
+
     // Report the highest token that a majority has reached. A node that granted late may have one above the holder's.
     let tokens: Vec<_> = views.iter().filter_map(|view| view.token).collect();
     merged.token = reached_by(majority, &tokens, |token| *token).copied();
@@ -43,6 +46,7 @@ pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspecti
         let holder = reached_by(majority, same_owner, |holder| holder.time_left.unwrap_or(Duration::MAX));
         merged.holders.extend(holder.cloned());
     }
+
     merged.may_be_data = may_be_data(&merged);
     Ok(merged)
 }
@@ -57,6 +61,7 @@ pub(super) async fn processes(
     for (index, node) in quorum.nodes.iter().cloned().enumerate() {
         broadcast.send(index, async move { node.engine.processes(request, timeout).await });
     }
+
     let grace = match request {
         ProcessRequest::Write(_) => CONNECT_GRACE,
         // The process record was written to a majority, so any majority of replies includes it.

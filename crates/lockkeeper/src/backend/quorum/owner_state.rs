@@ -187,10 +187,12 @@ impl OwnerStates {
         if let Some(state) = table.states.get(owner) {
             return Arc::clone(state);
         }
+
         if table.states.len() >= table.sweep_at.max(MIN_SWEEP_SIZE) {
             table.states.retain(|_, state| state.in_use.strong_count() > 0);
             table.sweep_at = table.states.len() * 2;
         }
+
         let state = OwnerState::new(nodes, Arc::downgrade(requests));
         table.states.insert(owner.clone(), Arc::clone(&state));
         state

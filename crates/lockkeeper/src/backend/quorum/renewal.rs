@@ -38,16 +38,18 @@ type TrackedRenewals = Arc<[(Renew, Arc<OwnerState>)]>;
 /// Renews a batch of holds on all nodes, and returns one result for each hold.
 pub(super) async fn renew(call: &QuorumCall, entries: Vec<Renew>) -> Vec<Result<Renewed, StepError>> {
     let quorum = &call.quorum;
-    let track = |entry: Renew| {
+    let mut batch = Vec::with_capacity(entries.len());
+    for entry in entries {
         quorum.note_lease(entry.lease);
         // Slow nodes may still run the renewal after this step has returned. So note it as a request that is never
         // answered, which `drop` does. The services then retry the hold's later release until no node can have a key
         // with the owner id.
         drop(entry.requests.sending(call.sent));
         let state = quorum.owners.track(&entry.owner, &entry.requests, quorum.nodes.len());
-        (entry, state)
-    };
-    let batch: TrackedRenewals = entries.into_iter().map(track).collect();
+        batch.push((entry, state));
+    }
+    let batch = TrackedRenewals::from(batch);
+
     let mut broadcast = Broadcast::new();
     for node in 0..quorum.nodes.len() {
         broadcast.send(node, renew_on_node(call.clone(), node, Arc::clone(&batch)));
@@ -66,6 +68,7 @@ pub(super) async fn renew(call: &QuorumCall, entries: Vec<Renew>) -> Vec<Result<
                 None => {}
             }
         }
+
         replies.push((node, reply));
         if tallies.iter().any(|tally| verdict(tally).is_some()) {
             broadcast.limit_wait(RENEWAL_GRACE);
@@ -84,17 +87,26 @@ pub(super) async fn renew(call: &QuorumCall, entries: Vec<Renew>) -> Vec<Result<
             );
         }
     };
-    replies.into_iter().for_each(&restore_missing);
+    for reply in replies {
+        restore_missing(reply);
+    }
     broadcast.detach(restore_missing);
 
-    let result = |tally| verdict(&tally).ok_or_else(|| tally.no_quorum_with_effect());
-    tallies.into_iter().map(result).collect()
+    tallies
+        .into_iter()
+        .map(|tally| verdict(&tally).ok_or_else(|| tally.no_quorum_with_effect()))
+        .collect()
 }
 
 /// The result on which a majority agrees, if any.
 fn verdict(tally: &NodeTally<'_>) -> Option<Renewed> {
-    let gone = || tally.is_gone().then_some(Renewed::Gone);
-    tally.has_majority().then_some(Renewed::Held).or_else(gone)
+    if tally.has_majority() {
+        Some(Renewed::Held)
+    } else if tally.is_gone() {
+        Some(Renewed::Gone)
+    } else {
+        None
+    }
 }
 
 /// One node's result for the hold at `index`. If the whole request has failed, that is the error of every hold.
@@ -115,6 +127,7 @@ async fn renew_on_node(call: QuorumCall, node: usize, batch: TrackedRenewals) ->
     });
     let entries: Vec<_> = entries.collect();
     let answer = call.on_node(node, entries.into()).await?.of::<Vec<Renew>>()?;
+
     for (result, (_, state)) in answer.reply.iter().zip(&*batch) {
         if matches!(result, Ok(Renewed::Held)) {
             state.lock().nodes[node].note_held(answer.server_time);

@@ -44,7 +44,9 @@ impl NodeSubscription {
     /// Checks whether the node has sent a new signal, and whether its subscription is live.
     fn update(&mut self) {
         let channel = self.subscription.channel();
-        let (count, is_live) = (channel.count(), channel.is_live());
+        let count = channel.count();
+        let is_live = channel.is_live();
+
         // The count rises with each message, but also by one when the subscription becomes live or stops being live.
         // Only a rise beyond that one shows a release.
         let releases = (count - self.signals_seen).saturating_sub(u64::from(is_live != self.is_live));
@@ -53,35 +55,37 @@ impl NodeSubscription {
             self.unrelayed += releases - u64::from(has_duplicate);
         }
 
-        (self.signals_seen, self.is_live) = (count, is_live);
+        self.signals_seen = count;
+        self.is_live = is_live;
     }
 }
 
 /// Relays the nodes' signals to `channel` until the task is aborted.
 pub(super) async fn relay(quorum: Weak<Quorum>, channel: Arc<Channel>) {
     let Some(quorum) = quorum.upgrade() else { return };
-    let nodes = quorum.nodes.iter().map(|node| NodeSubscription {
-        subscription: node.engine.listen(channel.name()),
-        signals_seen: 0,
-        is_live: false,
-        unrelayed: 0,
-        duplicate_until: None,
-    });
-    let (mut nodes, majority): (Vec<_>, _) = (nodes.collect(), quorum.majority);
+    let mut nodes: Vec<_> = quorum
+        .nodes
+        .iter()
+        .map(|node| NodeSubscription {
+            subscription: node.engine.listen(channel.name()),
+            signals_seen: 0,
+            is_live: false,
+            unrelayed: 0,
+            duplicate_until: None,
+        })
+        .collect();
+    let majority = quorum.majority;
+
     // This task must not keep the quorum alive.
     drop(quorum);
-    // Updates all nodes and the channel's liveness, and returns how many nodes have a signal that is not relayed yet.
-    let count_signals = |nodes: &mut [NodeSubscription]| {
-        nodes.iter_mut().for_each(NodeSubscription::update);
-        channel.set_live(nodes.iter().filter(|node| node.is_live).count() >= majority);
-        nodes.iter().filter(|node| node.unrelayed > 0).count()
-    };
+
     loop {
-        while count_signals(&mut nodes) == 0 {
+        while update_all(&mut nodes, &channel, majority) == 0 {
             any_changed(&nodes).await;
         }
+
         let until = Instant::now() + MAJORITY_SIGNAL_WAIT;
-        while count_signals(&mut nodes) < majority {
+        while update_all(&mut nodes, &channel, majority) < majority {
             if timeout_at(until, any_changed(&nodes).boxed()).await.is_err() {
                 break;
             }
@@ -99,6 +103,15 @@ pub(super) async fn relay(quorum: Weak<Quorum>, channel: Arc<Channel>) {
             node.unrelayed = 0;
         }
     }
+}
+
+/// Updates all nodes and the channel's liveness, and returns how many nodes have a signal that is not relayed yet.
+fn update_all(nodes: &mut [NodeSubscription], channel: &Channel, majority: usize) -> usize {
+    for node in nodes.iter_mut() {
+        node.update();
+    }
+    channel.set_live(nodes.iter().filter(|node| node.is_live).count() >= majority);
+    nodes.iter().filter(|node| node.unrelayed > 0).count()
 }
 
 /// Waits until the channel of any node has changed since its last update.

@@ -56,6 +56,7 @@ impl<'a> NodeTally<'a> {
             self.effect = Effect::Possible;
         }
         self.silences.extend(error.silence().map(|silence| (node, silence)));
+
         self.outcomes[node] = match &error.cause {
             Cause::Unreachable(detail) => NodeOutcome::Unreachable(detail.clone()),
             // Even a healthy node can be silent for up to `NO_REPLY_AFTER`. A request with a shorter timeout therefore
@@ -101,7 +102,8 @@ impl<'a> NodeTally<'a> {
     fn decisive_silence(&self) -> Option<Duration> {
         // `possible` counts the nodes that have replied without an error, or still might. A pending node whose request
         // has not timed out counts as silent for a time of zero.
-        let (mut possible, mut longest) = (0, None);
+        let mut possible = 0;
+        let mut longest = None;
         for (node, outcome) in self.outcomes.iter().enumerate() {
             let timed_out = self.silences.iter().find(|(silent, _)| *silent == node);
             let silence = timed_out.map(|(_, silence)| *silence);
@@ -110,6 +112,7 @@ impl<'a> NodeTally<'a> {
             possible += usize::from(has_replied || silence.is_some());
             longest = longest.max(silence);
         }
+
         longest.filter(|_| possible >= self.quorum.majority)
     }
 
@@ -122,11 +125,13 @@ impl<'a> NodeTally<'a> {
         let silence = self.decisive_silence();
         let is_usable = |outcome: &&_| !matches!(outcome, NodeOutcome::WrongKind(_));
         let usable = self.outcomes.iter().filter(is_usable).count();
+
         let names = self.quorum.nodes.iter().map(|node| node.name.clone());
         let nodes = names
             .zip(self.outcomes)
             .map(|(address, outcome)| NodeReport { address, outcome })
             .collect();
+
         let specific = self.wrong_kind.filter(|_| usable < needed);
         let cause = specific.unwrap_or(Cause::NoQuorum(NoQuorum { needed, nodes, silence }));
         StepError { cause, effect }
