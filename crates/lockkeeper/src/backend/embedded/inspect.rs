@@ -17,6 +17,7 @@ pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
         Some(Value::List(_)) => KeyContent::Other("list"),
         Some(Value::Scores(_)) => KeyContent::Other("zset"),
     };
+
     // The names of the helper keys depend only on the object's name, so any spec will do.
     let target = Target::new(&MUTEX, name.clone());
     let stored = StoredKeys {

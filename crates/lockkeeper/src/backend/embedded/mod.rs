@@ -34,7 +34,7 @@ use crate::base::pattern::Pattern;
 use crate::base::process::Process;
 use crate::engine::{
     Answer, Cursor, Engine, ForceRelease, IDEMPOTENCY_TTL, InFlightRequests, Inspect, Listing, Operation, Outcome,
-    ProcessFuture, ProcessList, ProcessRequest, Renew, Reply, SignalChange, SignalTable, Step, StepError, StepFuture,
+    ProcessFuture, ProcessList, ProcessRequest, Reply, SignalChange, SignalTable, Step, StepError, StepFuture,
     StepOrigin, Subscription, Target, Topic, TypedStep,
 };
 
@@ -79,6 +79,7 @@ impl EmbeddedEngine {
         let epoch = unix_time();
         #[cfg(feature = "__simulation")]
         let epoch = crate::base::random::seeded::start_time().unwrap_or(epoch);
+
         // Drop the fraction of a millisecond. With it, rounding the server time to milliseconds could lengthen a TTL,
         // which a test on a paused clock would notice.
         Self::on_since(clock, u64::try_from(epoch.as_millis() * 1_000).unwrap_or(0))
@@ -86,7 +87,9 @@ impl EmbeddedEngine {
 
     /// Creates an empty engine whose server time starts at `epoch`, in microseconds since 1970.
     fn on_since(clock: Arc<dyn Clock>, epoch: u64) -> Self {
-        let (origin, signals) = (Moment::of(&*clock), signal_table());
+        let origin = Moment::of(&*clock);
+        let signals = signal_table();
+
         Self {
             clock,
             origin,
@@ -161,6 +164,7 @@ impl EmbeddedEngine {
     /// Performs a step at `at`, or at the time of the latest step if that is later. Then delivers its messages.
     fn run(&self, step: Step, at: Moment) -> Result<Answer, StepError> {
         self.steps.fetch_add(1, Ordering::Relaxed);
+
         let mut state = self.state();
         let at = state.reached.max(at);
         state.reached = at;
@@ -168,10 +172,12 @@ impl EmbeddedEngine {
             at,
             server_time: self.server_time(at),
         };
+
         let has_timed_turns = state.has_timed_turns;
         let subscribers = Arc::clone(&state.subscribers);
         let mut store = Store::new(&mut state.keyspace, now, &subscribers, has_timed_turns);
         let reply = dispatch(step, &mut store);
+
         // The step's messages are delivered after the state is unlocked, because a subscriber may run a step at once.
         let outbox = store.outbox;
         drop(state);
@@ -180,6 +186,7 @@ impl EmbeddedEngine {
                 message.clone().deliver(table, &channel);
             }
         }
+
         Ok(Answer::new(reply?, at).ran_at(now.server_time))
     }
 
@@ -217,11 +224,12 @@ pub(crate) fn dispatch(step: Step, store: &mut Store<'_>) -> Result<Reply, StepE
             Reply::Acquired(steps_of(step.target.spec).acquire(store, &step)?)
         }
         Step::Renew(entries) => {
-            let mut renew = |entry: &Renew| {
+            let mut results = Vec::with_capacity(entries.len());
+            for entry in &entries {
                 note_answered_request(&entry.requests, store.now.at);
-                Ok(steps_of(entry.target.spec).renew(store, entry))
-            };
-            Reply::Renewed(entries.iter().map(&mut renew).collect())
+                results.push(Ok(steps_of(entry.target.spec).renew(store, entry)));
+            }
+            Reply::Renewed(results)
         }
         Step::Release(step) => Reply::released(steps_of(step.target.spec).release(store, &step)?),
         Step::ForceRelease(ForceRelease(target)) => {
@@ -251,6 +259,7 @@ fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError
     if let Some(result) = key.as_ref().and_then(|key| store.number(key)) {
         return Ok(Outcome::Number(result));
     }
+
     let outcome = steps_of(step.target.spec).operate(store, step)?;
     if let (Some(key), Outcome::Number(result)) = (&key, &outcome) {
         store.put_text(key, &result.to_string(), IDEMPOTENCY_TTL);
@@ -293,6 +302,7 @@ impl Engine for EmbeddedEngine {
     fn processes(&self, request: ProcessRequest, _timeout: Duration) -> ProcessFuture<'_> {
         let mut process = Process::current();
         process.connected = Some(true);
+
         // An inspection reports a *listable* process as disconnected if the reply to `ListConnected` lacks it. That
         // reply is always empty here, so the process must not be listable.
         let is_listable = false;

@@ -104,6 +104,7 @@ impl Timeline {
         if self.next_due.load(Ordering::Acquire) > now.as_nanos() {
             return true;
         }
+
         let Some(guard) = self.start_advance() else {
             return false;
         };
@@ -111,8 +112,10 @@ impl Timeline {
         if self.next_due.load(Ordering::Acquire) > now.as_nanos() {
             return true;
         }
+
         let mut scheduled = self.live_work();
-        let (mut moment, mut rounds_at_once) = (None, 0);
+        let mut moment = None;
+        let mut rounds_at_once = 0;
         for _ in 0..MAX_ROUNDS {
             let due = scheduled
                 .iter()
@@ -122,8 +125,10 @@ impl Timeline {
             let Some((due, index)) = due.filter(|(due, _)| *due <= now) else {
                 break;
             };
+
             let at = engine.reach(due);
             scheduled[index].run_due(at, engine);
+
             rounds_at_once = if moment == Some(at) { rounds_at_once + 1 } else { 1 };
             moment = Some(at);
             let still_due = scheduled[index].next_due().is_some_and(|due| due <= at);
@@ -133,6 +138,7 @@ impl Timeline {
                 scheduled.swap_remove(index);
             }
         }
+
         let next = self.note_next_due();
         drop(guard);
         next > now
@@ -151,6 +157,7 @@ impl Timeline {
             let due = self.live_work().iter().filter_map(|work| work.next_due()).min();
             let due = due.unwrap_or(Moment::MAX);
             self.next_due.store(due.as_nanos(), Ordering::Release);
+
             // The line above may have overwritten the earlier time of a concurrent `expect`. If so, compute it again.
             if self.expectations.load(Ordering::Acquire) == before {
                 return due;
@@ -165,6 +172,7 @@ impl Timeline {
         if *running == Some(me) {
             return None;
         }
+
         let (mut running, _) = self
             .finished
             .wait_timeout_while(running, MAX_ADVANCE_WAIT, |running| running.is_some())
@@ -172,6 +180,7 @@ impl Timeline {
         if running.is_some() {
             return None;
         }
+
         *running = Some(me);
         Some(AdvanceGuard { timeline: self })
     }
