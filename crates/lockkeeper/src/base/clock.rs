@@ -135,6 +135,7 @@ impl Clock for SystemClock {
         #[cfg(not(any(target_os = "linux", target_os = "android")))]
         let id = rustix::time::ClockId::Monotonic;
         let time = rustix::time::clock_gettime(id);
+
         // Neither part is ever negative on these clocks.
         Duration::new(
             u64::try_from(time.tv_sec).unwrap_or(0),

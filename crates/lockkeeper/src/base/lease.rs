@@ -92,6 +92,7 @@ impl Lease {
             let detail = format!("{:?} is too long, the maximum is {MAX_LEASE:?}", self.duration);
             return Err(InputError(InvalidInput::Lease, detail));
         }
+
         let reserved = drift(self.duration).saturating_add(margin.unwrap_or_else(|| default_margin(self.duration)));
         if self.duration < MIN_LEASE || self.duration <= reserved.saturating_mul(2) {
             let shortest = shortest_lease(margin.unwrap_or(MIN_DEFAULT_MARGIN));
@@ -102,6 +103,7 @@ impl Lease {
             let detail = format!("{:?} is too short{advice}", self.duration);
             return Err(InputError(InvalidInput::Lease, detail));
         }
+
         Ok(Terms {
             lease: self,
             milliseconds: whole_milliseconds(self.duration),

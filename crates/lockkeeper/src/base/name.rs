@@ -44,6 +44,7 @@ impl Prefix {
     /// one prefix therefore matches no key of another.
     pub(crate) fn new(text: &str) -> Result<Self, Error> {
         Error::check_length(InvalidInput::Prefix, text, MAX_PREFIX_BYTES)?;
+
         let tag = text.strip_prefix('{').and_then(|rest| rest.strip_suffix("}:"));
         let word = tag.or_else(|| text.strip_suffix(':')).unwrap_or_default();
         let is_allowed = |letter: char| letter.is_alphanumeric() || "-_./".contains(letter);
@@ -52,6 +53,7 @@ impl Prefix {
                        other prefix; write it like shop:, prod.shop: or {shop}:";
             return Err(Error::invalid(InvalidInput::Prefix, why));
         }
+
         check_start(InvalidInput::Prefix, text)?;
         Ok(Self(text.to_owned()))
     }
@@ -172,17 +174,20 @@ pub(crate) fn check_unreserved(key: &str) -> Result<(), Error> {
         let why = format!("names that end with {MARK_SUFFIX:?} are reserved for the marks of jobs");
         return Err(Error::invalid(InvalidInput::Name, why));
     }
+
     let Some((before, (tag, after))) = key
         .split_once('{')
         .and_then(|(before, rest)| Some((before, rest.split_once('}')?)))
     else {
         return Ok(());
     };
+
     // The names `{a}` and `a` would both have the queue `redisson_lock_queue:{a}`.
     if before.is_empty() && after.is_empty() {
         let why = format!("{key:?} would share the queue and other helper keys of the name {tag:?}; {RENAME}");
         return Err(Error::invalid(InvalidInput::Name, why));
     }
+
     // Two of Redisson's helper keys have no reserved start: `{name}:timeout` of a semaphore, and `{name}:<owner
     // id>:rwlock_timeout:<number>` of a reader.
     let without_number = after.trim_end_matches(|letter: char| letter.is_ascii_digit());

@@ -127,6 +127,7 @@ impl fmt::Display for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The hash must be the same in every process and version, so that operators can match logs with listings.
         static HASH: Crc<u32> = Crc::<u32>::new(&CRC_32_ISO_HDLC);
+
         // An id without a colon consists of permit ids. An inspection lists each of those separately, so hashing only
         // the first makes the hash match one of the listed holders.
         let permit = self.permits().next().filter(|_| !self.0.contains(':'));

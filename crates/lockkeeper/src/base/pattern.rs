@@ -47,7 +47,9 @@ impl Pattern {
 
     /// Whether `text` matches. Like the server, this compares bytes and not characters.
     pub(crate) fn matches(&self, text: &str) -> bool {
-        let (mut pattern, mut text) = (self.glob.as_bytes(), text.as_bytes());
+        let mut pattern = self.glob.as_bytes();
+        let mut text = text.as_bytes();
+
         // The backtracking point: the pattern after the last star, and the text that this star has not consumed. After
         // a mismatch, the star consumes one more byte, and matching resumes from there.
         let mut star: Option<(&[u8], &[u8])> = None;
@@ -57,6 +59,7 @@ impl Pattern {
                 pattern = rest;
                 continue;
             }
+
             match (match_byte(pattern, text.first().copied()), text) {
                 (Some(rest), [_, later @ ..]) => (pattern, text) = (rest, later),
                 _ if pattern.is_empty() && text.is_empty() => return true,
@@ -94,6 +97,7 @@ fn in_class(class: &[u8], byte: u8) -> (bool, &[u8]) {
         [b'^', rest @ ..] => (true, rest),
         rest => (false, rest),
     };
+
     let mut fits = false;
     loop {
         rest = match rest {

@@ -25,6 +25,7 @@ pub(crate) fn bytes<const N: usize>() -> [u8; N] {
         fastrand::fill(&mut bytes);
         return bytes;
     }
+
     // Without randomness two processes could share an owner id, so a panic is the only safe option.
     getrandom::fill(&mut bytes).expect("the operating system must provide random bytes");
     bytes

@@ -36,10 +36,13 @@ pub(crate) fn join_all<'a, T: Send + 'a>(
 ) -> BoxFuture<'a, Vec<T>> {
     // `maybe_done` stores the result inside its future, and itself yields `()`. So `run_all` needs no type parameter,
     // and is compiled only once.
-    let mut futures = Vec::from_iter(futures.into_iter().map(|future| maybe_done(future.boxed())));
+    let mut futures: Vec<_> = futures.into_iter().map(|future| maybe_done(future.boxed())).collect();
     Box::pin(async move {
         run_all(futures.iter_mut().map(|future| future.boxed()).collect()).await;
-        Vec::from_iter(futures.iter_mut().filter_map(|future| Pin::new(future).take_output()))
+        futures
+            .iter_mut()
+            .filter_map(|future| Pin::new(future).take_output())
+            .collect()
     })
 }
 

@@ -62,6 +62,7 @@ impl Schedule {
             #[cfg(feature = "cron")]
             Self::Cron(cron) => cron.gap_at(time),
         });
+
         gap.map(|gap| UNIX_EPOCH + gap.start..UNIX_EPOCH + gap.end)
             .ok_or_else(|| {
                 let detail = "the job is due before 1970 or after the year 4999; check the unit of the time";
