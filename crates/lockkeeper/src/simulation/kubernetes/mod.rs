@@ -57,15 +57,18 @@ impl KubernetesModel {
     /// Creates a keeper in the process of `link`. The keeper has sent nothing yet.
     pub fn keeper(&self, link: &Link, builder: KeeperBuilder) -> Keeper {
         let config = KubernetesConfig::from_url("kubernetes+http://model/default").expect("the URL is valid");
-        let (writes_process_record, timeout) = (builder.writes_process_record(), config.options.response_timeout);
+        let writes_process_record = builder.writes_process_record();
+        let timeout = config.options.response_timeout;
         link.keeper(builder, "the model", timeout, |clock, _, runtime| {
             KubernetesEngine::new(self.transport(link), &config, writes_process_record, clock, runtime)
         })
     }
 
     pub(crate) fn transport(&self, link: &Link) -> Arc<dyn ApiTransport> {
-        let (model, link) = (self.clone(), link.clone());
-        Arc::new(ModelTransport { model, link })
+        Arc::new(ModelTransport {
+            model: self.clone(),
+            link: link.clone(),
+        })
     }
 
     /// The stored Lease, or `null`.
@@ -147,6 +150,7 @@ impl ApiTransport for ModelTransport {
         if let ApiRequest::Put(_, body) = &request {
             call.detail.clone_from(body);
         }
+
         let this = self.clone();
         self.link.call(call, timeout, move || Ok(this.serve(&request)))
     }
@@ -170,12 +174,14 @@ impl ModelTransport {
                 chunks: None,
             };
         }
+
         let (status, body) = state.server.serve(request);
         let mut reply = ApiReply {
             status,
             body: body.to_string().into(),
             ..ApiReply::default()
         };
+
         if kind == CallKind::Watch {
             let (events, mut received) = mpsc::unbounded_channel();
             let link = self.link.clone();
@@ -184,6 +190,7 @@ impl ModelTransport {
                 link: link.clone(),
                 events,
             });
+
             // A real watch is ended by TCP's keepalive if its client is cut off from the server.
             let ended = async move {
                 tokio::select! {

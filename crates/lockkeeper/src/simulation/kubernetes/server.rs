@@ -40,7 +40,9 @@ impl Watcher {
         call.names.push(self.name.clone());
         self.link.signal(call, move || {
             let (start, end) = line.split_at(line.len() / 2);
-            drop([start, end].map(|chunk| events.send(chunk.to_vec())));
+            for chunk in [start, end] {
+                drop(events.send(chunk.to_vec()));
+            }
         });
     }
 }
@@ -50,6 +52,7 @@ pub(super) fn target_of(request: &ApiRequest) -> (CallKind, &str) {
     fn after<'a>(path: &'a str, start: &str) -> Option<&'a str> {
         path.split_once(start)?.1.split('&').next()
     }
+
     match request {
         ApiRequest::Put(path, _) => (CallKind::Commit, after(path, "/leases/").expect("a name")),
         ApiRequest::Watch(path) => (CallKind::Watch, after(path, "metadata.name%3D").expect("a name")),
@@ -65,7 +68,7 @@ impl LeaseServer {
             ((_, name), ApiRequest::Put(_, body)) => self.put(name, serde_json::from_str(body).expect("JSON")),
             ((CallKind::Read, name), _) => self.leases.get(name).map_or(failure(404), |lease| (200, lease.clone())),
             ((CallKind::List, _), _) => {
-                let leases = Vec::from_iter(self.leases.values());
+                let leases: Vec<_> = self.leases.values().collect();
                 (200, json!({ "kind": "LeaseList", "items": leases }))
             }
             ((CallKind::Connect, _), _) => (200, json!({ "gitVersion": "v1.34.3" })),
@@ -83,8 +86,10 @@ impl LeaseServer {
         if !has_six_decimals(&spec["acquireTime"]) || !has_six_decimals(&spec["renewTime"]) {
             return failure(400);
         }
+
         let stored = self.leases.get(name).cloned().unwrap_or_default();
-        let (sent_uid, stored_uid) = (&lease["metadata"]["uid"], &stored["metadata"]["uid"]);
+        let sent_uid = &lease["metadata"]["uid"];
+        let stored_uid = &stored["metadata"]["uid"];
         let is_current = lease["metadata"]["resourceVersion"] == stored["metadata"]["resourceVersion"];
         if !sent_uid.is_null() && sent_uid != stored_uid || !stored.is_null() && !is_current {
             return failure(409);
@@ -95,10 +100,12 @@ impl LeaseServer {
         {
             return failure(422);
         }
+
         if stored.is_null() {
             lease["metadata"]["uid"] = format!("uid-{}", self.revision).into();
             return (201, self.store(name, lease, "ADDED"));
         }
+
         lease["metadata"]["uid"] = stored_uid.clone();
         if lease == stored {
             return (200, stored);
@@ -112,6 +119,7 @@ impl LeaseServer {
         self.revision += VERSION_STEP;
         lease["metadata"]["resourceVersion"] = self.revision.to_string().into();
         self.leases.insert(name.to_owned(), lease.clone());
+
         self.watchers.retain(|watcher| !watcher.events.is_closed());
         for watcher in self.watchers.iter().filter(|watcher| watcher.name == name) {
             watcher.send(event, &lease);

@@ -74,15 +74,21 @@ impl Journal {
     }
 
     pub(super) fn trace(&self) -> Vec<String> {
-        let line = |(at, call, event): &(Duration, Arc<Call>, Event)| {
-            let (number, link, node, kind) = (call.number, call.link, call.node, call.kind);
-            let start = format!("{at:?} #{number} link {link} node {node} {kind:?}");
-            match event {
-                Event::Sent => format!("{start} {:?} {:?} {}", call.names, call.owners, call.detail),
-                Event::Suffered(effect) => format!("{start} suffers {effect:?}"),
-                _ => format!("{start} {event:?}"),
-            }
-        };
-        self.events.iter().map(line).collect()
+        self.events
+            .iter()
+            .map(|(at, call, event)| trace_line(*at, call, *event))
+            .collect()
+    }
+}
+
+fn trace_line(at: Duration, call: &Call, event: Event) -> String {
+    let start = format!(
+        "{at:?} #{} link {} node {} {:?}",
+        call.number, call.link, call.node, call.kind
+    );
+    match event {
+        Event::Sent => format!("{start} {:?} {:?} {}", call.names, call.owners, call.detail),
+        Event::Suffered(effect) => format!("{start} suffers {effect:?}"),
+        _ => format!("{start} {event:?}"),
     }
 }

@@ -105,7 +105,8 @@ impl Link {
 
     /// Cuts the process off from all servers for at least `length`.
     pub fn partition_for(&self, length: Duration) {
-        let (this, end) = (self.clone(), self.network.now() + length);
+        let this = self.clone();
+        let end = self.network.now() + length;
         self.change(|link| link.cut_until = link.cut_until.max(Some(end)));
         self.network.spawn(async move {
             sleep(length).await;

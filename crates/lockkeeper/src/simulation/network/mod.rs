@@ -112,6 +112,7 @@ impl Network {
             changed: Notify::new(),
             drained: Notify::new(),
         }));
+
         // The chooser and the rules may hold clones of the network, which makes a reference cycle. The task below never
         // ends, so it is dropped when the runtime shuts down, and then breaks the cycle.
         let shared = Arc::clone(&network.0);
@@ -124,6 +125,7 @@ impl Network {
             let _at_shutdown = at_shutdown;
             std::future::pending::<()>().await;
         });
+
         network
     }
 
@@ -158,7 +160,8 @@ impl Network {
 
     /// Queues a request at a node, and returns how long the node needs until it has finished that request.
     fn enqueue_at(&self, node: usize) -> Duration {
-        let (now, state) = (self.now(), &mut *self.state());
+        let now = self.now();
+        let state = &mut *self.state();
         let busy_until = state.busy_until.entry(node).or_default();
         *busy_until = now.max(*busy_until) + state.service_time;
         *busy_until - now
@@ -172,7 +175,9 @@ impl Network {
     /// Removes all rules, and forwards the messages that they held back.
     pub fn clear(&self) {
         let rules = std::mem::take(&mut self.state().rules);
-        rules.iter().for_each(Rule::remove);
+        for rule in &rules {
+            rule.remove();
+        }
     }
 
     /// Sets the *chooser*: a function that may pick a fault for each call as it is sent. Replaces any previous chooser.
@@ -216,7 +221,9 @@ impl Network {
     pub fn heal_all(&self) {
         self.change(|state| {
             state.outages.clear();
-            state.links.iter_mut().for_each(LinkState::heal);
+            for link in &mut state.links {
+                link.heal();
+            }
         });
     }
 
@@ -277,7 +284,9 @@ impl Network {
         if self.state().outages.contains_key(&node) {
             return;
         }
-        let (network, freeze) = (self.clone(), Outage::Frozen(Some(self.now() + length)));
+
+        let network = self.clone();
+        let freeze = Outage::Frozen(Some(self.now() + length));
         self.begin_outage(node, freeze);
         self.spawn(async move {
             sleep(length).await;

@@ -120,12 +120,15 @@ impl Rule {
         if !self.concerns(leg) || !state.matcher.matches(call) {
             return None;
         }
+
         let turn = state.matched.fetch_add(1, Ordering::Relaxed) + 1;
-        state.turns.contains(&turn).then(|| {
-            state.fired.fetch_add(1, Ordering::Relaxed);
-            state.on_firing.notify_waiters();
-            state.effect
-        })
+        if !state.turns.contains(&turn) {
+            return None;
+        }
+
+        state.fired.fetch_add(1, Ordering::Relaxed);
+        state.on_firing.notify_waiters();
+        Some(state.effect)
     }
 
     /// Whether the rule applies to this leg of a call.
@@ -135,6 +138,7 @@ impl Rule {
             Effect::HoldRequest => false,
             Effect::HoldReply => true,
         };
+
         match leg {
             Leg::Request => !is_for_replies,
             Leg::Reply => is_for_replies,

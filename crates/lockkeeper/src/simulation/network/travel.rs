@@ -56,6 +56,7 @@ impl Link {
         if let Some(trip) = Trip::begin(self, Call { timeout, ..call }) {
             trip.send(run, reply);
         }
+
         let timer = sleep(timeout);
         Box::pin(async move {
             tokio::select! {
@@ -73,6 +74,7 @@ impl Link {
         if route.is_lost || route.is_unsent || route.is_reset || route.refusal.is_some() {
             return trip.note(Event::Lost);
         }
+
         self.network().spawn(async move {
             trip.cross(&route).await;
             for wait in [Some(Duration::ZERO), route.repeat_after].into_iter().flatten() {
@@ -94,17 +96,20 @@ impl Trip {
         if link.is_crashed() {
             return None;
         }
+
         let network = link.network();
         let call = network.state().journal.add(Call {
             link: link.number(),
             at: network.now(),
             ..call
         });
+
         // The chooser may itself cause a signal, such as by publishing, which enters this function again. So the
         // chooser is taken out of its mutex while it runs, and is not asked about that signal.
         let mut chooser = lock(&network.0.chooser).take();
         let chosen = chooser.as_mut().and_then(|choose| choose(&call));
         *lock(&network.0.chooser) = chooser;
+
         let link = link.clone();
         Some(Self { link, call, chosen })
     }
@@ -121,6 +126,7 @@ impl Trip {
             let refused = StepError::not_sent(format!("node {} refused the connection", self.call.node));
             return self.finish(reply, Err(refused));
         }
+
         let mut reply = Some(reply);
         if let Some(reply) = reply.take_if(|_| route.is_reset) {
             self.finish(reply, Err(self.reset()));
@@ -128,6 +134,7 @@ impl Trip {
         if route.is_lost || !is_open {
             return self.note(Event::Lost);
         }
+
         network.state().in_flight += 1;
         let in_flight = OnDrop::new(move || {
             let mut state = network.state();
@@ -138,12 +145,14 @@ impl Trip {
                 network.0.drained.notify_waiters();
             }
         });
+
         self.link.network().clone().spawn(async move {
             let _in_flight = in_flight;
             self.cross(&route).await;
             let Some(result) = self.serve(&route, &mut run).await else {
                 return self.note(Event::Lost);
             };
+
             let repeating = async {
                 if let Some(wait) = route.repeat_after {
                     pause(wait).await;
@@ -164,6 +173,7 @@ impl Trip {
         pause(self.link.network().enqueue_at(node)).await;
         let is_awake = |state: &State| !matches!(state.outages.get(&node), Some(Outage::Frozen(_)));
         self.link.until(is_awake).await;
+
         let outage = self.link.network().state().outages.get(&node).copied();
         match (outage, route.refusal.clone()) {
             (Some(Outage::Stopped), _) => Some(Err(self.reset())),
@@ -208,6 +218,7 @@ impl Trip {
             state.rules.retain(|rule| !rule.is_removed());
             state.rules.clone()
         };
+
         for rule in rules {
             match rule.fire(&self.call, leg) {
                 Some(Effect::Fault(fault)) => self.suffer(fault, &mut route),
@@ -218,6 +229,7 @@ impl Trip {
                 None => {}
             }
         }
+
         let is_due = |fault: &Fault| leg == Leg::Signal || fault.concerns_reply() == (leg == Leg::Reply);
         if let Some(fault) = self.chosen.filter(is_due) {
             self.suffer(fault, &mut route);

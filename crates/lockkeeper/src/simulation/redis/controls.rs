@@ -51,7 +51,11 @@ impl ModelServer {
     pub fn members(&self, key: &str) -> Vec<String> {
         self.with_store(|store| match store.list(key) {
             Some(items) => items.iter().cloned().collect(),
-            None => Vec::from_iter(store.sorted(key).into_iter().map(|(_, member)| member.clone())),
+            None => store
+                .sorted(key)
+                .into_iter()
+                .map(|(_, member)| member.clone())
+                .collect(),
         })
     }
 

@@ -88,7 +88,8 @@ impl ModelEngine {
         timeout: Duration,
         mut serve: impl FnMut(&ModelServer) -> Result<T, StepError> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, StepError>> {
-        let (server, run) = (self.server.clone(), self.server.run());
+        let server = self.server.clone();
+        let run = server.run();
         self.link.call(call, timeout, move || {
             if server.run() != run {
                 return Err(connection_reset(server.node()));
@@ -106,6 +107,7 @@ impl ModelEngine {
             .send(call, timeout, |server| Ok((server.run(), server.info())))
             .await;
         let (run, info) = reply.map_err(|error| StepError::none(error.cause))?;
+
         if self.options.quarantine.is_some() {
             let info = ::redis::Value::BulkString(info.into_bytes());
             self.uptime.learn(&Ok(info), self.now());
@@ -128,14 +130,17 @@ impl ModelEngine {
     /// If the replies show waiters, a second request serves them. Returns `None` if the commands ended no hold, and the
     /// caller then runs the general release.
     async fn release_natively(&self, release: &Release, until: Instant) -> Result<Option<Answer>, StepError> {
-        let (sent, call) = (self.now(), describe(&release.clone().into(), self.server.node()));
+        let sent = self.now();
+        let call = describe(&release.clone().into(), self.server.node());
         let left = || until.saturating_duration_since(Instant::now());
+
         let step = release.clone();
         let end = move |server: &ModelServer| Ok(server.with_store(|store| native::release(store, &step)));
         self.round_trips.fetch_add(1, Ordering::Relaxed);
         let Some(replies) = self.send(call.clone(), left(), end).await? else {
             return Ok(None);
         };
+
         let mut receivers = replies.receivers;
         if replies.shows_waiters {
             let target = Arc::clone(&release.target);
@@ -147,6 +152,7 @@ impl ModelEngine {
                 .map_err(|error| StepError::possible(error.cause))?
                 .unwrap_or(receivers);
         }
+
         Ok(Some(Answer::new(Reply::released(Released::Freed { receivers }), sent)))
     }
 
@@ -161,22 +167,31 @@ impl ModelEngine {
             }
             timeout = until.saturating_duration_since(Instant::now());
         }
-        let (sent, use_by) = (self.now(), self.link.network().now().saturating_add(timeout));
+
+        let sent = self.now();
+        let use_by = self.link.network().now().saturating_add(timeout);
         let trackers = detach(&mut step);
+
         // The use-by as a time on the server's clock. A quorum compares it with the timestamps in the server's replies.
         let last = micros(EPOCH.saturating_add(use_by));
         let in_flight = match &step {
             Step::Acquire(_) => vec![trackers[0].acquiring(sent, UseBy::At(last))?],
-            _ => Vec::from_iter(trackers.iter().map(|tracker| tracker.sending_until(sent, last))),
+            _ => trackers
+                .iter()
+                .map(|tracker| tracker.sending_until(sent, last))
+                .collect(),
         };
+
         let release = match &step {
             Step::Release(release) => Some(release.clone()),
             _ => None,
         };
-        let (call, use_by) = (describe(&step, self.server.node()), trackers.first().map(|_| use_by));
+        let call = describe(&step, self.server.node());
+        let use_by = trackers.first().map(|_| use_by);
         self.round_trips.fetch_add(1, Ordering::Relaxed);
         let result = self.send(call, timeout, move |server| server.serve(step.clone(), use_by));
         let result = result.await;
+
         for request in in_flight {
             match &result {
                 Ok(_) => request.answered(),
@@ -184,10 +199,12 @@ impl ModelEngine {
                 Err(_) => {}
             }
         }
+
         let mut served = result?;
         if let (Some(release), Reply::Released(reply)) = (release, &mut served.reply) {
             reply.finality = release.finality_at(Some(micros(EPOCH + served.at)));
         }
+
         let counts_from_the_answer = self.server.has(RedisDefect::CountsFromTheAnswer);
         let sent = if counts_from_the_answer { self.now() } else { sent };
         Ok(Answer::new(served.reply, sent).ran_at(served.server_time))
@@ -220,6 +237,7 @@ impl Engine for ModelEngine {
                 ..self.new_call(CallKind::Peek)
             };
             let batch = batch.to_vec();
+
             self.round_trips.fetch_add(1, Ordering::Relaxed);
             self.send(call, timeout, move |server| {
                 Ok(server.with_store(|store| {
@@ -241,6 +259,7 @@ impl Engine for ModelEngine {
             detail: detail.to_owned(),
             ..self.new_call(CallKind::Process)
         };
+
         let sender = self.process;
         Box::pin(async move {
             let listed = self.send(call, timeout, move |server| Ok(server.processes(sender, request)));

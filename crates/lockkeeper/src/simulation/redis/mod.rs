@@ -134,11 +134,15 @@ impl RedisModel {
                 if !self.is_quorum {
                     return engine(&self.servers[0]);
                 }
-                let node = |server: &ModelServer| QuorumNode {
-                    engine: engine(server),
-                    name: format!("node {}", server.node()),
-                };
-                let nodes = self.servers.iter().map(node).collect();
+
+                let nodes = self
+                    .servers
+                    .iter()
+                    .map(|server| QuorumNode {
+                        engine: engine(server),
+                        name: format!("node {}", server.node()),
+                    })
+                    .collect();
                 QuorumEngine::of_nodes(nodes, options.quarantine.unwrap_or_default(), clock, runtime)
             },
         )

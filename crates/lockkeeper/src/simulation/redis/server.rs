@@ -123,12 +123,14 @@ impl ModelServer {
         let mut state = self.state();
         let mut store = Store::new(&mut state.keyspace, now, std::slice::from_ref(&self.0.counted), true);
         let output = work(&mut store);
+
         let mut deliveries = Vec::new();
         for (channel, message) in store.outbox {
             let subscribers = state.subscribers.get(channel.as_str()).into_iter().flatten();
             deliveries.extend(subscribers.map(|(_, (subscriber, _))| (Arc::clone(subscriber), message.clone())));
         }
         drop(state);
+
         for (subscriber, message) in deliveries {
             subscriber.send(self.node(), message);
         }
@@ -142,7 +144,8 @@ impl ModelServer {
 
     /// The run id and the uptime, as they appear in the reply to `INFO`.
     pub(super) fn info(&self) -> String {
-        let ((run, restarted), now) = (self.state().restarts, self.network().now());
+        let (run, restarted) = self.state().restarts;
+        let now = self.network().now();
         let uptime = restarted.map_or(FIRST_UPTIME + now, |at| now - at).as_secs();
         format!("run_id:{}-{run}\r\nuptime_in_seconds:{uptime}\r\n", self.node())
     }
@@ -195,10 +198,12 @@ impl ModelServer {
                 ProcessRequest::ListConnected => !client.link.is_crashed() && !client.failovers.is_closed(),
             };
             if is_listed {
-                let (process, is_listable) = (client.process(), true);
+                let process = client.process();
+                let is_listable = true;
                 list.processes.insert(client.id, KnownProcess { process, is_listable });
             }
         }
+
         list.is_complete = matches!(request, ProcessRequest::ListConnected);
         list
     }

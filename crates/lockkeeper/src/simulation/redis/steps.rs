@@ -34,6 +34,7 @@ pub(super) fn describe(step: &Step, node: usize) -> Call {
         },
         ..Call::new(kind, node)
     };
+
     match step {
         Step::Acquire(step) => {
             let mut call = of(CallKind::Acquire, &step.target);
@@ -109,12 +110,14 @@ impl ModelServer {
         if self.has(RedisDefect::ForgetsTokens) {
             self.remove(CLOCK_KEY);
         }
+
         let server_time = self.now().server_time;
         let mut reply = self.with_store(|store| dispatch(step, store))?;
         if let Reply::Acquired(Acquired::Busy(busy)) = &mut reply
             && self.has(RedisDefect::OmitsTimeLeft)
         {
-            (busy.time_left, busy.retry_after) = (None, None);
+            busy.time_left = None;
+            busy.retry_after = None;
         }
         Ok(Served { reply, server_time, at })
     }

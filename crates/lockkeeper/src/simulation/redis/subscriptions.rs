@@ -48,6 +48,7 @@ impl Subscriber {
             },
             ..self.call(CallKind::Signal, node)
         };
+
         let channel = Arc::clone(&self.channel);
         self.link.signal(call, move || message.clone().deliver_to(&channel));
     }
@@ -95,6 +96,7 @@ impl Listener {
                 is_ended: AtomicBool::new(false),
                 closed_by_server: Notify::new(),
             });
+
             let ending = OnDrop::new(|| self.end(&subscriber));
             let was_live = tokio::select! {
                 biased;
@@ -102,6 +104,7 @@ impl Listener {
                 was_live = self.stay_subscribed(&subscriber) => was_live,
             };
             drop(ending);
+
             channel.set_live(false);
             if !was_live {
                 sleep(RESUBSCRIBE_PAUSE).await;
@@ -111,7 +114,8 @@ impl Listener {
 
     /// Subscribes, and waits until the connection breaks. Returns whether the subscription was confirmed.
     async fn stay_subscribed(&self, subscriber: &Arc<Subscriber>) -> bool {
-        let (server, wanted) = (self.server.clone(), Arc::clone(subscriber));
+        let server = self.server.clone();
+        let wanted = Arc::clone(subscriber);
         let call = subscriber.call(CallKind::Subscribe, server.node());
         let confirmed = self.link.call(call, self.response_timeout, move || {
             if !wanted.is_ended.load(Ordering::Relaxed) {
@@ -122,6 +126,7 @@ impl Listener {
         if confirmed.await.is_err() {
             return false;
         }
+
         subscriber.channel.set_live(true);
         tokio::select! {
             biased;
@@ -145,9 +150,12 @@ impl Listener {
     /// Unsubscribes. The server drops the subscriber only when the process can reach it again, or when either is down.
     fn end(&self, subscriber: &Arc<Subscriber>) {
         subscriber.is_ended.store(true, Ordering::Relaxed);
-        let (server, subscriber) = (self.server.clone(), Arc::clone(subscriber));
+
+        let server = self.server.clone();
+        let subscriber = Arc::clone(subscriber);
         self.link.network().spawn(async move {
-            let (link, node) = (&subscriber.link, server.node());
+            let link = &subscriber.link;
+            let node = server.node();
             if !link.network().is_stopped(node) {
                 tokio::select! {
                     biased;
@@ -155,6 +163,7 @@ impl Listener {
                     () = link.connected(node) => {}
                 }
             }
+
             pause(link.latency()).await;
             server.unsubscribe(&subscriber);
         });

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::{FutureExt, TryFutureExt};
+use futures_util::FutureExt;
 
 use super::calls::{call_about, call_for, call_of};
 use super::flavour::EntryMove;
@@ -72,23 +72,25 @@ impl ModelClient {
         mut run: impl FnMut(&mut ServerState) -> Result<T, StepError> + Send + 'static,
     ) -> SessionFuture<'static, T> {
         use CallKind::{Entries, Heartbeat, Inspect, List, Open, Read, Watch};
+
         let is_counted = !matches!(call.kind, Heartbeat | Entries | Watch | Open);
         self.round_trips.fetch_add(is_counted.into(), Ordering::Relaxed);
+
         let only_reads = matches!(call.kind, Read | Inspect | List | Entries | Watch);
-        let (model, request_timeout) = (self.model.clone(), self.request_timeout());
+        let model = self.model.clone();
+        let request_timeout = self.request_timeout();
         let reply = self.link.call(call, request_timeout, move || model.serve(&mut run));
-        let without_effect = move |error: StepError| {
-            if only_reads {
-                StepError::none(error.cause)
-            } else {
-                error
+
+        let pace = Arc::clone(&self.pace);
+        let sent = tokio::time::Instant::now();
+        Box::pin(async move {
+            let result = reply.await;
+            pace.note(sent.elapsed());
+            match result {
+                Err(error) if only_reads => Err(StepError::none(error.cause)),
+                result => result,
             }
-        };
-        let (pace, sent) = (Arc::clone(&self.pace), tokio::time::Instant::now());
-        reply
-            .inspect(move |_| pace.note(sent.elapsed()))
-            .map_err(without_effect)
-            .boxed()
+        })
     }
 
     /// The moment at which a reply proves the session to have been alive: when its request was sent.
@@ -109,12 +111,15 @@ impl ModelClient {
 impl Ensemble for ModelClient {
     fn open(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>> {
         Box::pin(async move {
-            let (sent, link) = (Moment::of(&*self.clock), self.link.number());
+            let sent = Moment::of(&*self.clock);
+            let link = self.link.number();
             let (shortest, longest) = self.options.session_limits;
             let opening = self.call(Call::new(CallKind::Open, NODE), move |state| {
                 Ok(state.open(link, timeout.clamp(shortest, longest)))
             });
-            let ((id, timeout), since) = (opening.await?, self.proven_by(sent));
+            let (id, timeout) = opening.await?;
+            let since = self.proven_by(sent);
+
             Ok(Arc::new(ModelSession {
                 client: Self::clone(&self),
                 id,
@@ -152,29 +157,37 @@ impl NameAccess for ModelClient {
     }
 
     fn watch_name(self: Arc<Self>, seen: &Snapshot) -> SessionFuture<'static, WatchEvent> {
-        let (name, seen, entries) = (seen.name.clone(), seen.revision, Vec::new());
-        Box::pin(async move { self.wait_for(None, Watched { name, seen, entries }).await })
+        let watched = Watched {
+            name: seen.name.clone(),
+            seen: seen.revision,
+            entries: Vec::new(),
+        };
+        Box::pin(async move { self.wait_for(None, watched).await })
     }
 
     fn read<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
-        let (call, read) = (call_about(CallKind::Read, name), NameChange::of(name));
+        let call = call_about(CallKind::Read, name);
+        let read = NameChange::of(name);
         self.call(call, move |state| {
             Ok(state.snapshot_for(&read, state.revision, u64::MAX))
         })
     }
 
     fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
-        let (call, name) = (call_about(CallKind::Inspect, name), name.clone());
+        let call = call_about(CallKind::Inspect, name);
+        let name = name.clone();
         self.call(call, move |state| Ok(state.inspect(&name)))
     }
 
     fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page> {
-        let (call, prefix) = (Call::new(CallKind::List, NODE), prefix.to_owned());
+        let call = Call::new(CallKind::List, NODE);
+        let prefix = prefix.to_owned();
         self.call(call, move |state| Ok(state.list(&prefix, &cursor)))
     }
 
     fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize> {
-        let (call, entries) = (call_for(CallKind::Remove, entries), entries.to_vec());
+        let call = call_for(CallKind::Remove, entries);
+        let entries = entries.to_vec();
         self.call(call, move |state| Ok(state.remove(None, &entries)))
     }
 
@@ -217,8 +230,12 @@ impl ModelSession {
 
     /// Sends a commit once. Returns `None` if the server refused it because another caller's `settle` arrived first.
     async fn send_commit(&self, changes: &[NameChange]) -> Result<Option<Committed>, StepError> {
-        let (id, generation) = (self.id, self.generation.load(Ordering::Relaxed));
-        let (call, changes, mut has_run) = (call_of(changes), changes.to_vec(), false);
+        let id = self.id;
+        let generation = self.generation.load(Ordering::Relaxed);
+        let call = call_of(changes);
+        let changes = changes.to_vec();
+        let mut has_run = false;
+
         let run = move |state: &mut ServerState| {
             // The network may duplicate a request, but no real driver sends a writing transaction twice.
             if std::mem::replace(&mut has_run, changes.iter().any(writes)) {
@@ -248,7 +265,9 @@ impl NameAccess for ModelSession {
     }
 
     fn inspect<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, Snapshot> {
-        let (call, id, name) = (call_about(CallKind::Inspect, name), self.id, name.clone());
+        let call = call_about(CallKind::Inspect, name);
+        let id = self.id;
+        let name = name.clone();
         self.call(call, move |state| {
             state.note_seen(Some(id), state.revision);
             Ok(state.inspect(&name))
@@ -256,14 +275,22 @@ impl NameAccess for ModelSession {
     }
 
     fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page> {
-        let (call, prefix) = (Call::new(CallKind::List, NODE), prefix.to_owned());
+        let call = Call::new(CallKind::List, NODE);
+        let prefix = prefix.to_owned();
         self.call(call, move |state| Ok(state.list(&prefix, &cursor)))
     }
 
     fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize> {
-        let (call, id, sent) = (call_for(CallKind::Remove, entries), self.id, entries.to_vec());
+        let call = call_for(CallKind::Remove, entries);
+        let id = self.id;
+        let sent = entries.to_vec();
         let removed = self.call(call, move |state| Ok(state.remove(Some(id), &sent)));
-        removed.inspect_ok(|_| self.note_released(entries)).boxed()
+
+        Box::pin(async move {
+            let count = removed.await?;
+            self.note_released(entries);
+            Ok(count)
+        })
     }
 
     fn unix_time(&self) -> Duration {
@@ -290,10 +317,13 @@ impl Session for ModelSession {
     /// of being listed. The listing flushes the earlier releases, so the session can forget the ones that took effect.
     fn entries(&self) -> SessionFuture<'_, Vec<(Name, Entry)>> {
         Box::pin(async move {
-            let (id, mut flushed) = (self.id, lock(&self.released).clone());
-            let (call, must_be_durable) = (Call::new(CallKind::Entries, NODE), !flushed.is_empty());
+            let id = self.id;
+            let mut flushed = lock(&self.released).clone();
+            let call = Call::new(CallKind::Entries, NODE);
+            let must_be_durable = !flushed.is_empty();
             let listing = self.call(call, move |state| Ok(state.entries_of(id, must_be_durable)));
             let mut entries = listing.await?;
+
             let restored = entries.extract_if(.., |(_, entry)| flushed.remove(&entry.key));
             let restored: Vec<_> = restored.map(|(_, entry)| entry).collect();
             lock(&self.released).retain(|key| !flushed.contains(key));
@@ -306,10 +336,13 @@ impl Session for ModelSession {
 
     fn heartbeat(&self) -> SessionFuture<'_, ()> {
         Box::pin(async move {
-            let (id, sent, previous) = (self.id, Moment::of(&*self.client.clock), *lock(&self.last_heartbeat));
+            let id = self.id;
+            let sent = Moment::of(&*self.client.clock);
+            let previous = *lock(&self.last_heartbeat);
             let call = Call::new(CallKind::Heartbeat, NODE);
             self.call(call, move |state| state.heartbeat(id).ok_or_else(session_gone))
                 .await?;
+
             let proven = self.client.proven_by(sent);
             *lock(&self.last_heartbeat) = proven;
             let proves_previous = self.client.model.freedoms.proves_previous_heartbeat;
@@ -322,8 +355,11 @@ impl Session for ModelSession {
         Box::pin(async move {
             loop {
                 if let Some(committed) = self.send_commit(changes).await? {
-                    let applied = changes.iter().filter(|_| committed.is_applied);
-                    applied.for_each(|change| self.note_released(&change.remove));
+                    if committed.is_applied {
+                        for change in changes {
+                            self.note_released(&change.remove);
+                        }
+                    }
                     return Ok(committed);
                 }
             }
@@ -331,13 +367,16 @@ impl Session for ModelSession {
     }
 
     fn settle(&self) -> SessionFuture<'_, ()> {
-        let (id, generation) = (self.id, self.generation.fetch_add(1, Ordering::Relaxed) + 1);
+        let id = self.id;
+        let generation = self.generation.fetch_add(1, Ordering::Relaxed) + 1;
         let call = Call::new(CallKind::Settle, NODE);
         self.call(call, move |state| state.settle(id, generation).ok_or_else(session_gone))
     }
 
     fn add_mark<'a>(&'a self, name: &'a Name, start: i64, ttl: Duration) -> SessionFuture<'a, ()> {
-        let (id, call, name) = (self.id, call_about(CallKind::Mark, name), name.clone());
+        let id = self.id;
+        let call = call_about(CallKind::Mark, name);
+        let name = name.clone();
         self.call(call, move |state| {
             state.add_mark(id, name.as_str(), start, ttl);
             Ok(())
@@ -345,7 +384,8 @@ impl Session for ModelSession {
     }
 
     fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool> {
-        let (call, name) = (call_about(CallKind::List, name), name.clone());
+        let call = call_about(CallKind::List, name);
+        let name = name.clone();
         self.call(call, move |state| Ok(state.is_crowded(&name)))
     }
 
@@ -353,27 +393,33 @@ impl Session for ModelSession {
         if !self.client.model.freedoms.keeps_parents {
             return Box::pin(async { Ok(false) });
         }
-        let (call, name) = (call_about(CallKind::DeleteParents, name), name.clone());
+
+        let call = call_about(CallKind::DeleteParents, name);
+        let name = name.clone();
         self.call(call, move |state| Ok(state.delete_empty_parent(name.as_str())))
     }
 
     fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {
-        let (name, seen) = (seen.name.clone(), seen.revision);
-        Box::pin(async move {
-            self.checked(
-                self.client
-                    .wait_for(Some(self.id), Watched { name, seen, entries })
-                    .await,
-            )
-        })
+        let watched = Watched {
+            name: seen.name.clone(),
+            seen: seen.revision,
+            entries,
+        };
+        Box::pin(async move { self.checked(self.client.wait_for(Some(self.id), watched).await) })
     }
 
     fn close(&self) -> SessionFuture<'_, ()> {
-        let (call, id) = (Call::new(CallKind::Close, NODE), self.id);
+        let call = Call::new(CallKind::Close, NODE);
+        let id = self.id;
         let closed = self.client.call(call, move |state| {
             state.end_sessions(|other, _| other == id);
             Ok(())
         });
-        closed.inspect_ok(|()| self.proof.mark_gone()).boxed()
+
+        Box::pin(async move {
+            closed.await?;
+            self.proof.mark_gone();
+            Ok(())
+        })
     }
 }

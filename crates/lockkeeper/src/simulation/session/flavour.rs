@@ -99,7 +99,8 @@ impl Flavour {
     pub const ALL: [Self; 3] = [Self::Etcd, Self::ZooKeeper, Self::Postgres];
 
     pub(super) fn freedoms(self) -> Freedoms {
-        let (is_etcd, is_zookeeper) = (self == Self::Etcd, self == Self::ZooKeeper);
+        let is_etcd = self == Self::Etcd;
+        let is_zookeeper = self == Self::ZooKeeper;
         let (empty_check, removal_report, tokens_at_entry): (_, _, fn(Role) -> bool) = match self {
             Self::Etcd => (EmptyCheck::EntriesOrRecord, RemovalReport::Full, |role| {
                 role == Role::Candidate
@@ -109,6 +110,7 @@ impl Flavour {
                 matches!(role, Role::Mutex | Role::Candidate)
             }),
         };
+
         Freedoms {
             empty_check,
             removal_report,

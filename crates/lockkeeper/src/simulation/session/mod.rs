@@ -111,6 +111,7 @@ impl SessionModel {
         });
         let expiring = keep_expiring(Arc::downgrade(&shared), Arc::clone(&shared.rescheduled));
         task::spawn(&Handle::current(), expiring);
+
         Self {
             network: network.clone(),
             freedoms: flavour.freedoms(),
@@ -142,6 +143,7 @@ impl SessionModel {
         let mut config = default_config();
         config.options.response_timeout = options.response_timeout;
         let writes_process_record = builder.writes_process_record();
+
         link.keeper(
             builder,
             "the model",
@@ -277,7 +279,11 @@ impl SessionModel {
 
     /// Runs a request. If one arrives after a crash, the network has started the node again, so the state restarts too.
     fn serve<T>(&self, run: impl FnOnce(&mut ServerState) -> T) -> T {
-        self.with(|state| state.is_down.then(|| state.restart()));
+        self.with(|state| {
+            if state.is_down {
+                state.restart();
+            }
+        });
         self.with(run)
     }
 
@@ -285,7 +291,9 @@ impl SessionModel {
     fn with<T>(&self, run: impl FnOnce(&mut ServerState) -> T) -> T {
         let state = &mut *lock(&self.shared.state);
         state.advance(self.shared.clock.now());
-        let (before, result) = (state.next_expiry(), run(state));
+
+        let before = state.next_expiry();
+        let result = run(state);
         if state.next_expiry().unwrap_or(Duration::MAX) < before.unwrap_or(Duration::MAX) {
             self.shared.rescheduled.notify_one();
         }
@@ -295,15 +303,22 @@ impl SessionModel {
 
 /// Expires sessions and marks when they are due, so that their watches fire even if no request arrives.
 async fn keep_expiring(server: Weak<SharedServer>, rescheduled: Arc<Notify>) {
-    let advance = |server: Arc<SharedServer>| {
-        let (mut state, now) = (lock(&server.state), server.clock.now());
-        state.advance(now);
-        state.next_expiry().map(|due| due.saturating_sub(now))
-    };
-    while let Some(pause) = server.upgrade().map(advance) {
+    while let Some(server) = server.upgrade() {
+        let pause = expire_due(&server);
+        // This task must not keep the server alive while it waits.
+        drop(server);
+
         match pause {
             Some(pause) => drop(timeout(pause, rescheduled.notified()).await),
             None => rescheduled.notified().await,
         }
     }
+}
+
+/// Ends what has expired, and returns the time until the next expiry.
+fn expire_due(server: &SharedServer) -> Option<Duration> {
+    let mut state = lock(&server.state);
+    let now = server.clock.now();
+    state.advance(now);
+    state.next_expiry().map(|due| due.saturating_sub(now))
 }

@@ -42,6 +42,7 @@ impl ServerState {
             change.must_be_durable || self.names.get(change.name.as_str()).is_some_and(has_writer)
         };
         let is_durable = self.freedoms.loses_releases && changes.iter().any(needs_flush);
+
         let is_plain = |change: &NameChange| !writes(change) && change.if_record.is_none();
         let revision = match self.sessions.get(&session) {
             _ if is_durable || !changes.iter().all(is_plain) => self.revision,
@@ -50,6 +51,7 @@ impl ServerState {
             }
             _ => self.deposed_at.unwrap_or(self.revision),
         };
+
         if is_durable {
             self.flush();
         }
@@ -63,25 +65,28 @@ impl ServerState {
     pub(super) fn snapshot_for(&self, change: &NameChange, revision: u64, first_new: u64) -> Snapshot {
         let mut snapshot = self.snapshot(&change.name, revision, |history| {
             let mut stored: Vec<_> = history.entries_at(revision).collect();
-            if let Some(owner) = change
-                .excerpt_for
-                .as_ref()
-                .filter(|_| history.record_at(revision).is_none())
+            if let Some(owner) = &change.excerpt_for
+                && history.record_at(revision).is_none()
             {
                 let kept = excerpt(&stored.iter().map(|stored| &stored.value.entry), owner);
                 let kept: Vec<_> = kept.into_iter().map(std::ptr::from_ref).collect();
                 stored.retain(|stored| kept.contains(&std::ptr::from_ref(&stored.value.entry)));
             }
+
             let describe = |stored: &Versioned<StoredEntry>| {
                 let mut entry = self.describe(&stored.value);
                 if self.freedoms.omits_optional_fields {
-                    (entry.text, entry.token) = (None, entry.token.filter(|_| stored.added >= first_new));
+                    entry.text = None;
+                    entry.token = entry.token.filter(|_| stored.added >= first_new);
                 }
                 entry
             };
             stored.into_iter().map(describe).collect()
         });
-        if let Some(owner) = change.excerpt_for.as_ref().filter(|_| snapshot.record.is_some()) {
+
+        if let Some(owner) = &change.excerpt_for
+            && snapshot.record.is_some()
+        {
             let is_own = |entry: &&Entry| {
                 owner
                     .permits()
@@ -111,6 +116,7 @@ impl ServerState {
             }
             entry
         };
+
         self.snapshot(name, self.revision, |history| {
             history.entries_at(LATEST).enumerate().map(describe).collect()
         })
@@ -149,11 +155,13 @@ impl ServerState {
         } else {
             self.lagging_revision(0)
         };
+
         let mut entries = Vec::new();
         for (name, history) in &self.names {
             for stored in history.entries_at(revision).filter(|it| it.session == Some(session)) {
                 let mut entry = stored.value.entry.clone();
-                (entry.token, entry.text) = (None, None);
+                entry.token = None;
+                entry.text = None;
                 entries.extend(Name::new(name).map(|name| (name, entry)));
             }
         }
@@ -171,6 +179,7 @@ impl ServerState {
             |history: &NameHistory| !history.is_empty() || (self.freedoms.keeps_parents && history.has_parent);
         let names = names.filter(|(_, history)| is_listed(history)).take(NAMES_PER_PAGE);
         let names: Vec<_> = names.map(|(name, _)| name.clone()).collect();
+
         let next = names.get(NAMES_PER_PAGE - 1).map(|last| Cursor::at(Some(last.clone())));
         (names, next)
     }

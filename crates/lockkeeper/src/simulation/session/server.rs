@@ -112,6 +112,7 @@ impl ServerState {
         if self.is_down {
             return;
         }
+
         self.end_sessions(|_, session| session.expires <= now);
         while let Some(first) = self.leased_marks.first_entry().filter(|first| first.key().0 <= now) {
             let mark = first.remove();
@@ -165,6 +166,7 @@ impl ServerState {
             generation: 0,
             seen: self.revision,
         };
+
         self.flush();
         self.last_id += 1;
         self.sessions.insert(self.last_id, session);
@@ -201,7 +203,8 @@ impl ServerState {
     /// Ends the sessions that `is_meant` selects by their id and state, each in one transaction.
     pub(super) fn end_sessions(&mut self, is_meant: impl Fn(u64, &StoredSession) -> bool) {
         let meant = self.sessions.iter().filter(|(id, session)| is_meant(**id, session));
-        for id in Vec::from_iter(meant.map(|(id, _)| *id)) {
+        let ids: Vec<_> = meant.map(|(id, _)| *id).collect();
+        for id in ids {
             self.sessions.remove(&id);
             if !self.has(SessionDefect::EntriesOutliveTheirSession) {
                 self.remove_all_of(id);
@@ -212,22 +215,32 @@ impl ServerState {
     /// Removes an ended session's entries, and each name's record that is tied to that session, in one transaction.
     fn remove_all_of(&mut self, session: u64) {
         self.begin_write(true);
+
         let mut changed = Vec::new();
         for (name, history) in &mut self.names {
             let has_record = history.record_at(LATEST).is_some_and(|it| it.session == Some(session));
             if has_record {
                 history.delete_record(self.revision);
             }
+
             let mut has_entries = false;
             for stored in &mut history.entries {
                 if stored.session == Some(session) && stored.removed.is_none() {
-                    (stored.removed, has_entries) = (Some(self.revision), true);
+                    stored.removed = Some(self.revision);
+                    has_entries = true;
                     self.wakers.remove(&WakerKey::Entry(stored.value.entry.key.clone()));
                 }
             }
-            changed.extend((has_record || has_entries).then(|| name.clone()));
+
+            if has_record || has_entries {
+                changed.push(name.clone());
+            }
         }
-        changed.iter().for_each(|name| self.note_change(name));
+
+        for name in &changed {
+            self.note_change(name);
+        }
+
         // Wake all watches. On a store where a watch needs its session, those of the ended session then fail.
         self.wakers.clear();
     }
@@ -241,18 +254,24 @@ impl ServerState {
     ///
     /// The revision still rises. On the real PostgreSQL store revisions follow the clock, so none is used twice.
     pub(super) fn crash(&mut self) {
-        let flushed = self.flushed;
-        let restored = self.names.iter_mut();
-        let restored = restored.filter_map(|(name, history)| history.restore_after(flushed).then(|| name.clone()));
-        let restored = restored.collect();
+        let mut restored = Vec::new();
+        for (name, history) in &mut self.names {
+            if history.restore_after(self.flushed) {
+                restored.push(name.clone());
+            }
+        }
+
         self.note_rewrite(restored);
         self.is_down = true;
     }
 
     pub(super) fn restart(&mut self) {
-        (self.is_down, self.deposed_at) = (false, None);
-        for session in self.sessions.values_mut().filter(|_| self.freedoms.restarts_timeouts) {
-            session.expires = self.now + session.timeout;
+        self.is_down = false;
+        self.deposed_at = None;
+        if self.freedoms.restarts_timeouts {
+            for session in self.sessions.values_mut() {
+                session.expires = self.now + session.timeout;
+            }
         }
     }
 
@@ -263,7 +282,9 @@ impl ServerState {
         self.begin_write(true);
         self.recent.clear();
         self.deposed_at = None;
-        names.iter().for_each(|name| self.note_change(name));
+        for name in &names {
+            self.note_change(name);
+        }
         self.break_watches();
     }
 }

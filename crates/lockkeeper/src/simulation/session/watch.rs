@@ -7,7 +7,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
-use futures_util::future::{OptionFuture, select_all};
+use futures_util::future::select_all;
 use tokio::sync::oneshot;
 use tokio::time::{self, sleep};
 
@@ -64,15 +64,18 @@ impl ServerState {
             self.note_seen(session, self.revision);
             return WatchState::Ended(event);
         }
+
         let name = (watched.entries.is_empty()).then(|| WakerKey::Name(watched.name.as_str().to_owned()));
         let entries = watched.entries.iter().map(|entry| WakerKey::Entry(entry.key.clone()));
-        let register = |key| {
-            let ((sender, receiver), wakers) = (oneshot::channel(), self.wakers.entry(key).or_default());
+        let mut receivers = Vec::new();
+        for key in entries.chain(name) {
+            let (sender, receiver) = oneshot::channel();
+            let wakers = self.wakers.entry(key).or_default();
             wakers.retain(|waker| !waker.is_closed());
             wakers.push(sender);
-            receiver
-        };
-        WatchState::Waiting(entries.chain(name).map(register).collect())
+            receivers.push(receiver);
+        }
+        WatchState::Waiting(receivers)
     }
 
     /// The event that ends a watch, or `None` if the watch must go on waiting.
@@ -85,6 +88,7 @@ impl ServerState {
         if watched.entries.iter().rposition(|entry| !self.exists(entry))? > 0 || self.has_whim() {
             return Some(WatchEvent::Changed);
         }
+
         let first = history.entries_at(LATEST).next();
         let is_first = watched.entries.len() == 2 && first.is_some_and(|it| it.value.entry.position == own.position);
         let is_exclusive = matches!(own.role, Role::Mutex | Role::Candidate);
@@ -107,6 +111,7 @@ impl ModelClient {
         };
         let register = || self.call(describe(CallKind::Watch), |state| Ok(state.watch_epoch));
         let epoch = register().await?;
+
         let ending = async {
             loop {
                 match self.model.with(|state| state.poll_watch(session, epoch, &watched)) {
@@ -117,13 +122,16 @@ impl ModelClient {
                 }
             }
         };
+
         let spurious = async {
             let is_spurious = self.model.with(|state| state.has_whim());
-            let delay = is_spurious.then(|| Duration::from_millis(fastrand::u64(1..=MAX_SPURIOUS_DELAY_MS)));
-            if OptionFuture::from(delay.map(sleep)).await.is_none() {
+            if is_spurious {
+                sleep(Duration::from_millis(fastrand::u64(1..=MAX_SPURIOUS_DELAY_MS))).await;
+            } else {
                 pending::<()>().await;
             }
         };
+
         // A real driver detects a dead connection by sending a request. So while the link is disconnected, the model
         // sends one too, and the watch fails if that request does.
         let silence = async {
@@ -134,17 +142,24 @@ impl ModelClient {
                 }
             }
         };
+
         let event = tokio::select! {
             biased;
             error = silence => return Err(error),
             event = ending => event,
             () = spurious => Ok(WatchEvent::Changed),
         };
+
         let (arrival, arrived) = oneshot::channel();
-        let (mut arrival, timeout) = (Some(arrival), self.request_timeout());
+        let mut arrival = Some(arrival);
+        let timeout = self.request_timeout();
         let signal = describe(CallKind::Signal);
-        self.link
-            .signal(signal, move || _ = arrival.take().map(|it| it.send(())));
+        self.link.signal(signal, move || {
+            if let Some(arrival) = arrival.take() {
+                let _ = arrival.send(());
+            }
+        });
+
         // The client cannot tell a lost event from a late one.
         let arrived = arrived.or_else(|_| pending::<Result<(), ()>>());
         match time::timeout(timeout, arrived).await {

@@ -42,13 +42,21 @@ impl ServerState {
             Some(stored) if has_writes && stored.generation > generation => return Err(Rejection::Settled),
             _ => {}
         }
+
         let is_applied = changes.iter().all(|change| self.allows(change));
-        let first_new = (is_applied && has_writes).then(|| self.apply(session, changes));
+        let first_new = if is_applied && has_writes {
+            self.apply(session, changes)
+        } else {
+            LATEST
+        };
+
         let revision = self.revision_to_read(session, changes);
-        let snapshot = |change| self.snapshot_for(change, revision, first_new.unwrap_or(LATEST));
         Ok(Committed {
             is_applied,
-            snapshots: changes.iter().map(snapshot).collect(),
+            snapshots: changes
+                .iter()
+                .map(|change| self.snapshot_for(change, revision, first_new))
+                .collect(),
         })
     }
 
@@ -62,6 +70,7 @@ impl ServerState {
             EmptyCheck::Entries => has_entries,
             EmptyCheck::EntriesOrRecord => has_entries || version.is_some(),
         };
+
         !(change.if_empty && is_occupied)
             && change.if_record.is_none_or(|expected| expected.version() == version)
             && change.remove.iter().all(|entry| self.exists(entry))
@@ -79,29 +88,39 @@ impl ServerState {
         };
         self.begin_write(!changes.iter().all(only_releases));
         let revision = self.revision;
+
         for change in changes.iter().filter(|change| writes(change)) {
             let name = change.name.as_str();
             if change.is_move {
-                change.remove.iter().for_each(|entry| self.move_entry(entry, session));
+                for entry in &change.remove {
+                    self.move_entry(entry, session);
+                }
                 self.note_change(name);
                 continue;
             }
-            change.remove.iter().for_each(|entry| self.mark_as_removed(entry));
+
+            for entry in &change.remove {
+                self.mark_as_removed(entry);
+            }
+
             let first_id = self.last_id + 1;
             for new in &change.add {
                 let distinct = self.freedoms.has_distinct_positions;
                 let position = if distinct { self.last_id + 1 } else { first_id };
                 self.add(name, Some(session), new, position.cast_signed(), None);
             }
+
             if let Some(write) = &change.record {
                 let text = write.text().map(str::to_owned);
                 let is_ephemeral = matches!(write, RecordWrite::Ephemeral(_));
-                let (history, session) = (self.history_mut(name), is_ephemeral.then_some(session));
+                let session = is_ephemeral.then_some(session);
+                let history = self.history_mut(name);
                 history.delete_record(revision);
                 let version = revision;
                 let record = text.map(|text| Versioned::new(ObjectRecord { text, version }, session, revision));
                 history.records.extend(record);
             }
+
             self.note_change(name);
         }
         revision
@@ -123,6 +142,7 @@ impl ServerState {
             session: None,
             time_left: None,
         };
+
         let stored = StoredEntry {
             entry: entry.clone(),
             expires: ttl.map(|ttl| self.now.saturating_add(ttl)),
@@ -133,9 +153,11 @@ impl ServerState {
     }
 
     fn move_entry(&mut self, entry: &Entry, session: u64) {
-        let (name, revision) = (parts_of(entry).1, self.revision);
+        let (_, name) = parts_of(entry);
+        let revision = self.revision;
         let index = self.names[name].find(entry).expect("the condition holds");
         let mut moved = self.names[name].entries[index].value.clone();
+
         match self.freedoms.entry_move {
             EntryMove::KeepsKey => self.history_mut(name).entries[index].session = Some(session),
             EntryMove::ChangesKey => {
@@ -150,7 +172,8 @@ impl ServerState {
     }
 
     fn mark_as_removed(&mut self, entry: &Entry) {
-        let (revision, history) = (self.revision, self.history_mut(parts_of(entry).1));
+        let revision = self.revision;
+        let history = self.history_mut(parts_of(entry).1);
         if let Some(index) = history.find(entry) {
             history.entries[index].removed = Some(revision);
         }
@@ -159,7 +182,9 @@ impl ServerState {
 
     /// Removes entries on behalf of `session`, or without a session. Returns how many of the entries existed.
     pub(super) fn remove(&mut self, session: Option<u64>, entries: &[Entry]) -> usize {
-        let (is_durable, mut removed) = (!are_own(session, entries), 0);
+        let is_durable = !are_own(session, entries);
+        let mut removed = 0;
+
         // Each entry gets its own transaction, because no store promises to remove all of them at once.
         for entry in entries {
             if self.exists(entry) {
@@ -169,6 +194,7 @@ impl ServerState {
                 removed += 1;
             }
         }
+
         if is_durable {
             self.flush();
         }
@@ -178,12 +204,16 @@ impl ServerState {
 
     pub(super) fn add_mark(&mut self, session: u64, name: &str, start: i64, ttl: Duration) {
         let has_leases = self.freedoms.has_leases;
+
         // etcd has one key for the mark, and keeps the higher value.
         let history = self.names.get(name).filter(|_| has_leases);
         let earlier = history.and_then(|history| Some(history.entries_at(LATEST).next()?.value.entry.clone()));
+
         if earlier.as_ref().is_none_or(|earlier| earlier.position <= start) {
             self.begin_write(true);
-            earlier.inspect(|earlier| self.mark_as_removed(earlier));
+            if let Some(earlier) = &earlier {
+                self.mark_as_removed(earlier);
+            }
             let mark = self.add(name, None, &NewEntry::mark(start), 0, (!has_leases).then_some(ttl));
             self.note_change(name);
             if has_leases {
@@ -191,6 +221,7 @@ impl ServerState {
                 self.leased_marks.insert((end, self.last_id), mark);
             }
         }
+
         self.note_seen(Some(session), self.revision);
     }
 
