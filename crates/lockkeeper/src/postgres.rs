@@ -76,16 +76,12 @@ pub fn schema(name: &str) -> Result<String, Error> {
 /// placeholders of the template `install.sql`.
 pub(crate) fn script(name: &str, migrations: &[&[&str]]) -> Result<String, Error> {
     let quoted = identifier(name)?;
-    // The SQL files are written for the default schema, so its name is replaced. `installed` is a variable of
-    // `install.sql`, and holds the schema's current version.
-    let migration = |(files, version): (&&[&str], usize)| {
-        let objects = files.join("\n").replace("lockkeeper.", &format!("{quoted}."));
-        format!(
-            "\nIF installed < {version} THEN\n\n{objects}\n-- Clients of version {version} use the schema while this \
-             exists.\nCREATE FUNCTION {quoted}.version_{version}() RETURNS integer LANGUAGE sql RETURN {version};\n\
-             END IF;\n"
-        )
-    };
+    let migration_sql: String = migrations
+        .iter()
+        .zip(1..)
+        .map(|(files, version)| migration(&quoted, files, version))
+        .collect();
+
     // `app` is only an example of a role. Its grants go into the opening comment, for an administrator to copy.
     Ok(include_str!("backend/postgres/sql/install.sql")
         .replace("{grants}", &grants(&quoted, "app"))
@@ -95,10 +91,19 @@ pub(crate) fn script(name: &str, migrations: &[&[&str]]) -> Result<String, Error
         .replace("{version}", &migrations.len().to_string())
         .replace("{quoted}", &quoted)
         .replace("{name}", name)
-        .replace(
-            "{migrations}",
-            &String::from_iter(migrations.iter().zip(1..).map(migration)),
-        ))
+        .replace("{migrations}", &migration_sql))
+}
+
+/// The SQL that brings the schema `quoted` to `version`, unless it is there already.
+fn migration(quoted: &str, files: &[&str], version: usize) -> String {
+    // The SQL files are written for the default schema, so its name is replaced. `installed` is a variable of
+    // `install.sql`, and holds the schema's current version.
+    let objects = files.join("\n").replace("lockkeeper.", &format!("{quoted}."));
+    format!(
+        "\nIF installed < {version} THEN\n\n{objects}\n-- Clients of version {version} use the schema while this \
+         exists.\nCREATE FUNCTION {quoted}.version_{version}() RETURNS integer LANGUAGE sql RETURN {version};\n\
+         END IF;\n"
+    )
 }
 
 /// The query that finds out which versions a schema has, and whether this login can safely run its code.
