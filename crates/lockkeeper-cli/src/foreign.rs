@@ -25,6 +25,7 @@ impl Foreign {
         if !self.is_data(&found) {
             return found;
         }
+
         let mut data = Inspection::of_kind(match (found.kind, found.layout) {
             (Some(ObjectKind::Number), _) => ObjectKind::Number,
             (_, Some(Layout::Plain)) => ObjectKind::Other("string"),

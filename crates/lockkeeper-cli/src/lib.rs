@@ -35,12 +35,14 @@ pub fn main() -> ExitCode {
     if let Some(code) = supervisor::helper() {
         return code;
     }
+
     let words: Vec<_> = std::env::args_os().collect();
     if let Some(hidden) = arguments::hide_passwords(&words) {
         let problem = executable::re_execute(&hidden);
         output::print_error(format_args!("cannot re-execute to hide the password: {problem}"));
         return exit::Exit::Failure.into();
     }
+
     let exit = match arguments::parse(words) {
         Ok(arguments) => commands::dispatch(&arguments.command),
         Err(problem) => problem.report(),

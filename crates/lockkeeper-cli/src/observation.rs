@@ -59,7 +59,8 @@ pub(crate) async fn scan(
     limit: usize,
     foreign: Foreign,
 ) -> Result<(Vec<Inspection>, bool), Error> {
-    let (mut scan, mut all) = (keeper.scan(pattern)?.include_foreign(foreign.is_lock), Vec::new());
+    let mut scan = keeper.scan(pattern)?.include_foreign(foreign.is_lock);
+    let mut all = Vec::new();
     while let Some(found) = scan.next().await? {
         if all.len() >= limit {
             return Ok((all, true));
@@ -138,6 +139,7 @@ impl Observation {
     async fn refresh(&mut self) -> Result<(), Error> {
         let is_in_focus = |name: &&String| self.focus.as_ref().is_none_or(|focus| focus.contains(*name));
         let names: Vec<_> = self.snapshot.locks.keys().filter(is_in_focus).cloned().collect();
+
         let mut all = Vec::new();
         for names in names.chunks(MAX_CONCURRENT_INSPECTIONS) {
             for found in join_all(names.iter().map(|name| self.keeper.inspect(name))).await {
@@ -145,6 +147,7 @@ impl Observation {
             }
         }
         all.retain(|found| found.kind.is_some() && !self.foreign.is_data(found));
+
         let fresh = Snapshot::of(&self.keeper, all, self.snapshot.more).await;
         let locks = &mut Arc::make_mut(&mut self.snapshot).locks;
         for name in &names {

@@ -128,6 +128,7 @@ pub(crate) fn report(found: &Inspection) -> LockReport {
     let milliseconds = |left: Duration| u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
     let is_foreign = found.is_foreign();
     let is_rwlock = found.kind == Some(ObjectKind::RwLock);
+
     let holders: Vec<_> = found
         .holders
         .iter()
@@ -153,12 +154,14 @@ pub(crate) fn report(found: &Inspection) -> LockReport {
             candidate: found.candidate.clone(),
         })
         .collect();
+
     let waiters = found.waiting.iter().map(|waiter| WaiterReport {
         owner: waiter.owner.clone(),
         ttl_ms: waiter.time_left.map(milliseconds),
         process: process_of(waiter),
         description: waiter.process.as_ref().map(ToString::to_string),
     });
+
     LockReport {
         name: found.name.clone(),
         kind: found.kind,

@@ -118,9 +118,11 @@ impl ConsoleArguments {
         if is_encrypted && !cfg!(feature = "tls") {
             return Err("this CLI was built without TLS");
         }
+
         if self.listen.ip().is_loopback() {
             return Ok(());
         }
+
         let has_password =
             self.console_password_file.is_some() || Secret::from_environment(CONSOLE_PASSWORD_VARIABLE).is_some();
         if !has_password {

@@ -72,6 +72,7 @@ pub(super) fn with_examples(command: Command, path: &str) -> Command {
         Some(long) => command.after_long_help(before(Some(&long))),
         None => command,
     };
+
     command.after_help(short).mut_subcommands(|subcommand| {
         let path = format!("{path} {}", subcommand.get_name());
         with_examples(subcommand, path.trim_start())

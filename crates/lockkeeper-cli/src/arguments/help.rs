@@ -61,12 +61,17 @@ pub(super) fn shortened(command: Command, size: HelpSize) -> Command {
     if !matches!(command.get_name(), "run" | "elect") {
         return command;
     }
+
     let (examples, end) = match size {
         HelpSize::OneScreen => (1, "'--help' has more options and the exit codes."),
         HelpSize::TwoScreens => (2, ESSENTIALS),
     };
-    let examples = Vec::from_iter(matching(command.get_name()).take(examples)).join("\n");
+    let examples = matching(command.get_name())
+        .take(examples)
+        .collect::<Vec<_>>()
+        .join("\n");
     let command = command.after_help(format!("Examples:\n{examples}\n\n{end}"));
+
     // Clap's own `--help` would give each option at least three lines.
     let help = Arg::new("help").short('h').long("help").action(ArgAction::HelpShort);
     command
@@ -82,6 +87,7 @@ fn with_short_text(argument: Arg, size: HelpSize) -> Arg {
     };
     let is_hidden = size == HelpSize::OneScreen && text_in(&COMMON).is_none();
     let short = text_in(&COMMON).or(text_in(&OTHERS));
+
     // The manual shows the long help.
     let long = argument.get_long_help().or(argument.get_help()).cloned();
     let argument = argument.long_help(long.unwrap_or_default()).hide_short_help(is_hidden);

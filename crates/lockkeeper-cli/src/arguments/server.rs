@@ -138,7 +138,8 @@ impl Server {
     ///
     /// If the file was removed or is being rewritten, the function returns the last password that it has read.
     pub(crate) fn credentials(&self) -> Option<impl Fn(String) -> Ready<CredentialsResult> + use<>> {
-        let (path, last) = (self.password_file.clone()?, Mutex::new(self.password.clone()?));
+        let path = self.password_file.clone()?;
+        let last = Mutex::new(self.password.clone()?);
         Some(move |_| {
             let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
             if let Ok(password) = read_password(&path) {
@@ -154,6 +155,7 @@ pub(super) fn read_password(path: &Path) -> Result<Secret, ServerError> {
         path: path.to_owned(),
         problem,
     };
+
     let text = std::fs::read_to_string(path).map_err(unusable)?;
     match text.lines().next() {
         Some(line) if !line.is_empty() => Ok(Secret::new(line.to_owned())),
@@ -177,6 +179,7 @@ pub fn hide_passwords(words: &[OsString]) -> Option<CleanCommandLine> {
     if words.get(1)?.to_string_lossy().starts_with(URL_OPTION) {
         return None;
     }
+
     let mut clean = Vec::with_capacity(words.len());
     let mut hidden = None;
     let mut words = words.iter();
@@ -185,6 +188,7 @@ pub fn hide_passwords(words: &[OsString]) -> Option<CleanCommandLine> {
             clean.push(word.clone());
             break;
         }
+
         let text = word.to_str().unwrap_or_default();
         let joined = text.strip_prefix(URL_OPTION).and_then(|rest| rest.strip_prefix('='));
         let apart = || words.as_slice().first().filter(|_| text == URL_OPTION)?.to_str();
@@ -195,12 +199,14 @@ pub fn hide_passwords(words: &[OsString]) -> Option<CleanCommandLine> {
         if joined.is_none() {
             words.next();
         }
+
         if StoreUrl::parse(address).is_ok_and(|url| url.has_password()) {
             hidden = Some(Secret::new(address.to_owned()));
         } else {
             clean.push(format!("{URL_OPTION}={address}").into());
         }
     }
+
     clean.extend(words.cloned());
     Some((clean, hidden?))
 }

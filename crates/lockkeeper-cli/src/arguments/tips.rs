@@ -18,7 +18,9 @@ pub(super) fn with_tips(mut error: Error, words: &[OsString]) -> Error {
         }
         (ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument, Some(subcommand @ ("run" | "elect"))) => {
             let option = context(ContextKind::InvalidArg);
-            if let Some(ours) = in_place_of_flocks(&option).filter(|_| subcommand == "run") {
+            if subcommand == "run"
+                && let Some(ours) = in_place_of_flocks(&option)
+            {
                 tips.push(format!("for flock's {option}, use {ours}"));
                 error.remove(ContextKind::SuggestedArg);
             }

@@ -50,6 +50,7 @@ impl UsageError {
         } else {
             self.0.print()
         };
+
         match (self.exit(), printed) {
             (Exit::Success, Err(_)) => Exit::Failure,
             (exit, _) => exit,
@@ -80,13 +81,14 @@ fn command_with(help: HelpSize) -> clap::Command {
 ///
 /// Bad usage, or a request for help or the version.
 pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Arguments, UsageError> {
-    let words = Vec::from_iter(words);
+    let words: Vec<_> = words.into_iter().collect();
     let has_long_flag = words.iter().any(|word| word == "--help");
     let help = if has_long_flag {
         HelpSize::TwoScreens
     } else {
         HelpSize::OneScreen
     };
+
     let matches = command_with(help).try_get_matches_from(&words);
     let matches = matches.map_err(|error| UsageError(with_tips(error, &words)))?;
     let arguments = Arguments::from_arg_matches(&matches).map_err(UsageError)?;
@@ -109,13 +111,15 @@ fn check_run(run: &RunArguments) -> Result<(), &'static str> {
     if run.any && (run.kind != Kind::Mutex || run.once_per.is_some()) {
         return Err("--any chooses among ordinary mutexes; leave out --as and --once-per");
     }
+
     let names = run.all_names();
-    if HashSet::<_>::from_iter(&names).len() < names.len() {
+    if names.iter().collect::<HashSet<_>>().len() < names.len() {
         return Err("a NAME is given twice; list it only once");
     }
     if run.once_per.is_some() && names.len() > 1 {
         return Err("--once-per supports only one NAME");
     }
+
     if run.permits.is_some() && run.kind != Kind::Permit {
         return Err("--permits requires --as permit");
     }

@@ -67,6 +67,7 @@ impl WorkArguments {
     pub fn program(&self) -> &str {
         let command = self.command.first().and_then(|word| word.to_str());
         let word = command.and_then(|command| command.split_whitespace().next());
+
         // With `--shell`, the first word may be an assignment such as `PASSWORD=secret`, which must not be shown.
         let is_path = |word: &&str| word.chars().all(|one| one.is_alphanumeric() || "/._-+~@".contains(one));
         let name = word

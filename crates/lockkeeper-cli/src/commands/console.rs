@@ -27,6 +27,7 @@ pub(super) fn console(arguments: &ConsoleArguments) -> Exit {
             return Exit::Failure;
         }
     };
+
     match block_on_and_shut_down(runtime, serve(arguments, &server)) {
         Ok(()) => Exit::Success,
         Err(ConsoleError::Locks(error)) => {
@@ -45,13 +46,16 @@ async fn serve(arguments: &ConsoleArguments, server: &Server) -> Result<(), Cons
     // Install the signal handlers before the first request is served.
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
+
     let keeper = connect_eventually(server).await?;
     let console = Console::start(arguments, server.url.to_string(), keeper.clone()).await?;
+
     let mut banner = format!("{URL_PREFIX}{}\n", console.address());
     if let Some(token) = console.new_token() {
         banner.push_str(&format!("force-unlock token: {token}\n"));
     }
     print_document(banner.as_bytes());
+
     tokio::select! {
         _ = interrupt.recv() => {}
         _ = terminate.recv() => {}

@@ -77,9 +77,11 @@ pub(super) async fn confirm_server(
         return Ok(());
     };
     sleep((deadline - Instant::now()).saturating_sub(CONFIRM_TIMEOUT)).await;
+
     let inspections = join_all(request.reported_names().iter().map(|name| keeper.inspect(name)));
     let replies = timeout(CONFIRM_TIMEOUT, inspections).await;
     let replies = replies.map_err(|_| no_reply("waiting", Effect::None))?;
+
     let mut errors = replies.into_iter().filter_map(Result::err);
     let Some(error) = errors.find(|error| exit_for(error) == Exit::Unreachable) else {
         return Ok(());
@@ -104,15 +106,17 @@ pub(super) async fn explain(
         } => (name, held_by, request.wait.or(Some(waited))),
         error => return error.into(),
     };
+
     // The name in an error is escaped, so it may match none of the requested names.
     let names = match request.names.iter().find(|requested| **requested == name) {
         Some(name) => std::slice::from_ref(name),
         None => request.reported_names(),
     };
     let left = deadline.map_or(Duration::ZERO, |deadline| deadline - Instant::now());
-    let wait = wait.or(request.wait).filter(|wait| !wait.is_zero());
     let found = find_blocked(keeper, names, left.max(CLEANUP_TIMEOUT / 2)).await.ok();
     let found = found.as_ref();
+
+    let wait = wait.or(request.wait).filter(|wait| !wait.is_zero());
     let failure = wait.map_or("cannot acquire".to_owned(), |wait| {
         format!("timed out after {wait:.1?} waiting for")
     });
@@ -124,6 +128,7 @@ pub(super) async fn explain(
         None if found.is_none() => ("the server did not reply in time".to_owned(), false),
         None => (NOT_GRANTED.to_owned(), false),
     };
+
     let name = found.filter(|found| found.is_held()).map_or(&name, |found| &found.name);
     AcquireError {
         message: format!("{failure} {}: {reason}", request.describe(name)),
@@ -148,6 +153,7 @@ async fn report_waiting(keeper: &Keeper, request: &LockRequest) -> Infallible {
     let names = request.reported_names();
     loop {
         sleep(REPORT_AFTER).await;
+
         let failure = keeper.take_last_failure();
         match find_blocked(keeper, names, REPORT_AFTER).await {
             // `acquire_locks` has already reported the missing permits.
@@ -158,10 +164,12 @@ async fn report_waiting(keeper: &Keeper, request: &LockRequest) -> Infallible {
                 None => continue,
             },
             Err(error) => {
-                let (names, error) = (names.join("\", \""), failure.unwrap_or(error));
+                let names = names.join("\", \"");
+                let error = failure.unwrap_or(error);
                 print_error(format_args!("waiting for \"{names}\": {UNREADABLE}: {error}"));
             }
         }
+
         if !request.verbosity.verbose {
             return std::future::pending().await;
         }
@@ -181,6 +189,7 @@ async fn find_blocked(keeper: &Keeper, names: &[String], time_allowed: Duration)
         .into_iter()
         .min_by_key(|found| found.as_ref().map(rank).map_err(drop))
         .unwrap_or_else(|| Err(no_reply("waiting", Effect::None)))?;
+
     // The holders are worth naming even if their connections remain unknown.
     let _ = timeout_at(deadline, keeper.look_up_holder_connections([&mut found])).await;
     Ok(found)
@@ -209,5 +218,6 @@ fn obstacle(request: &LockRequest, found: &Inspection) -> Option<String> {
             (available.is_some_and(|count| count <= 0), "no permit is available")
         }
     };
+
     applies.then(|| holders.map_or_else(|| rule.to_owned(), |holders| format!("{rule}; held by {holders}")))
 }

@@ -21,6 +21,7 @@ pub(super) fn doctor(arguments: &DoctorArguments) -> Exit {
         Ok(diagnoses) => diagnoses,
         Err(exit) => return exit,
     };
+
     let reports: Vec<_> = diagnoses.iter().map(report).collect();
     let out = &mut io::stdout().lock();
     match exit_for_output(write_diagnoses(out, &reports, arguments.json, Paint::for_output())) {
@@ -56,6 +57,7 @@ fn report(diagnosis: &Diagnosis) -> DiagnosisReport {
         verdict: trial.verdict.as_str().to_owned(),
         detail: trial.detail.clone(),
     });
+
     DiagnosisReport {
         server: diagnosis.server.clone(),
         version: diagnosis.version.clone(),

@@ -38,6 +38,7 @@ pub(super) fn elect(arguments: &ElectArguments) -> Exit {
         Ok(supervisor) => supervisor,
         Err(problem) => return failed(problem),
     };
+
     let campaign = Campaign { arguments, server };
     loop {
         match campaign.next(&mut supervisor) {
@@ -66,7 +67,9 @@ impl Campaign<'_> {
             Ok(holder) => holder,
             Err(problem) => return AfterTerm::End(failed(problem)),
         };
-        let (mut was_held, mut was_lost) = (false, false);
+
+        let mut was_held = false;
+        let mut was_lost = false;
         let next = match supervisor.wait_for(&outcome) {
             Ok(Waited::Done(Ok(held))) => {
                 was_held = true;
@@ -82,6 +85,7 @@ impl Campaign<'_> {
             Ok(Waited::Gone) => AfterTerm::End(failed("the campaigning thread exited unexpectedly")),
             Err(problem) => AfterTerm::End(failed(problem)),
         };
+
         let is_unconfirmed = match holder.finish() {
             Some(Ok(_)) => false,
             Some(Err(Error::Lost { reason, .. })) => reason == LossReason::GoneOnServer,
@@ -101,11 +105,13 @@ impl Campaign<'_> {
                 held.environment.quoted_names()
             ));
         }
+
         let variables = held.environment.variables();
         let ended = match supervisor.run(&self.arguments.work.words(), &variables, &held.hold) {
             Ok(ended) => ended,
             Err(problem) => return AfterTerm::End(failed(problem)),
         };
+
         print_verbose(self.arguments.work.verbosity, &ended.termination);
         if ended.lost {
             print_error(format_args!(
@@ -114,6 +120,7 @@ impl Campaign<'_> {
                 held.hold.loss()
             ));
         }
+
         let is_over =
             self.arguments.once || ended.asked_to_end || matches!(ended.termination, Termination::NotStarted(_));
         if is_over {

@@ -50,6 +50,7 @@ impl Hold for SupervisedHold {
     fn status(&self) -> HoldStatus {
         let now = Moment::now();
         let is_lost = matches!(self.0.state(), HoldState::Lost(_));
+
         // After the deadline, the key lives on the server for the margin at most, so SIGKILL must come within that
         // margin. The time at which a lost lock was lost is unknown, so the same calculation serves for both states.
         let stop_at = now.after(self.0.remaining());
@@ -93,6 +94,7 @@ impl Holder {
             // The receiver is gone if the main thread timed out.
             let _ = result_sender.send(outcome);
         })?;
+
         Ok(Self {
             finish: Some(finish),
             ended,
@@ -145,7 +147,8 @@ async fn hold(
     promise: Promise<Result<Held, AcquireError>>,
     mut finished: oneshot::Receiver<Finish>,
 ) -> Option<Result<Unlocked, Error>> {
-    let (started, verbosity) = (Instant::now(), request.verbosity);
+    let started = Instant::now();
+    let verbosity = request.verbosity;
     print_verbose(verbosity, format_args!("connecting to {}", server.url));
     let deadline = request.deadline();
     let keeper = tokio::select! {
@@ -159,6 +162,7 @@ async fn hold(
             return None;
         }
     };
+
     let acquired = tokio::select! {
         acquired = acquire(&keeper, &server, &request, deadline) => Some(acquired),
         _ = &mut finished => None,
@@ -167,21 +171,26 @@ async fn hold(
         Some(Err(failure)) if failure.exit == Exit::Unreachable => SEND_TIMEOUT,
         _ => CLEANUP_TIMEOUT,
     };
+
     match acquired {
         Some(Ok(acquired)) => {
             for held in &acquired.names {
-                let (name, waited) = (&held.name, started.elapsed());
+                let name = &held.name;
+                let waited = started.elapsed();
                 let token = held
                     .token
                     .map(|token| format!(" with token {token}"))
                     .unwrap_or_default();
                 print_verbose(verbosity, format_args!("acquired \"{name}\"{token} after {waited:.1?}"));
             }
-            let names = Vec::from_iter(acquired.names.iter().map(|held| held.name.as_str())).join("\", \"");
+
+            let names: Vec<_> = acquired.names.iter().map(|held| held.name.as_str()).collect();
+            let names = names.join("\", \"");
             let (released, until) = hold_until_finished(acquired, waker, promise, finished).await;
             if released.is_ok() {
                 print_verbose(verbosity, format_args!("released \"{names}\""));
             }
+
             keeper
                 .close_within(until.saturating_duration_since(Instant::now()))
                 .await;
@@ -197,6 +206,7 @@ async fn hold(
         Some(Err(failure)) => drop(promise.fulfil(Err(failure))),
         None => {}
     }
+
     // The clean-up may overrun `--wait` only briefly. In any case, such as after an interrupt, it gets no more than the
     // timeout for one reply.
     let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()) + beyond_the_wait);
@@ -226,6 +236,7 @@ async fn hold_until_finished(
         },
         hold: SupervisedHold(acquired.view.clone()),
     };
+
     // If the main thread has stopped waiting, the lock is still released below.
     drop(promise.fulfil(Ok(held)));
     let finish = tokio::select! {
@@ -235,10 +246,12 @@ async fn hold_until_finished(
         }
         finish = &mut finished => finish,
     };
+
     if let Ok(Finish::Record(_until_recorded)) = finish {
         // This needs no timeout, because the library gives up when the lease ends.
         return ((acquired.release)(true).await, Instant::now() + RELEASE_TIMEOUT);
     }
+
     // An expired lock needs no release, so do not wait much longer than the remaining lease.
     // If one of several locks is lost, the others may still have a whole lease.
     let left = lease_of_several.unwrap_or_else(|| acquired.view.remaining());

@@ -14,10 +14,12 @@ pub(super) fn list(arguments: &ListArguments) -> Exit {
         Ok(server) => server,
         Err(exit) => return exit,
     };
+
     let limit = usize::try_from(arguments.filter.limit).unwrap_or(usize::MAX);
     let snapshot = run_request(with_keeper(&server, async |keeper| {
         Snapshot::read(keeper, &arguments.filter.pattern, limit, arguments.filter.foreign).await
     }));
+
     match snapshot {
         Ok(snapshot) => exit_for_output(write_list(
             &mut io::stdout().lock(),

@@ -36,6 +36,7 @@ impl Refusals {
         if !is_denied {
             return false;
         }
+
         if let Ok(keeper) = connect(server).await {
             close(&keeper).await;
             // The password file may have changed just after the refusal, so one working login proves nothing.
@@ -47,6 +48,7 @@ impl Refusals {
             self.last_login = None;
             self.retries.report(error);
         }
+
         sleep(RETRY_PAUSE).await;
         true
     }

@@ -32,11 +32,13 @@ pub(super) fn print() -> Exit {
 fn write_page(page: &mut Vec<u8>) -> io::Result<()> {
     let mut root = command();
     root.build();
+
     let whole = Man::new(root.clone());
     whole.render_title(page)?;
     whole.render_name_section(page)?;
     whole.render_synopsis_section(page)?;
     whole.render_options_section(page)?;
+
     for subcommand in root.get_subcommands() {
         let name = format!("lockkeeper {}", subcommand.get_name());
         writeln!(page, ".SH \"{}\"", name.to_uppercase())?;
@@ -44,11 +46,13 @@ fn write_page(page: &mut Vec<u8>) -> io::Result<()> {
             page,
             &subcommand.get_about().map(ToString::to_string).unwrap_or_default(),
         )?;
+
         let part = Man::new(subcommand.clone().bin_name(&name).display_name(&name));
         part.render_synopsis_section(page)?;
         part.render_options_section(page)?;
         writeln!(page, ".SH EXAMPLES")?;
         write_text(page, &examples(subcommand.get_name()))?;
+
         let notes = match subcommand.get_name() {
             "run" => RUN_NOTES,
             "elect" => ELECT_NOTES,
@@ -61,6 +65,7 @@ fn write_page(page: &mut Vec<u8>) -> io::Result<()> {
         writeln!(page, ".SH NOTES")?;
         write_text(page, notes)?;
     }
+
     writeln!(page, ".SH ENVIRONMENT")?;
     write_text(page, ENVIRONMENT)?;
     writeln!(page, ".SH \"EXIT STATUS\"")?;

@@ -17,6 +17,7 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
         Ok(server) => server.for_program(arguments.work.program()),
         Err(exit) => return exit,
     };
+
     // Block signals first, so that none can end the CLI between the grant and the release.
     let mut supervisor = match Supervisor::prepare(Mode::Run) {
         Ok(supervisor) => supervisor,
@@ -28,6 +29,7 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
         Err(problem) => return failed(problem),
     };
     supervisor.stand_by();
+
     let mut is_recording = false;
     let (exit, was_held) = match supervisor.wait_for(&outcome) {
         Ok(Waited::Done(Ok(held))) => {
@@ -53,6 +55,7 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
         Ok(Waited::Gone) => (failed("the thread that acquires the lock exited unexpectedly"), false),
         Err(problem) => (failed(problem), false),
     };
+
     match holder.finish() {
         Some(Err(error @ lockkeeper::Error::Unrecorded { .. })) => {
             print_error(error);
@@ -91,6 +94,7 @@ fn under_the_lock(supervisor: &mut Supervisor, arguments: &RunArguments, held: &
         Ok(ended) => ended,
         Err(problem) => return failed(problem),
     };
+
     print_verbose(arguments.work.verbosity, &ended.termination);
     if ended.lost {
         print_error(format_args!(
@@ -99,6 +103,7 @@ fn under_the_lock(supervisor: &mut Supervisor, arguments: &RunArguments, held: &
             held.hold.loss()
         ));
     }
+
     // A command that handles a stop signal often exits with 0, although it has not done its work.
     if arguments.records_success() && ended.asked_to_end && ended.exit() == Exit::Command(0) {
         print_error("the command was asked to stop, so this run of the job does not count");

@@ -25,6 +25,7 @@ fn list(out: &mut dyn Write, scripts: &[LuaScript], json: bool) -> io::Result<()
         let scripts: Vec<_> = scripts.collect();
         return write_json(out, &scripts);
     }
+
     for script in scripts {
         writeln!(out, "{}  {}", script.hash, script.name)?;
     }
@@ -40,6 +41,7 @@ fn load(arguments: &ServerArguments) -> Exit {
         Ok(servers) => servers,
         Err(exit) => return exit,
     };
+
     let mut outcome = Exit::Success;
     for load in &servers {
         if let Err(error) = &load.result {
@@ -47,6 +49,7 @@ fn load(arguments: &ServerArguments) -> Exit {
             outcome = exit_for(error);
         }
     }
+
     let loaded = servers.iter().filter(|load| load.result.is_ok()).count();
     let printed = writeln!(
         io::stdout().lock(),

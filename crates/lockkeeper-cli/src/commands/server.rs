@@ -93,6 +93,7 @@ pub(crate) fn run_request<T>(request: impl Future<Output = Result<T, Error>>) ->
             print_error(problem);
             Exit::Failure
         })?;
+
     block_on_and_shut_down(runtime, request).map_err(|error| {
         print_error(&error);
         exit_for(&error)

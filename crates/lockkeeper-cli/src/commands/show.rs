@@ -17,6 +17,7 @@ pub(super) fn show(arguments: &ShowArguments) -> Exit {
         Ok(server) => server,
         Err(exit) => return exit,
     };
+
     let found = run_request(with_keeper(&server, async |keeper| {
         inspect(keeper, &arguments.name, arguments.foreign).await
     }));

@@ -69,6 +69,7 @@ pub(super) async fn connect_within(server: &Server, request: &mut LockRequest) -
     if let LockType::Job { .. } | LockType::Leadership { has_led: true, .. } = request.lock_type {
         return connect_lazily(server);
     }
+
     let started = Instant::now();
     let connected = with_retries(request, || connect_for(server, request.wait)).await;
     request.wait = request.wait.map(|wait| wait.saturating_sub(started.elapsed()));
@@ -86,6 +87,7 @@ where
             .deadline()
             .or(Instant::now().checked_add(DEFAULT_CONNECT_TIMEOUT)),
     };
+
     let mut retries = Retries::default();
     let mut last = None;
     loop {
@@ -97,9 +99,11 @@ where
         if request.wait == Some(Duration::ZERO) || !error.is_retryable() {
             return Err(Some(error));
         }
+
         let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         retries.wait_after(&error, left).await;
         last = Some(error);
+
         // Tokio's timeout polls its future before it checks the time. Without this check, one more attempt would start
         // at the deadline.
         if deadline.is_some_and(|deadline| deadline <= Instant::now()) {

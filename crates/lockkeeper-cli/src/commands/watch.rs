@@ -28,12 +28,14 @@ async fn follow(arguments: &WatchArguments, server: &Server) -> Result<io::Resul
     else {
         return Ok(Err(io::Error::other("cannot install the signal handlers")));
     };
+
     let mut keeper = None;
     let polling = async {
         let keeper = keeper.insert(connect(server).await?).clone();
         let filter = &arguments.filter;
         let mut observation = Observation::new(keeper, &filter.pattern, filter.limit, filter.foreign, arguments.every)?;
         let mut printer = Printer::new(arguments.json);
+
         loop {
             match observation.poll().await {
                 Ok(snapshot) => {
@@ -47,11 +49,13 @@ async fn follow(arguments: &WatchArguments, server: &Server) -> Result<io::Resul
             observation.pause().await;
         }
     };
+
     let outcome = tokio::select! {
         outcome = polling => outcome,
         _ = interrupt.recv() => Ok(Ok(())),
         _ = terminate.recv() => Ok(Ok(())),
     };
+
     if let Some(keeper) = &keeper {
         close(keeper).await;
     }
@@ -86,6 +90,7 @@ impl Printer {
             self.last.clone_from(snapshot);
             return out.flush();
         }
+
         // Without a terminal, print a new table only if more than the remaining times changed.
         let is_same =
             self.drawn.is_some() && self.last.more == snapshot.more && changes(&self.last, snapshot).is_empty();
@@ -93,6 +98,7 @@ impl Printer {
             return Ok(());
         }
         self.last.clone_from(snapshot);
+
         let mut page = Vec::new();
         // Fit the table to the terminal, because a wrapped line would push another off the screen.
         let columns = screen().map_or(DEFAULT_COLUMNS, |(columns, _)| columns);
@@ -100,6 +106,7 @@ impl Printer {
         if self.drawn.as_ref() == Some(&page) {
             return Ok(());
         }
+
         if self.is_terminal {
             if self.drawn.is_none() {
                 // Switch to the alternate screen, so that the previous content is restored on exit.

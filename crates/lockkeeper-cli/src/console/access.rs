@@ -63,11 +63,13 @@ impl Access {
             // Other sites may link to the page.
             Some(_) => !is_page,
         };
+
         let scheme = if self.is_encrypted { "https" } else { "http" };
         let own = format!("{scheme}://{authority}");
         let origin = headers.get(header::ORIGIN).map(HeaderValue::as_bytes);
         // Behind a proxy that terminates TLS, the browser's scheme is https although the console serves http.
         let is_own = |origin: &[u8]| origin == own.as_bytes() || origin == format!("https://{authority}").as_bytes();
+
         if foreign_site || origin.is_some_and(|origin| !is_own(origin)) {
             return Err(Problem::new(
                 StatusCode::FORBIDDEN,
@@ -82,6 +84,7 @@ impl Access {
         let Some(password) = &self.password else {
             return Ok(());
         };
+
         let given = request.headers.get(header::AUTHORIZATION);
         if let Some(given) = given.and_then(|value| basic_password(value.to_str().ok()?)) {
             let peer = peer(&request.extensions).map_err(Problem::into_response)?;
@@ -90,6 +93,7 @@ impl Access {
                 return Ok(());
             }
         }
+
         let detail = "enter the console's password with any user name";
         let mut response = Problem::new(StatusCode::UNAUTHORIZED, "Password required", detail).into_response();
         let challenge = HeaderValue::from_static("Basic realm=\"lockkeeper console\", charset=\"UTF-8\"");

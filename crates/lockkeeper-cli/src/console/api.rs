@@ -40,6 +40,7 @@ async fn handle(state: Arc<ConsoleState>, request: Request) -> Response {
         access::add_security_headers(response.headers_mut());
         return response;
     }
+
     let mut response = match state.access.check(&head).await {
         Ok(()) => {
             let routed = tokio::time::timeout(RESPONSE_TIMEOUT, route(state, Request::from_parts(head, body))).await;
@@ -105,6 +106,7 @@ fn session(state: &ConsoleState) -> Session<'_> {
 fn subscribe(state: &ConsoleState, uri: &Uri) -> Result<(TableQuery, watch::Receiver<PollResult>), Problem> {
     let Query(query) = Query::<TableQuery>::try_from_uri(uri)
         .map_err(|rejection| Problem::new(rejection.status(), "Invalid request", rejection.body_text()))?;
+
     let latest = match &*query.pattern {
         "" => state.pollers.watch(&state.pattern),
         pattern if pattern.len() <= MAX_PATTERN_BYTES => state.pollers.watch(pattern),
@@ -139,6 +141,7 @@ async fn locks(state: &ConsoleState, uri: &Uri) -> Result<Response, Problem> {
 fn events(state: &ConsoleState, uri: &Uri) -> Result<Response, Problem> {
     let (query, mut latest) = subscribe(state, uri)?;
     latest.mark_changed();
+
     let read_only = state.unlocker.is_none();
     let events = stream::unfold(
         (latest, query, state.stop.clone()),
@@ -170,9 +173,11 @@ fn events(state: &ConsoleState, uri: &Uri) -> Result<Response, Problem> {
 async fn unlock(state: Arc<ConsoleState>, mut request: Request) -> Result<Response, Problem> {
     let peer = access::peer(request.extensions())?;
     let headers = request.headers().clone();
+
     // Read the body even if the request is rejected. Closing a connection with unread data could lose the response.
     DefaultBodyLimit::max(MAX_BODY_BYTES).apply(&mut request);
     let body = Json::<UnlockRequest>::from_request(request, &()).await;
+
     state.csrf_token.check(&headers)?;
     if !headers.contains_key(header::ORIGIN) {
         let detail = "force unlock is allowed only from the console's page in a browser";
@@ -188,9 +193,12 @@ async fn unlock(state: Arc<ConsoleState>, mut request: Request) -> Result<Respon
     };
     let Json(body) =
         body.map_err(|rejection| Problem::new(rejection.status(), "Invalid request", rejection.body_text()))?;
+
     // A separate task completes the unlock and its audit record even if the client disconnects.
     let (sender, result) = oneshot::channel();
     spawn(async move { drop(sender.send(unlocker.force_unlock(&state, peer, &body).await)) });
-    let unknown = |_| Problem::internal("the lock may or may not have been released; check its state");
-    json_response(&result.await.map_err(unknown)??)
+    let unlocked = result
+        .await
+        .map_err(|_| Problem::internal("the lock may or may not have been released; check its state"))??;
+    json_response(&unlocked)
 }

@@ -26,6 +26,7 @@ pub(super) fn file(path: &str) -> Option<Response> {
         path.strip_prefix("/assets/")?
     };
     let (_, content_type, content) = FILES.into_iter().find(|(known, ..)| *known == name)?;
+
     // `no-cache` keeps browsers from running an old script against a new version of the console.
     let headers = [
         (header::CONTENT_TYPE, content_type),

@@ -39,6 +39,7 @@ impl<T: Clone + Send + Sync + 'static> Cache<T> {
                 sender.send_replace(Cached { value, expires });
             });
         }
+
         let mut receiver = self.0.subscribe();
         drop(timeout(wait, receiver.wait_for(|cached| cached.expires.is_some())).await);
         self.0.borrow().value.clone()

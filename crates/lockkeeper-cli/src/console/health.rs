@@ -47,6 +47,7 @@ impl Health {
             "/health/live" => true,
             _ => return None,
         };
+
         let response = if is_healthy {
             (StatusCode::OK, "ok\n")
         } else {

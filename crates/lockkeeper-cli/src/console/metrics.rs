@@ -107,6 +107,7 @@ impl Metrics {
         for pattern in &patterns {
             drop(keeper.scan(pattern)?);
         }
+
         Ok(Arc::new(Self {
             keeper: keeper.clone(),
             patterns,
@@ -124,6 +125,7 @@ impl Metrics {
             self.totals.get(SCAN_WAIT, Arc::clone(self).scan_all()),
             self.marks.get(SCAN_WAIT, Arc::clone(self).read_marks()),
         );
+
         let mut text = String::new();
         for (name, help, value) in GAUGES {
             text += &heading(name, help);
@@ -133,11 +135,13 @@ impl Metrics {
                 }
             }
         }
+
         text += &heading(MARK_GAUGE, "the latest scheduled time that has run, in Unix time");
         for (job, mark) in &marks {
             let seconds = mark.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
             text += &format!("{MARK_GAUGE}{{name=\"{}\"}} {seconds}\n", escaped(job));
         }
+
         (
             [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
             text,
@@ -147,9 +151,9 @@ impl Metrics {
 
     /// Returns the marks that exist and could be read, and the pause before the next round.
     async fn read_marks(self: Arc<Self>) -> (BTreeMap<String, SystemTime>, Duration) {
-        let inspections = join_all(Vec::from_iter(self.jobs.iter().map(|job| self.keeper.inspect(job))));
+        let inspections: Vec<_> = self.jobs.iter().map(|job| self.keeper.inspect(job)).collect();
         let mut marks = BTreeMap::new();
-        for (found, job) in inspections.await.into_iter().zip(&self.jobs) {
+        for (found, job) in join_all(inspections).await.into_iter().zip(&self.jobs) {
             match found {
                 Ok(found) => marks.extend(found.mark.map(|mark| (job.clone(), mark))),
                 Err(error) => print_error(format_args!("cannot read the mark of \"{job}\" for /metrics: {error}")),
@@ -160,7 +164,8 @@ impl Metrics {
 
     /// Scans the patterns in turn. Returns the totals of those that succeeded, and the pause before the next round.
     async fn scan_all(self: Arc<Self>) -> (BTreeMap<String, Totals>, Duration) {
-        let (mut totals, mut scanning) = (BTreeMap::new(), Duration::ZERO);
+        let mut totals = BTreeMap::new();
+        let mut scanning = Duration::ZERO;
         for pattern in &self.patterns {
             let begun = Instant::now();
             match scan(&self.keeper, pattern, self.limit, self.foreign).await {
@@ -177,6 +182,7 @@ impl Metrics {
                 }
             }
         }
+
         (totals, pause_after_scan(scanning, self.every))
     }
 }

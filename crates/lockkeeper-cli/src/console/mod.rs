@@ -151,6 +151,7 @@ impl Console {
         {
             return Err(ConsoleError::Short("the console's password"));
         }
+
         let chosen = std::env::var(CONSOLE_TOKEN_VARIABLE)
             .ok()
             .filter(|token| !token.is_empty());
@@ -158,6 +159,7 @@ impl Console {
             return Err(ConsoleError::Short(CONSOLE_TOKEN_VARIABLE));
         }
         drop(keeper.scan(&arguments.pattern)?);
+
         // In a build without TLS, the argument check has already rejected these options.
         let handshake: Option<Handshake> = match (&arguments.tls_cert, &arguments.tls_key) {
             #[cfg(feature = "tls")]
@@ -165,12 +167,14 @@ impl Console {
             _ => None,
         };
         let is_encrypted = handshake.is_some();
+
         let listener = TcpListener::bind(arguments.listen).await;
         let listener = listener.map_err(|problem| ConsoleError::Listen {
             address: arguments.listen,
             problem,
         })?;
         let address = listener.local_addr()?;
+
         let new_token = (chosen.is_none() && !arguments.read_only).then(csrf::random_token);
         let token = chosen.or_else(|| new_token.clone());
         let stop = CancellationToken::new();
@@ -189,13 +193,16 @@ impl Console {
                 .map(|token| Arc::new(Unlocker::new(token))),
             stop: stop.clone(),
         };
-        let (router, limits) = (api::router(Arc::new(state)), Limits::new(MAX_CONNECTIONS));
+
+        let router = api::router(Arc::new(state));
+        let limits = Limits::new(MAX_CONNECTIONS);
         let accepting = serve(handshake, listener, router, limits, stop.clone());
         let serving = spawn(async {
             let connections = accepting.await;
             // Connections that are still open after the timeout are closed when the process exits.
             let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, connections.shutdown()).await;
         });
+
         let scheme = if is_encrypted { "https" } else { "http" };
         Ok(Self {
             address: format!("{scheme}://{address}/"),

@@ -75,11 +75,14 @@ impl Pollers {
                 format!("at most {MAX_PATTERNS} at a time; close a page, or watch the same pattern"),
             ));
         }
+
         let mut observation = Observation::new(self.keeper.clone(), pattern, self.limit, self.foreign, self.every)?;
         observation.focus_on(BTreeSet::new());
         let (sender, receiver) = watch::channel(PollResult::default());
         watched.insert(pattern.to_owned(), sender.clone());
-        let (pollers, pattern) = (self.clone(), pattern.to_owned());
+
+        let pollers = self.clone();
+        let pattern = pattern.to_owned();
         spawn(async move {
             let stop = pollers.stop.clone();
             stop.run_until_cancelled(pollers.observe(&pattern, observation, &sender))
@@ -97,19 +100,23 @@ impl Pollers {
             if !shown.is_empty() {
                 observation.focus_on(shown);
             }
+
             let (snapshot, error) = match observation.poll().await {
                 Ok(snapshot) => (Some(Arc::clone(snapshot)), None),
                 Err(error) => (sender.borrow().snapshot.clone(), Some(sanitized(error))),
             };
             sender.send_if_modified(|present| {
                 let is_new = present.snapshot != snapshot || present.error != error;
-                (present.snapshot, present.error) = (snapshot, error);
+                present.snapshot = snapshot;
+                present.error = error;
                 is_new
             });
+
             tokio::select! {
                 () = observation.pause() => {}
                 () = sender.closed() => {}
             }
+
             let mut watched = self.watched();
             // Checked under the mutex, so that a new subscriber either keeps this task alive or starts a new one.
             if sender.receiver_count() == 0 {

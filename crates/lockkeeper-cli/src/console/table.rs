@@ -86,24 +86,29 @@ impl TablePage {
                 ..Self::default()
             };
         };
-        let (mut totals, mut matching) = (PatternTotals::default(), Vec::new());
+
+        let mut totals = PatternTotals::default();
+        let mut matching = Vec::new();
         for lock in snapshot.locks.values() {
             let kind = lock.kind.map(|kind| kind.to_string()).unwrap_or_default();
             let has_holder = || lock.holders.iter().any(|one| one.description.contains(&query.holder));
             if (query.kind.is_empty() || query.kind == kind) && (query.holder.is_empty() || has_holder()) {
                 matching.push(lock);
             }
+
             *totals.kinds.entry(kind).or_default() += 1;
             totals.held += usize::from(lock.state == LockState::Held);
             totals.waiters += lock.waiters.len();
             totals.disconnected += usize::from(lock.holders.iter().any(|one| one.connected == Some(false)));
         }
+
         // The sort is stable, so locks of equal rank stay in the order of their names.
         match query.order {
             Order::Name => {}
             Order::Age => matching.sort_by_key(|lock| Reverse(lock.holders.iter().filter_map(|one| one.held_ms).max())),
             Order::Waiters => matching.sort_by_key(|lock| Reverse(lock.waiters.len())),
         }
+
         let page = query.page.min(matching.len().saturating_sub(1) / ROWS_PER_PAGE);
         let skipped = page * ROWS_PER_PAGE;
         let rows = matching.iter().skip(skipped).take(ROWS_PER_PAGE);

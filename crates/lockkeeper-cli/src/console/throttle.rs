@@ -49,6 +49,7 @@ impl Throttle {
         if own >= MAX_FAILURES_PER_CLIENT || failures.len() >= MAX_FAILURES {
             return None;
         }
+
         let is_right = compare();
         if !is_right {
             failures.push((client, now));

@@ -18,12 +18,14 @@ pub(super) fn handshake(certificate: &Path, key: &Path) -> Result<Handshake, Con
         .and_then(Iterator::collect::<Result<Vec<_>, _>>)
         .map_err(|problem| unusable(certificate, problem.to_string()))?;
     let secret = PrivateKeyDer::from_pem_file(key).map_err(|problem| unusable(key, problem.to_string()))?;
+
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let settings = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, secret))
         .map_err(|problem| unusable(certificate, problem.to_string()))?;
     let acceptor = TlsAcceptor::from(Arc::new(settings));
+
     Ok(Box::new(move |stream| {
         let accepting = acceptor.accept(stream);
         Box::pin(async move { Some(Box::new(accepting.await.ok()?) as Box<dyn Transport>) })

@@ -111,6 +111,7 @@ impl Unlocker {
             Err(problem) if !self.should_log_wrong_token() => return Err(problem),
             Err(problem) => Err(problem),
         };
+
         let summary = match &outcome {
             Ok(freed) if freed.freed => "freed".to_owned(),
             Ok(_) => "was already free".to_owned(),
@@ -124,11 +125,12 @@ impl Unlocker {
             name: &request.name,
             kind: &request.kind,
             holders: &request.holders,
-            processes: Vec::from_iter(holders.filter_map(|holder| holder.process.as_ref())),
+            processes: holders.filter_map(|holder| holder.process.as_ref()).collect(),
             reason: request.reason.trim(),
             peer,
             wrong_tokens: Some(std::mem::take(&mut self.unlogged().count)).filter(|count| *count > 0),
         };
+
         // A closed standard error must not fail the unlock.
         let _ = write_json(&mut std::io::stderr().lock(), &record);
         outcome
@@ -144,6 +146,7 @@ impl Unlocker {
             unlogged.count += 1;
             return false;
         }
+
         unlogged.last = Some(Instant::now());
         true
     }
@@ -154,6 +157,7 @@ impl Unlocker {
 
     async fn try_unlock(&self, state: &ConsoleState, request: &UnlockRequest) -> Result<UnlockResponse, Problem> {
         check(request)?;
+
         let found = state.foreign.classify(state.keeper.inspect(&request.name).await?);
         let lock = with_abbreviated_owners(report(&found));
         let kind = lock.kind.map(|kind| kind.to_string()).unwrap_or_default();

@@ -86,12 +86,14 @@ pub(crate) fn write_diagnoses(
     if json {
         return write_json(out, &Servers { servers });
     }
+
     for (number, server) in servers.iter().enumerate() {
         if number > 0 {
             writeln!(out)?;
         }
         write_server(out, server, paint)?;
     }
+
     // The rule is printed on one line, so that it can be pasted. It is not sanitized, because it comes from the URL and
     // not from a server.
     if let Some(rule) = servers.first().and_then(|whole| whole.acl_rule.as_ref()) {
@@ -115,6 +117,7 @@ fn write_server(out: &mut dyn Write, server: &DiagnosisReport, paint: Paint) -> 
         }
         None => writeln!(out, "  The guarantees of this server could not be determined.")?,
     }
+
     if !server.trials.is_empty() {
         writeln!(out)?;
     }
@@ -127,6 +130,7 @@ fn write_server(out: &mut dyn Write, server: &DiagnosisReport, paint: Paint) -> 
         };
         writeln!(out, "  {verdict} {what:<18}  {}", sanitized(detail))?;
     }
+
     if server.findings.is_empty() {
         return writeln!(out, "\n{}", paint.green("No problems found on this server."));
     }

@@ -5,7 +5,7 @@
 use super::colour::Paint;
 use super::text::{sanitized, sanitized_within, write_json};
 use crate::observation::{Change, Snapshot};
-use crate::report::{LockReport, LockState};
+use crate::report::{HolderReport, LockReport, LockState};
 use comfy_table::{Attribute, Cell, CellAlignment, Color, ColumnConstraint, ContentArrangement, Table, presets};
 use serde::Serialize;
 use std::io::{self, Write};
@@ -47,6 +47,7 @@ pub(crate) fn write_list(
         }
         return Ok(());
     }
+
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     let mut is_narrow = false;
@@ -55,17 +56,20 @@ pub(crate) fn write_list(
         table.set_width(columns);
         is_narrow = columns < MIN_WIDE_COLUMNS;
     }
+
     // Use the table's own colours. It would count the escape codes of `Paint` towards the column width.
     if paint.is_coloured() {
         table.enforce_styling()
     } else {
         table.force_no_tty()
     };
+
     let headings = ["name", "kind", "state", "held by", "left", "waiters", "token"];
     table.set_header(headings.map(|heading| Cell::new(heading).add_attribute(Attribute::Bold)));
     for lock in snapshot.locks.values() {
         table.add_row(row(lock, is_narrow));
     }
+
     if is_narrow {
         for (column, heading) in table.column_iter_mut().zip(headings) {
             column.set_padding((0, 1));
@@ -79,6 +83,7 @@ pub(crate) fn write_list(
     if let Some(left) = table.column_mut(4) {
         left.set_cell_alignment(CellAlignment::Right);
     }
+
     for line in table.lines() {
         writeln!(out, "{}", line.trim_end())?;
     }
@@ -122,40 +127,13 @@ fn row(lock: &LockReport, is_narrow: bool) -> Vec<Cell> {
         LockState::Free => ("free", Color::Green),
         LockState::Set => ("set", Color::Reset),
     };
-    let holders = lock.holders.iter().map(|holder| {
-        // On Redis, other libraries reveal only their owner id.
-        let mut text = if holder.process.is_none() && holder.held_ms.is_none() && holder.session.is_none() {
-            abbreviated(&holder.owner)
-        } else {
-            sanitized(&holder.description)
-        };
-        // The default candidate name is `HOST:PID`, which the description of the process already shows.
-        let default = holder
-            .process
-            .as_ref()
-            .map(|process| format!("{}:{}", process.host, process.pid));
-        if let Some(candidate) = &holder.candidate
-            && !candidate.is_empty()
-            && holder.candidate != default
-        {
-            text = format!("{}: {text}", sanitized(candidate));
-        }
-        if holder.holds != 1 {
-            text.push_str(&format!(" ({} holds)", holder.holds));
-        }
-        if let Some(mode) = holder.mode {
-            text.push_str(&format!(", {mode}s"));
-        }
-        if is_narrow {
-            text
-        } else {
-            format!("{text} [{}]", holder.owner_hash)
-        }
-    });
+
+    let holders = lock.holders.iter().map(|holder| holder_text(holder, is_narrow));
     let counts = lock.counts.iter().map(|(what, number)| format!("{number} {what}"));
     let mark = lock.mark.iter().map(|mark| format!("has run for {mark}"));
     let entries = lock.holders.len() + lock.counts.len() + mark.len();
     let held_by = join_truncated(holders.chain(counts).chain(mark), entries);
+
     let ends = lock
         .holders
         .iter()
@@ -169,6 +147,7 @@ fn row(lock: &LockReport, is_narrow: bool) -> Vec<Cell> {
         .holders
         .iter()
         .any(|holder| holder.ttl_ms.is_none() && holder.session.is_none());
+
     let waiters = lock.waiters.iter().map(|waiter| match &waiter.description {
         Some(process) => sanitized(process),
         None => abbreviation_for(lock)(&waiter.owner),
@@ -189,6 +168,40 @@ fn row(lock: &LockReport, is_narrow: bool) -> Vec<Cell> {
         }),
         Cell::new(lock.token.map_or_else(String::new, |token| token.to_string())),
     ]
+}
+
+fn holder_text(holder: &HolderReport, is_narrow: bool) -> String {
+    // On Redis, other libraries reveal only their owner id.
+    let mut text = if holder.process.is_none() && holder.held_ms.is_none() && holder.session.is_none() {
+        abbreviated(&holder.owner)
+    } else {
+        sanitized(&holder.description)
+    };
+
+    // The default candidate name is `HOST:PID`, which the description of the process already shows.
+    let default = holder
+        .process
+        .as_ref()
+        .map(|process| format!("{}:{}", process.host, process.pid));
+    if let Some(candidate) = &holder.candidate
+        && !candidate.is_empty()
+        && holder.candidate != default
+    {
+        text = format!("{}: {text}", sanitized(candidate));
+    }
+
+    if holder.holds != 1 {
+        text.push_str(&format!(" ({} holds)", holder.holds));
+    }
+    if let Some(mode) = holder.mode {
+        text.push_str(&format!(", {mode}s"));
+    }
+
+    if is_narrow {
+        text
+    } else {
+        format!("{text} [{}]", holder.owner_hash)
+    }
 }
 
 /// Joins the first lines, and adds how many were left out.
@@ -213,6 +226,7 @@ fn abbreviation_for(lock: &LockReport) -> fn(&str) -> String {
     if lock.holders.iter().all(|holder| holder.session.is_none()) {
         return abbreviated;
     }
+
     // On stores with sessions, the start of another library's owner id does not distinguish its holders. Such keys end
     // with a counter, and all leases of one etcd member start with the same digits. So show the end.
     |owner| match owner.char_indices().nth_back(OWNER_PREFIX_CHARS - 1) {

@@ -40,7 +40,8 @@ static CHANGED: Condvar = Condvar::new();
 
 /// Prints an error or a warning to standard error. After [`print_in_background`], it never blocks.
 pub(crate) fn print_error(problem: impl Display) {
-    let (line, mut queue) = (line(problem), queue());
+    let line = line(problem);
+    let mut queue = queue();
     if !queue.has_writer {
         drop(queue);
         write(&line);
@@ -74,6 +75,7 @@ fn write_queued() {
         let waited = CHANGED.wait_while(queue(), |queue| queue.lines.is_empty());
         let next = waited.unwrap_or_else(PoisonError::into_inner).lines[0].clone();
         write(&next);
+
         let mut queue = queue();
         queue.lines.pop_front();
         if queue.lines.is_empty() && queue.dropped > 0 {

@@ -82,6 +82,7 @@ impl Formatter for EscapingFormatter {
         if !fragment.contains(is_hidden) {
             return CompactFormatter.write_string_fragment(out, fragment);
         }
+
         let mut escaped = String::with_capacity(fragment.len() + 8);
         for character in fragment.chars() {
             if is_hidden(character) {

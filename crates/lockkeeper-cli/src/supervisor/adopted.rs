@@ -57,6 +57,7 @@ impl Adopted {
                 due.push(process);
             }
         }
+
         for process in &due {
             let requested = self.requested.filter(|signal| !process.ignores(*signal));
             process.signal_or_warn(requested.unwrap_or(Signal::SIGTERM));
@@ -67,6 +68,7 @@ impl Adopted {
         {
             print_error(format_args!("stopping {processes}, which COMMAND has left behind"));
         }
+
         if self.main_ended_at.get_or_insert(now).until(now) >= EXPLAIN_AFTER
             && !self.has_explained
             && let Some(processes) = named(adopted.iter())
@@ -76,6 +78,7 @@ impl Adopted {
                 "COMMAND has exited; holding the lock until its descendants have exited too: {processes}"
             ));
         }
+
         now.after(POLL_INTERVAL)
     }
 

@@ -35,6 +35,7 @@ fn prepare(words: &[OsString]) -> io::Result<(Command, File)> {
     };
     let gate = pipes::take(gate, File::options().read(true))?;
     let report = pipes::take(report, File::options().write(true))?;
+
     // If the guardian and the supervisor are killed together, the kernel still kills this one process.
     set_parent_process_death_signal(Some(RawSignal::KILL))?;
     let parent = number(parent)?;
@@ -42,6 +43,7 @@ fn prepare(words: &[OsString]) -> io::Result<(Command, File)> {
     if getppid().is_none_or(|now| now.as_raw_nonzero().get() != parent) {
         return Err(io::Error::other("the parent is gone"));
     }
+
     let command = gate::receive(BufReader::new(gate))?;
     // Unblock last, so that a pending signal does not interrupt the preparation.
     unblock(blocked)?;

@@ -39,6 +39,7 @@ fn child_ids(parent: Pid) -> Vec<Pid> {
         let ids = list.split_ascii_whitespace().filter_map(|id| id.parse().ok());
         return ids.map(Pid::from_raw).collect();
     }
+
     let children = Process::all().into_iter().filter(|process| process.parent == parent);
     children.map(|child| child.identity.id).collect()
 }
@@ -48,7 +49,8 @@ pub(super) fn trees(roots: impl FnOnce() -> Vec<Process>) -> Vec<Process> {
     let processes = Process::all();
     // Read the roots last, so that they include the orphans that were adopted during the search.
     let mut found = roots();
-    let roots = HashSet::<Identity>::from_iter(found.iter().map(|root| root.identity));
+    let roots: HashSet<Identity> = found.iter().map(|root| root.identity).collect();
+
     let mut children_of = HashMap::<Pid, Vec<Process>>::new();
     for process in processes
         .into_iter()
@@ -56,6 +58,7 @@ pub(super) fn trees(roots: impl FnOnce() -> Vec<Process>) -> Vec<Process> {
     {
         children_of.entry(process.parent).or_default().push(process);
     }
+
     let mut next = 0;
     while let Some(parent) = found.get(next).map(|process| process.identity) {
         let children = children_of.remove(&parent.id).unwrap_or_default().into_iter();
@@ -73,6 +76,7 @@ pub(super) fn kill_all(strangers: &Strangers) {
         roots.retain(|child| !strangers.contains(*child));
         roots
     };
+
     let mut pause = Duration::from_micros(100);
     loop {
         reap_except(None);
@@ -80,6 +84,7 @@ pub(super) fn kill_all(strangers: &Strangers) {
         if children.is_empty() {
             return;
         }
+
         // The children go first, because a process that keeps forking and exiting outruns a search of `/proc`.
         for child in children.into_iter().rev() {
             let _ = kill(child, Signal::SIGKILL);
@@ -87,6 +92,7 @@ pub(super) fn kill_all(strangers: &Strangers) {
         for process in trees(|| roots().into_iter().map(Process::read_or_hidden).collect()) {
             process.signal(Signal::SIGKILL);
         }
+
         thread::sleep(pause);
         pause = MAX_KILL_INTERVAL.min(pause + pause / 4);
     }

@@ -27,8 +27,8 @@ impl HoldEnvironment {
     /// The names in quotes, for a message.
     #[must_use]
     pub fn quoted_names(&self) -> String {
-        let quoted = self.names.iter().map(|held| format!("{:?}", held.name));
-        Vec::from_iter(quoted).join(", ")
+        let quoted: Vec<_> = self.names.iter().map(|held| format!("{:?}", held.name)).collect();
+        quoted.join(", ")
     }
 
     /// The variables, as of now.
@@ -40,6 +40,7 @@ impl HoldEnvironment {
             ("LOCKKEEPER_DEADLINE".to_owned(), deadline.to_string()),
             ("LOCKKEEPER_REMAINING".to_owned(), remaining.to_string()),
         ];
+
         for (index, held) in self.names.iter().enumerate() {
             // The variables are numbered only if there are several names.
             let number = match self.names.len() {
@@ -48,9 +49,11 @@ impl HoldEnvironment {
             };
             variables.push((format!("LOCKKEEPER_NAME{number}"), held.name.clone()));
             variables.push((format!("LOCKKEEPER_OWNER{number}"), held.owner.clone()));
-            let token = held.token.map(|token| token.to_string());
-            variables.extend(token.map(|token| (format!("LOCKKEEPER_TOKEN{number}"), token)));
+            if let Some(token) = held.token {
+                variables.push((format!("LOCKKEEPER_TOKEN{number}"), token.to_string()));
+            }
         }
+
         variables
             .into_iter()
             .map(|(name, value)| (name.into(), value.into()))

@@ -15,6 +15,7 @@ pub(super) fn encode(command: &[OsString], variables: &[(OsString, OsString)]) -
     let (_program, arguments) = command.split_first().ok_or(ErrorKind::InvalidInput)?;
     let counts = [arguments.len(), variables.len()].map(|count| OsString::from(count.to_string()));
     let variables = variables.iter().flat_map(|(name, value)| [name, value]);
+
     let mut message = Vec::new();
     for word in counts.iter().chain(command).chain(variables) {
         if word.as_bytes().contains(&0) {
@@ -30,21 +31,24 @@ pub(super) fn encode(command: &[OsString], variables: &[(OsString, OsString)]) -
 
 /// Blocks until the whole message has arrived. Fails if the pipe closes earlier, so that no partial command runs.
 pub(super) fn receive(mut gate: impl BufRead) -> io::Result<Command> {
-    let mut next = || {
-        let mut word = Vec::new();
-        gate.read_until(0, &mut word)?;
-        word.pop_if(|last| *last == 0).ok_or(ErrorKind::UnexpectedEof)?;
-        io::Result::Ok(OsString::from_vec(word))
-    };
-    let (arguments, variables) = (number(&next()?)?, number(&next()?)?);
-    let mut command = Command::new(next()?);
+    let arguments = number(&read_word(&mut gate)?)?;
+    let variables = number(&read_word(&mut gate)?)?;
+
+    let mut command = Command::new(read_word(&mut gate)?);
     for _ in 0..arguments {
-        command.arg(next()?);
+        command.arg(read_word(&mut gate)?);
     }
     for _ in 0..variables {
-        command.env(next()?, next()?);
+        command.env(read_word(&mut gate)?, read_word(&mut gate)?);
     }
     Ok(command)
+}
+
+fn read_word(gate: &mut impl BufRead) -> io::Result<OsString> {
+    let mut word = Vec::new();
+    gate.read_until(0, &mut word)?;
+    word.pop_if(|last| *last == 0).ok_or(ErrorKind::UnexpectedEof)?;
+    Ok(OsString::from_vec(word))
 }
 
 #[cfg(test)]

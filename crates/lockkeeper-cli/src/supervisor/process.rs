@@ -36,6 +36,7 @@ impl Process {
         let line = fs::read(format!("/proc/{id}/stat")).ok()?;
         let line = String::from_utf8_lossy(&line);
         let (name, rest) = line.split_once('(')?.1.rsplit_once(')')?;
+
         let mut fields = rest.split_ascii_whitespace();
         let state = fields.next()?.chars().next()?;
         let parent = Pid::from_raw(fields.next()?.parse().ok()?);
@@ -112,12 +113,14 @@ impl Process {
         ) else {
             return;
         };
+
         // A pidfd always refers to the process that had the id when it was opened. So if the identity still matches
         // after opening, the signal cannot reach another process.
         let descriptor = pidfd_open(raw_id, PidfdFlags::empty());
         if Self::read_or_hidden(id).identity != self.identity {
             return;
         }
+
         // Linux before 5.3 has no pidfds, and some containers forbid them.
         if let Err(Errno::NOSYS | Errno::PERM | Errno::MFILE | Errno::NFILE) =
             descriptor.and_then(|descriptor| pidfd_send_signal(descriptor, raw_signal))
@@ -136,7 +139,7 @@ impl fmt::Display for Process {
 /// Names processes for a message, as in `processes 7 (sh), 8 (sleep)`. Returns `None` if there are none.
 pub(super) fn named<'a>(processes: impl Iterator<Item = &'a Process>) -> Option<String> {
     const MAX_NAMED: usize = 10;
-    let names = Vec::from_iter(processes.map(Process::to_string));
+    let names: Vec<_> = processes.map(Process::to_string).collect();
     match names.len() {
         0 => None,
         1 => Some(format!("process {}", names[0])),

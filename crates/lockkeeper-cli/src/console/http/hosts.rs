@@ -27,7 +27,9 @@ impl Hosts {
     /// Returns the request's `Host` header, if there is exactly one and it is accepted.
     pub(crate) fn check(&self, headers: &HeaderMap) -> Option<Authority> {
         let mut hosts = headers.get_all(header::HOST).iter();
-        let host = hosts.next().filter(|_| hosts.next().is_none())?;
+        let (Some(host), None) = (hosts.next(), hosts.next()) else {
+            return None;
+        };
         let authority: Authority = host.to_str().ok()?.parse().ok()?;
         self.contains(&authority).then_some(authority)
     }
@@ -37,6 +39,7 @@ impl Hosts {
         if host == "localhost" || self.names.contains(&host) {
             return true;
         }
+
         let bare = host
             .strip_prefix('[')
             .and_then(|host| host.strip_suffix(']'))

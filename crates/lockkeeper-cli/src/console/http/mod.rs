@@ -88,10 +88,12 @@ pub(super) async fn serve(
         .header_read_timeout(limits.reading)
         .max_headers(MAX_HEADERS)
         .max_buf_size(MAX_BUFFER_BYTES);
+
     let slots = Arc::new(Semaphore::new(limits.connections));
     let peers = Peers::default();
     let graceful = GracefulShutdown::new();
     let service = TowerToHyperService::new(router);
+
     loop {
         let accepted = async {
             // Acquire a slot first, so that excess clients wait in the kernel's backlog.
@@ -112,6 +114,7 @@ pub(super) async fn serve(
         let Some(counted) = peers.count(peer.ip(), limits.connections_of_one_peer) else {
             continue;
         };
+
         // Responses are small, so Nagle's algorithm would only delay them.
         let _ = stream.set_nodelay(true);
         let mut stream = TimeoutWriter::new(stream);
@@ -121,12 +124,15 @@ pub(super) async fn serve(
             Some(handshake) => handshake(stream),
             None => Box::pin(async { Some(stream) }),
         };
+
         let service = service.clone();
         let service = service_fn(move |mut request: Request<_>| {
             request.extensions_mut().insert(Peer(peer));
             service.call(request)
         });
-        let (builder, watcher) = (builder.clone(), graceful.watcher());
+
+        let builder = builder.clone();
+        let watcher = graceful.watcher();
         spawn(async move {
             if let Ok(Some(stream)) = timeout(limits.reading, stream).await {
                 let connection = builder.serve_connection(TokioIo::new(stream), service);
@@ -136,5 +142,6 @@ pub(super) async fn serve(
             drop((counted, slot));
         });
     }
+
     graceful
 }

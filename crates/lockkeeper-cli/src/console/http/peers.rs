@@ -24,6 +24,7 @@ impl Peers {
         if *count >= max {
             return None;
         }
+
         *count += 1;
         Some(PeerConnection {
             peers: self.clone(),
