@@ -80,7 +80,8 @@ impl Keeper {
 
 /// Returns the wait queue of each name. Rejects invalid and duplicate names, an empty list and too many names.
 fn checked(keeper: &Keeper, names: impl IntoIterator<Item: AsRef<str>>) -> Result<Arc<[Arc<WaitQueue>]>, Error> {
-    let (mut queues, mut seen) = (Vec::new(), HashSet::default());
+    let mut queues = Vec::new();
+    let mut seen = HashSet::default();
     for name in names {
         let name = keeper.core.name(name.as_ref())?;
         if !seen.insert(name.clone()) {
@@ -91,8 +92,10 @@ fn checked(keeper: &Keeper, names: impl IntoIterator<Item: AsRef<str>>) -> Resul
             let detail = format!("there can be at most {MAX_NAMES} names to choose from; give each caller a part");
             return Err(Error::invalid(InvalidInput::Name, detail));
         }
+
         queues.push(keeper.core.queue(mutex_in(keeper.core.settings.layout), name));
     }
+
     if queues.is_empty() {
         return Err(Error::invalid(
             InvalidInput::Name,
@@ -163,7 +166,7 @@ impl AnyMutex {
 impl fmt::Debug for AnyMutex {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = self.queues.as_deref();
-        let names = names.map(|queues| Vec::from_iter(queues.iter().map(|queue| &queue.target.name)));
+        let names = names.map(|queues| queues.iter().map(|queue| &queue.target.name).collect::<Vec<_>>());
         let mut output = f.debug_struct("AnyMutex");
         output.field("options", &self.options).field("names", &names).finish()
     }

@@ -218,10 +218,12 @@ impl Barrier {
                     end = participant.end() => return Ok(self.round(end?)),
                     acted = action() => acted?,
                 }
+
                 participant.open();
                 participant.end().await?
             }
         };
+
         Ok(self.round(seat))
     }
 
@@ -286,11 +288,14 @@ impl Barrier {
             );
             return Err(Error::invalid(InvalidInput::Lease, detail));
         }
+
         let lease = self.lease.terms(None)?;
         queue.core.check(&queue.target)?;
+
         // The time is not needed, only a side effect. If a test controls the clock, reading it runs the renewals that
         // have become due.
         queue.core.now();
+
         let has_timeout = self.timeout.is_some();
         Ok(BarrierParticipant::arrive(
             queue,

@@ -65,7 +65,8 @@ pub(super) async fn extend_all(parts: &[Arc<GuardInner>], duration: Duration) ->
     for part in parts {
         Lease::fixed(duration).terms(part.hold.spec().terms.margin)?;
     }
-    let extensions = Vec::from_iter(parts.iter().map(|part| extend(part, duration)));
+
+    let extensions: Vec<_> = parts.iter().map(|part| extend(part, duration)).collect();
     all_of(join_all(extensions).await)?;
     parts.iter().try_for_each(|part| part.check())
 }
@@ -76,6 +77,7 @@ pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'
     Box::pin(async move {
         let terms = Lease::fixed(duration).terms(inner.hold.spec().terms.margin)?;
         inner.check()?;
+
         tokio::select! {
             biased;
             // During an outage, both branches end at the guard's deadline. The loss comes first, because it tells the

@@ -138,12 +138,13 @@ impl<T> HoldView<T> {
     pub fn lost(&self) -> impl Future<Output = LossReason> + Send + use<T> {
         let holds = Arc::clone(&self.holds);
         async move {
-            select_all(Vec::from_iter(holds.iter().map(SingleView::ended).map(Box::pin))).await;
+            select_all(holds.iter().map(SingleView::ended).map(Box::pin)).await;
             if let HoldState::Lost(reason) = worst(holds.iter().map(SingleView::state))
                 && reason != LossReason::Released
             {
                 return reason;
             }
+
             // The hold was released normally, so this future never completes. Drop the views first, because they would
             // keep the keeper's thread and connections alive.
             drop(holds);
@@ -226,6 +227,7 @@ impl SingleView {
             if let HoldState::Lost(_) = self.state() {
                 return;
             }
+
             tokio::select! {
                 biased;
                 () = changed => {}

@@ -194,6 +194,7 @@ impl CountDownLatch {
                 core.check(target)?;
                 watch.subscribe_first();
             }
+
             let mut since = None;
             // The signal counts from just before the last read that found the latch closed.
             let mut closed: Option<SignalCounts> = None;
@@ -208,6 +209,7 @@ impl CountDownLatch {
                 else {
                     return Err(StepError::not_offered(target).into_error("waiting", target));
                 };
+
                 // A latch that is gone counts as open, unless the waiter has seen it closed while subscribed. In that
                 // case, the messages since then can say how it ended.
                 match (state, closed) {
@@ -219,6 +221,7 @@ impl CountDownLatch {
                         closed = heard;
                     }
                 }
+
                 // If the waiter is not subscribed yet, this subscribes instead of sleeping.
                 watch.pause(heard, Busy::until(time_left)).await?;
             }

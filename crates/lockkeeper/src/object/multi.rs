@@ -98,7 +98,7 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn multi_lock(&self, names: impl IntoIterator<Item: AsRef<str>>) -> MultiLock {
-        let mut names = Vec::from_iter(names);
+        let mut names: Vec<_> = names.into_iter().collect();
         names.sort_by(|one, other| one.as_ref().cmp(other.as_ref()));
         let mutexes = names.iter().map(|name| self.mutex(name));
         mutexes.fold(MultiLock::new(), MultiLock::mutex)
@@ -206,21 +206,26 @@ impl MultiLock {
 
     /// Returns each member with its queue and request. Rejects duplicates, an empty set and too many members.
     fn checked(&self, wait_timeout: WaitTimeout) -> Result<Vec<SetMember>, Error> {
-        let (mut members, mut names) = (Vec::new(), HashSet::default());
+        let mut members = Vec::new();
+        let mut names = HashSet::default();
         for (queue, own) in &self.members {
             let QueueRef(queue) = match self.layout {
                 Some(layout) => queue.clone().in_layout(layout),
                 None => queue.clone(),
             };
             let queue = queue?;
+
             // The address of the core identifies the keeper. The same name may occur once for each keeper.
             if !names.insert((Arc::as_ptr(&queue.core), queue.target.name.clone())) {
                 return Err(repeated(&queue.target.name));
             }
+
             let request = own.replaced_by(&self.options).request(wait_timeout)?;
             members.push(SetMember { queue, request });
         }
-        check_count(names.len()).map(|()| members)
+
+        check_count(names.len())?;
+        Ok(members)
     }
 }
 
@@ -249,7 +254,7 @@ impl Holds for Vec<Arc<GuardInner>> {
     }
 
     async fn release(self) -> Result<Unlocked, Error> {
-        let releases = Vec::from_iter(self.into_iter().map(GuardInner::unlock));
+        let releases: Vec<_> = self.into_iter().map(GuardInner::unlock).collect();
         let outcomes = all_of(join_all(releases).await)?;
         let other = outcomes.into_iter().find(|outcome| *outcome != Unlocked::Freed);
         Ok(other.unwrap_or(Unlocked::Freed))

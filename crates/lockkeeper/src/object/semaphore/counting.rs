@@ -198,6 +198,7 @@ impl CountingSemaphore {
         if permits == 0 {
             return Ok(false);
         }
+
         let action = Action::AddPermits {
             permits: permits.into(),
             if_there: true,

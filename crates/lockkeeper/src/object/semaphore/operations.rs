@@ -21,6 +21,7 @@ pub(super) async fn try_set(queue: &QueueRef, permits: u32, ttl: Option<Duration
     if life.is_some_and(|ttl_ms| !(1..=MAX_TTL_MS).contains(&ttl_ms)) {
         return Err(invalid("the time to live must be between a millisecond and a year"));
     }
+
     let set = queue
         .operate(Action::TrySetPermits { permits, life }, "setting permits")
         .await?;
