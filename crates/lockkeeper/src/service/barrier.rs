@@ -82,6 +82,7 @@ impl BarrierParticipant {
             should_open: SetOnce::new(),
             should_leave: SetOnce::new(),
         });
+
         let (report, progress) = watch::channel(RoundProgress::Arriving);
         let task = Arc::clone(&heartbeat);
         // Count the task, so that a closing keeper waits for it.
@@ -90,6 +91,7 @@ impl BarrierParticipant {
             task.run(&report).await;
             drop(running);
         });
+
         Self {
             heartbeat,
             progress,
@@ -103,13 +105,17 @@ impl BarrierParticipant {
     /// the participant leaves, which breaks the round.
     pub(crate) async fn wait(&mut self, timeout: Option<Duration>) -> Result<BarrierEvent, Error> {
         use RoundProgress::{Acting, Arriving, Ended, Left};
+
         let heartbeat = Arc::clone(&self.heartbeat);
-        let (core, target) = (&heartbeat.core, &heartbeat.arrival.target);
+        let core = &heartbeat.core;
+        let target = &heartbeat.arrival.target;
+
         // With a timeout of zero, the wait below ends at once. So first give the server time to reply to the arrival.
         if timeout == Some(Duration::ZERO) {
             let end = self.started.plus(core.settings.response_timeout);
             core.timeout_at(end, self.reaches(|now| !matches!(now, Arriving))).await;
         }
+
         let end = timeout.map(|timeout| self.started.plus(timeout));
         let decided = self.reaches(|now| matches!(now, Acting(_) | Ended(_)));
         match core.timeout_at(end, decided).await {
@@ -117,6 +123,7 @@ impl BarrierParticipant {
             Some(Ended(result)) => return result.map(BarrierEvent::Opened),
             _ => self.leave(),
         }
+
         // The round may have opened just before the participant left. Wait briefly for the reply that says so.
         let left = self.reaches(|now| matches!(now, Left | Ended(_)));
         let progress = core.timeout_at(core.clock_now().plus(NO_REPLY_AFTER), left).await;
@@ -198,6 +205,7 @@ impl BarrierHeartbeat {
             () = self.core.closes() => Err(Error::Closed),
             result = self.participate(report) => result,
         };
+
         // After these results the participant is in no round on the server: its round has opened or broken, or its
         // arrival was rejected. After any other error it may still be in one. It then leaves, so that the others need
         // not wait for its lease to expire.
@@ -213,7 +221,10 @@ impl BarrierHeartbeat {
 
     /// Arrives, then sends heartbeats until the round ends.
     async fn participate(&self, report: &watch::Sender<RoundProgress>) -> Result<BarrierSeat, Error> {
-        let (core, target, lease) = (&self.core, &self.arrival.target, self.lease.milliseconds);
+        let core = &self.core;
+        let target = &self.arrival.target;
+        let lease = self.lease.milliseconds;
+
         // At its wait timeout the caller sets `should_leave`, and `run` then drops this future.
         let mut watch = Watch::new(core, target, None);
         let mut operation = self.arrival.clone();
@@ -222,6 +233,7 @@ impl BarrierHeartbeat {
             let sent = core.clock_now();
             let state = self.ask(&operation).await;
             let state = state.map_err(|error| error.into_error("waiting", target))?;
+
             let (progress, time_left) = match state {
                 ParticipantState::Opened(seat) => return Ok(seat),
                 ParticipantState::Broken | ParticipantState::Left => return Err(self.broken()),
@@ -239,9 +251,11 @@ impl BarrierHeartbeat {
                 ParticipantState::Acting(seat) => (RoundProgress::Acting(seat), None),
             };
             report.send_replace(progress);
+
             if !matches!(state, ParticipantState::Full { .. }) {
                 operation.action = Action::Barrier(BarrierAction::Heartbeat { lease });
             }
+
             // The next request is due when this lease needs renewal, or just after the earliest lease of any
             // participant expires (`time_left`). An expiry breaks the round, but sends no signal.
             let expiry = time_left.map_or(Duration::MAX, |ms| Duration::from_millis(ms.saturating_add(1)));
@@ -264,6 +278,7 @@ impl BarrierHeartbeat {
             // Such a caller ends the retries itself, by leaving.
             retry_deadline.silence = None;
         }
+
         let answer = operate_until(core, StepOrigin::Background, operation.clone(), retry_deadline).await;
         let answer = answer.map_err(|failures| failures.error_at(core.clock_now()))?;
         Ok(answer.reply.participant_state())
@@ -274,9 +289,13 @@ impl BarrierHeartbeat {
     /// Revoking a lock takes releases until no delayed acquire can run any more. Here one reply is enough, because the
     /// server remembers that the participant has left, and does not admit its delayed arrival.
     async fn leave(&self) -> Option<RoundProgress> {
-        let (core, target, lease) = (&self.core, &self.arrival.target, self.lease.milliseconds);
+        let core = &self.core;
+        let target = &self.arrival.target;
+        let lease = self.lease.milliseconds;
+
         // Count this as a revocation, so that a closing keeper waits for it.
         let _running = core.revocations.begin();
+
         let leave = Operation::new(
             target,
             Action::Barrier(BarrierAction::Leave { lease }),
@@ -285,6 +304,7 @@ impl BarrierHeartbeat {
         let retry_deadline = RetryDeadline::until(core.latest_expiry(lease), core.clock_now());
         let server = core.server_of(&target.name);
         let _slot = server.slot(RequestClass::Release).await;
+
         match operate_until(core, StepOrigin::Background, leave.clone(), retry_deadline).await {
             Ok(answer) => Some(match answer.reply.participant_state() {
                 ParticipantState::Opened(seat) => RoundProgress::Ended(Ok(seat)),

@@ -123,6 +123,7 @@ impl Core {
             let Some(hold) = lock(&self.drain.state).live_holds().next().cloned() else {
                 return;
             };
+
             if !hold.is_lost(self.now()) {
                 tokio::select! {
                     biased;

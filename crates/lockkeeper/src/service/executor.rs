@@ -43,6 +43,7 @@ impl Executor {
     fn on(thread: thread::Builder) -> io::Result<Self> {
         let stop = Arc::new(Notify::new());
         let stopped = Arc::clone(&stop);
+
         // The thread starts before its runtime exists. Otherwise a failure to start would drop the runtime here, which
         // panics in async code.
         let (sender, receiver) = mpsc::channel::<Runtime>();
@@ -51,9 +52,11 @@ impl Executor {
                 runtime.block_on(stopped.notified());
             }
         })?;
+
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         sender.send(runtime).expect("the thread waits for its runtime");
+
         Ok(Self {
             handle,
             stop: Some(stop),
@@ -131,7 +134,10 @@ impl Executor {
             stop: self.stop.take(),
             is_embedded: self.is_embedded,
         };
-        self.spawn(work.map(|()| drop(successor)));
+        self.spawn(async move {
+            work.await;
+            drop(successor);
+        });
     }
 
     /// Spawns the user's code on the caller's runtime, or on another thread if the caller has none.

@@ -104,11 +104,13 @@ impl Flush {
         if self.timeout.is_zero() || self.is_inherited() {
             return None;
         }
+
         let mut state = lock(&self.state);
         state.last_serial += 1;
         let serial = state.last_serial;
         state.pending.insert(serial, Instant::now() + delay + self.timeout);
         drop(state);
+
         self.wait_at_thread_end(serial);
         Some(Unflushed(Arc::clone(self), serial))
     }
@@ -120,7 +122,9 @@ impl Flush {
         if !cfg!(windows) {
             // This fails only in a thread that is already ending.
             let _ = OF_THREAD.try_with(|keepers| {
-                let (keepers, this) = (&mut keepers.borrow_mut().0, Arc::downgrade(self));
+                let keepers = &mut keepers.borrow_mut().0;
+                let this = Arc::downgrade(self);
+
                 // Remove the keepers that are gone, and this keeper's older entry, which the new serial number covers.
                 keepers.retain(|(other, _)| other.strong_count() > 0 && !other.ptr_eq(&this));
                 keepers.push((this, serial));
@@ -180,6 +184,7 @@ impl Drop for FlushOnDrop {
         if self.0.is_inherited() {
             return;
         }
+
         let serial = lock(&self.0.state).last_serial;
         // Blocking here could stall a runtime, so the wait is deferred to the end of the thread where possible:
         //

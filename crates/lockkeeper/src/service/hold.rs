@@ -90,8 +90,10 @@ pub(crate) struct Hold {
 impl Hold {
     pub(super) fn new(grant: Grant, meters: Arc<Meters>) -> Self {
         static NEXT_SERIAL: AtomicU64 = AtomicU64::new(0);
-        let (spec, since) = (&grant.attempt.spec, grant.since);
+        let spec = &grant.attempt.spec;
+        let since = grant.since;
         let is_renewed = spec.terms.lease.is_renewed();
+
         // A grant normally has the trusted time of the whole lease. If a renewed one has less, it must come from a
         // remote hand-off, which starts with only a part of the lease.
         let is_provisional = is_renewed && grant.trusted < spec.terms.trusted();
@@ -101,6 +103,7 @@ impl Hold {
         } else {
             renewal_overdue(spec, since)
         };
+
         Self {
             serial: NEXT_SERIAL.fetch_add(1, Ordering::Relaxed),
             max_deadline: max_deadline.map(AtomicMoment::new),
@@ -151,6 +154,7 @@ impl Hold {
         } else if now >= self.deadline() && self.is_live() {
             self.lose(self.why_expired(now));
         }
+
         let mut doubtful_from = self.doubtful_from.get();
         // The hold is also doubtful once the heartbeat of its session is overdue.
         if let Some((session, _)) = &self.grant.session {
@@ -159,6 +163,7 @@ impl Hold {
                 self.lose(LossReason::GoneOnServer);
             }
         }
+
         match self.end.get() {
             Some(reason) => HoldState::Lost(reason.clone()),
             None if now >= doubtful_from => HoldState::Doubtful,
@@ -177,6 +182,7 @@ impl Hold {
             .session
             .as_ref()
             .and_then(|(session, _)| session.heartbeats.failure(now));
+
         match of_session.or_else(|| self.renewals.failure(now)) {
             Some(error) if !is_used_up => LossReason::RenewalFailed(error.into_error("renewing", self.target()).into()),
             _ => LossReason::DeadlinePassed,
@@ -245,9 +251,11 @@ impl Hold {
         }
         self.changed.notify_waiters();
         self.lost.notify_waiters();
+
         if reason == LossReason::Resigned {
             return;
         }
+
         self.meters.count(Counted::Lost(reason.as_str()));
         let (name, owner) = (&self.target().name, self.owner());
         if reason == LossReason::KeeperClosed {
@@ -269,6 +277,7 @@ impl Hold {
         if let HoldState::Lost(reason) = self.state(now) {
             return Err(reason);
         }
+
         match self.end.get_or_init(|| LossReason::Released) {
             LossReason::Released => {
                 self.changed.notify_waiters();

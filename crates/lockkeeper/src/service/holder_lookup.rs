@@ -46,11 +46,13 @@ impl Core {
         let now = self.clock_now();
         let mut lookups = lock(&self.holder_lookups);
         lookups.retain(|lookup| now.since(lookup.started) < RESULT_TTL);
+
         // Share only a young lookup. The result of an older one could expire before this caller's wait times out.
         let is_shared = |lookup: &HolderLookup| lookup.name == *name && now.since(lookup.started) < RESULT_TTL / 2;
         if lookups.len() >= MAX_LOOKUPS || lookups.iter().any(is_shared) {
             return;
         }
+
         let held_by = Arc::new(OnceLock::new());
         lookups.push(HolderLookup {
             name: name.clone(),
@@ -58,7 +60,9 @@ impl Core {
             held_by: Arc::clone(&held_by),
         });
         drop(lookups);
-        let (core, step) = (Arc::clone(self), Inspect::of(name.clone()));
+
+        let core = Arc::clone(self);
+        let step = Inspect::of(name.clone());
         self.executor.spawn(async move {
             let timeout = core.settings.response_timeout;
             if let Ok(mut answer) = core.engine.ask(StepOrigin::Background, step, timeout).await {

@@ -51,6 +51,7 @@ impl InFlightReleases {
             ended: SetOnce::new(),
         });
         lock(&self.releases).insert((target.name.clone(), serial), Arc::clone(&events));
+
         PendingRelease {
             all: Arc::clone(self),
             target: Arc::clone(target),

@@ -11,7 +11,7 @@
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Wake, Waker, ready};
 use std::thread::{self, Thread};
 
 use tokio::runtime::Handle;
@@ -52,7 +52,8 @@ pub(crate) fn block_on_alone<F: Future>(future: F) -> Result<F::Output, Error> {
 fn run<T>(executor: &Executor, core: Option<&Core>, mut future: Pin<&mut dyn Future<Output = T>>) -> T {
     let mut output = None;
     park_on(executor, core, &mut |context| {
-        future.as_mut().poll(context).map(|value| output = Some(value))
+        output = Some(ready!(future.as_mut().poll(context)));
+        Poll::Ready(())
     });
     output.unwrap_or_else(|| unreachable!("`park_on` returns only when the future is ready"))
 }
@@ -68,12 +69,14 @@ fn park_on(executor: &Executor, core: Option<&Core>, poll: &mut dyn FnMut(&mut C
     if let Some(core) = core {
         core.time.add_thread(&parked);
     }
+
     let waker = Waker::from(Arc::clone(&parked));
     while poll(&mut Context::from_waker(&waker)).is_pending() {
         parked.is_polling.store(false, Ordering::Release);
         while !parked.woken.load(Ordering::Acquire) {
             thread::park();
         }
+
         // The thread counts as busy while either flag is set. So set `is_polling` before clearing `woken`. In the other
         // order, virtual time could find both flags clear, and advance.
         parked.is_polling.store(true, Ordering::Release);
@@ -118,9 +121,11 @@ impl Wake for ParkedThread {
 pub(crate) fn check_may_block() -> Result<(), Error> {
     /// More than tokio's budget for one poll.
     const MAX_PROBES: usize = 256;
+
     if Handle::try_current().is_err() {
         return Ok(());
     }
+
     let mut probes = Vec::with_capacity(MAX_PROBES);
     while probes.len() < MAX_PROBES
         && let Poll::Ready(probe) = coop::poll_proceed(&mut Context::from_waker(Waker::noop()))
@@ -128,8 +133,12 @@ pub(crate) fn check_may_block() -> Result<(), Error> {
         probes.push(probe);
     }
     let is_task = probes.len() < MAX_PROBES;
+
     // Dropping a probe restores the budget from before it, so the first must be dropped last.
-    probes.into_iter().rev().for_each(drop);
+    for probe in probes.into_iter().rev() {
+        drop(probe);
+    }
+
     if is_task {
         let detail = "blocking inside async code; await the async method, or move the call into tokio's spawn_blocking";
         return Err(Error::invalid(InvalidInput::Call, detail));

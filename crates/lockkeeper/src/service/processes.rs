@@ -95,12 +95,15 @@ impl Core {
         if !self.settings.writes_process_record {
             return;
         }
-        let (engine, control) = (Arc::clone(&self.engine), Arc::clone(&self.process_record_task));
+
+        let engine = Arc::clone(&self.engine);
+        let control = Arc::clone(&self.process_record_task);
         control.exists.store(true, Ordering::Release);
         let closed = Arc::clone(&self.closed);
         let timeout = self.settings.response_timeout;
         let (first_write, written) = oneshot::channel::<()>();
         let mut first_write = Some(first_write);
+
         self.executor.spawn(async move {
             while !closed.initialized() {
                 let mut pause = PROCESS_RECORD_INTERVAL;
@@ -110,11 +113,13 @@ impl Core {
                         pause = PROCESS_RECORD_RETRY_PAUSE;
                     }
                 }
+
                 // Dropping the sender ends the wait below, whether or not the write has succeeded.
                 drop(first_write.take());
                 let _ = tokio::time::timeout(pause, control.changed.notified()).await;
             }
         });
+
         // Run the timeout on the keeper's runtime, which has timers even if the caller's has none.
         let waiting = async move { tokio::time::timeout(NO_REPLY_AFTER, written).await };
         let _ = task::run_on(self.executor.handle(), waiting).await;
@@ -127,25 +132,36 @@ impl Core {
     pub(crate) fn leave_server(&self) -> Option<BoxFuture<'static, ()>> {
         let engine = Arc::clone(&self.engine);
         let has_process_record = self.process_record_task.exists.swap(false, Ordering::AcqRel);
+
         // An engine with sessions closes them, which also deletes the process record. Any other engine returns `None`,
         // and needs a request to remove it.
-        self.engine.close().or_else(|| {
-            // Rewriting the process record with a TTL of 1 ms removes it, and needs no permission to delete. The
-            // timeout is short, because the process record expires anyway.
-            let request = ProcessRequest::Write(Duration::from_millis(1));
-            has_process_record
-                .then(|| Box::pin(async move { drop(engine.processes(request, NO_REPLY_AFTER).await) }) as _)
-        })
+        if let Some(closed) = self.engine.close() {
+            return Some(closed);
+        }
+        if !has_process_record {
+            return None;
+        }
+
+        // Rewriting the process record with a TTL of 1 ms removes it, and needs no permission to delete. The timeout is
+        // short, because the process record expires anyway.
+        let request = ProcessRequest::Write(Duration::from_millis(1));
+        Some(Box::pin(async move {
+            drop(engine.processes(request, NO_REPLY_AFTER).await);
+        }))
     }
 
     /// Fills in the `process` of holders or waiters from at most [`MAX_PROCESS_RECORD_READS`] process records.
     pub(crate) async fn describe(&self, holders: &mut [Holder]) {
         let undescribed = holders.iter().filter(|holder| holder.process.is_none());
         let mut seen = HashSet::default();
-        let ids = undescribed.filter_map(|holder| process_of(&holder.owner).filter(|id| seen.insert(*id)));
-        let described = self
-            .read_process_records(ids.take(MAX_PROCESS_RECORD_READS).collect())
-            .await;
+        let mut ids = Vec::new();
+        for id in undescribed.filter_map(|holder| process_of(&holder.owner)) {
+            if ids.len() < MAX_PROCESS_RECORD_READS && seen.insert(id) {
+                ids.push(id);
+            }
+        }
+
+        let described = self.read_process_records(ids).await;
         for holder in holders {
             if let Some(known) = process_of(&holder.owner).and_then(|id| described.get(&id)) {
                 holder.process = Some(known.process.clone());
@@ -161,12 +177,14 @@ impl Core {
                 .as_ref()
                 .is_none_or(|process| process.connected.is_none())
         });
+
         let ids: HashSet<_> = holders.iter().filter_map(|holder| process_of(&holder.owner)).collect();
         let mut checked = self.process_cache().checked.clone();
         if !ids.iter().all(|id| checked.contains_key(id)) {
             checked = self.check_processes(ids).await;
             self.process_cache().checked.extend(checked.clone());
         }
+
         for holder in holders {
             if let Some(Some(process)) = process_of(&holder.owner).and_then(|id| checked.get(&id)) {
                 holder.process = Some(process.clone());
@@ -179,12 +197,14 @@ impl Core {
     /// Returns each one's description with its field `connected` set, or `None` if that could not be determined.
     async fn check_processes(&self, ids: HashSet<ProcessId>) -> HashMap<ProcessId, Option<Process>> {
         let list = self.ask_processes(ProcessRequest::ListConnected).await;
+
         // The list may be incomplete, for example if one master of a cluster has not replied. Only a process that is
         // missing from a complete list counts as disconnected. Its description must then come from its process record.
         let is_absent = |id: &ProcessId| list.is_complete && !list.processes.contains_key(id);
         let absent = self
             .read_process_records(ids.iter().copied().filter(is_absent).collect())
             .await;
+
         let check = |id| {
             let listed = list.processes.get(&id);
             let known = listed.or(absent.get(&id)).filter(|known| known.is_listable)?;

@@ -115,6 +115,7 @@ impl Renewal {
         if !self.tracks(hold) {
             return;
         }
+
         // Some engines watch the hold on the server, and report its removal before the next renewal would notice it.
         if let Some(removal) = &hold.grant.removal {
             let hold = Arc::downgrade(hold);
@@ -125,14 +126,15 @@ impl Renewal {
                 // - The hold is lost already, as when its deadline has passed. That stays the reason of the loss.
                 // - It is a read hold that is being upgraded to a write hold (`is_converting`), which is expected to
                 //   remove it. If the upgrade fails without effect, it calls `add` again, which repeats this check.
-                let is_held = |hold: &Arc<Hold>| !hold.is_lost(Moment::of(&*clock));
-                if let Some(hold) = hold.upgrade().filter(is_held)
+                if let Some(hold) = hold.upgrade()
+                    && !hold.is_lost(Moment::of(&*clock))
                     && !hold.is_converting.load(Ordering::Acquire)
                 {
                     hold.lose(LossReason::GoneOnServer);
                 }
             });
         }
+
         let since = hold.grant.since;
         if hold.is_provisional {
             // The lock came by a remote hand-off, so it has only a short provisional lease, and needs a renewal right
@@ -141,6 +143,7 @@ impl Renewal {
         } else {
             self.schedule(hold, next_due(hold, since));
         }
+
         // `since` is when the acquire was sent. If a failover has happened since then, the grant may come from the old
         // server. The hold was not on the schedule yet, so `failed_over` has missed it. Confirm it here.
         if self.can_fail_over && since <= self.last_failover.get() {
@@ -162,6 +165,7 @@ impl Renewal {
         let now = self.clock_now();
         self.last_failover.set(now);
         self.failovers.fetch_add(1, Ordering::AcqRel);
+
         let mut schedule = lock(&self.schedule);
         for hold in std::mem::take(&mut schedule.holds).into_values() {
             // On a store with sessions, a "failover" is the loss of one session. It does not affect the holds of other
@@ -183,8 +187,10 @@ impl Renewal {
         let Some(disconnections) = self.engine.disconnections() else {
             return;
         };
+
         loop {
             disconnections.notified().await;
+
             let now = self.clock_now();
             let not_due = lock(&self.schedule)
                 .holds
@@ -192,6 +198,7 @@ impl Renewal {
             for (RenewalKey { due, .. }, hold) in not_due {
                 self.schedule(&hold, if hold.is_renewed() { now } else { due });
             }
+
             sleep(DISCONNECTION_PAUSE).await;
         }
     }
@@ -208,6 +215,7 @@ impl Renewal {
             // The driver must wake at `max_hold`, to mark the hold as lost.
             due = due.or_earlier(hold.max_deadline());
         }
+
         let mut schedule = lock(&self.schedule);
         // A hold may end while its renewal is in flight, and the reply must not put it back on the schedule. Ending a
         // hold first makes `is_live` false, and then calls `remove`, which takes this lock. So either this check fails,
@@ -215,6 +223,7 @@ impl Renewal {
         if !hold.is_live() {
             return;
         }
+
         hold.renewal_due.set(due);
         schedule.holds.insert(key_of(hold), Arc::clone(hold));
         if schedule.wakes_at.is_none_or(|planned| due < planned) {
@@ -222,6 +231,7 @@ impl Renewal {
             self.wake.notify_one();
         }
         drop(schedule);
+
         self.time.expect_renewal(due);
     }
 
@@ -250,6 +260,7 @@ impl Renewal {
             due.push(entry.remove());
         }
         drop(schedule);
+
         due.retain(|hold| !hold.is_lost(now));
         for hold in due.extract_if(.., |hold| !hold.is_picked_up.load(Ordering::Acquire)) {
             self.schedule(&hold, now.plus(retry_pause(&hold, now)));
@@ -261,8 +272,14 @@ impl Renewal {
     fn apply(&self, batch: &[Arc<Hold>], answer: BatchAnswer, now: Moment) {
         let answer = match answer {
             Ok(answer) => answer,
-            Err(error) => return batch.iter().for_each(|hold| self.retry(hold, &error, now)),
+            Err(error) => {
+                for hold in batch {
+                    self.retry(hold, &error, now);
+                }
+                return;
+            }
         };
+
         for (hold, reply) in batch.iter().zip(answer.reply) {
             match reply {
                 Ok(Renewed::Held) => {
@@ -284,6 +301,7 @@ impl Renewal {
     fn retry(&self, hold: &Arc<Hold>, error: &StepError, now: Moment) {
         tracing::debug!(name = %hold.target().name, owner = %hold.owner(), ?error, "retrying a renewal");
         hold.renewals.failed(error);
+
         let pause = retry_pause(hold, now).min(Duration::from_millis(500));
         let again = now.plus(pause.mul_f64(0.5 + fastrand::f64() / 2.0));
         // The hold is due at its deadline at the latest. The driver then marks it as lost, even if the holder never
@@ -306,6 +324,7 @@ impl Renewal {
                 failovers.mark_unchanged();
                 self.failed_over();
             }
+
             let now = self.clock_now();
             let wakes_at = self.plan_wake(now);
             if wakes_at.is_some_and(|wakes_at| wakes_at <= now) {
@@ -336,6 +355,7 @@ impl Renewal {
             );
             groups.entry(group).or_default().push(hold);
         }
+
         for batch in groups.into_values() {
             tokio::spawn(Arc::clone(self).renew(batch, now).boxed());
         }
@@ -350,21 +370,29 @@ impl Renewal {
             .iter()
             .map(|hold| hold.request_timeout(self.response_timeout))
             .fold(left, Ord::min);
+
         let answer = self
             .engine
             .ask(StepOrigin::Background, steps(&batch, now), timeout)
             .await;
-        let (sent, now) = (now, self.clock_now());
-        batch.iter().for_each(|hold| hold.pace().note(now.since(sent)));
+
+        let sent = now;
+        let now = self.clock_now();
+        for hold in &batch {
+            hold.pace().note(now.since(sent));
+        }
         if (answer.as_ref()).is_ok_and(|answer| answer.reply.iter().any(Result::is_ok)) {
             // All holds of a batch are on one server.
             self.traffic.of(&*self.engine, &batch[0].target().name).note_answer(now);
         }
+
         if self.failovers.load(Ordering::Acquire) == failovers {
             self.apply(&batch, answer, now);
         } else {
             // A failover happened meanwhile. The reply may come from the old server, so it confirms nothing.
-            batch.iter().for_each(|hold| self.reconfirm(hold, now));
+            for hold in &batch {
+                self.reconfirm(hold, now);
+            }
         }
     }
 
@@ -399,16 +427,17 @@ fn batch_window(hold: &Hold) -> Duration {
 }
 
 fn steps(batch: &[Arc<Hold>], now: Moment) -> Vec<Renew> {
-    let step = |hold: &Arc<Hold>| {
+    let mut steps = Vec::with_capacity(batch.len());
+    for hold in batch {
         hold.renewals.sending(now);
         let lease_ms = if hold.is_renewed() {
             hold.spec().terms.milliseconds
         } else {
             CONFIRMING_LEASE_MS
         };
-        hold.renew_step(lease_ms, RenewalKind::Scheduled)
-    };
-    batch.iter().map(step).collect()
+        steps.push(hold.renew_step(lease_ms, RenewalKind::Scheduled));
+    }
+    steps
 }
 
 /// The pause before a hold that could not be renewed is tried again.

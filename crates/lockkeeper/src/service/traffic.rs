@@ -105,6 +105,7 @@ impl ServerTraffic {
     pub(super) fn add_to_backlog(self: &Arc<Self>) -> OnDrop<impl FnOnce() + use<>> {
         self.backlog.fetch_add(1, Ordering::AcqRel);
         let server = Arc::clone(self);
+
         // The match is on the size before this revocation left. If the backlog has just fallen below the limit, all
         // waiting attempts may proceed. If it is still full, one attempt takes the place of this revocation.
         OnDrop::new(move || match server.backlog.fetch_sub(1, Ordering::AcqRel) {
@@ -176,6 +177,7 @@ impl Core {
         if let Some(slot) = server.free_slot(class) {
             return Ok(slot);
         }
+
         let closed = FailureStreak::of(StepError::not_sent("the keeper is closed"), retry_deadline.since);
         tokio::select! {
             biased;
@@ -205,6 +207,7 @@ impl Core {
             };
             caller.send(output).unwrap_or_else(unclaimed);
         });
+
         let error = StepError::possible(Cause::Unreachable("the keeper's runtime has shut down".to_owned()));
         let failure = FailureStreak::of(error, self.clock_now());
         result.map_err(|_| failure).boxed()

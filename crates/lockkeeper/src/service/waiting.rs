@@ -110,10 +110,13 @@ impl Polling {
 
     /// The sum of the first `count` pauses, without jitter.
     fn sum_of_pauses(&self, count: u32) -> Duration {
-        let (first, longest, factor) = (self.first_pause(), self.longest_pause(), self.factor());
+        let first = self.first_pause();
+        let longest = self.longest_pause();
+        let factor = self.factor();
         if factor <= 1.0 {
             return first.saturating_mul(count);
         }
+
         // The pauses below the longest form a geometric series.
         let growing = longest.div_duration_f64(first).log(factor).ceil().min(count.into());
         let while_growing = scaled(first, (factor.powf(growing) - 1.0) / (factor - 1.0));
@@ -175,11 +178,13 @@ pub(super) fn recheck_after(settings: &Settings, target: &Target, busy: Busy, li
     } else {
         settings.recheck_unsubscribed
     };
+
     // The busy reply may ask for an earlier retry. That of a fair mutex does, because the waiter ahead may stall, or
     // leave the queue without a signal.
     if let Some(again) = busy.retry_after {
         cap = cap.min(Duration::from_millis(again));
     }
+
     // Add jitter, and round to whole milliseconds, the unit of a TTL. In a test with a simulated clock, fractions would
     // add up over the retries, and the last retry would not fall exactly on the lock's expiry.
     let cap = Duration::from_millis(whole_milliseconds(jittered(cap)));

@@ -107,6 +107,7 @@ impl Watch {
         let core = &self.core;
         let sent = self.core.clock_now();
         core.check(&self.target)?;
+
         // Choose when the retries of this query end. A wait timeout covers the whole wait, so it counts from the start
         // of the wait. Without one, the query gives up after a long silence of the server, which counts from now.
         let since = if let WaitTimeout::Within(_) = self.wait_timeout {
@@ -115,12 +116,14 @@ impl Watch {
             sent
         };
         let retry_deadline = core.settings.retry_deadline(self.wait_timeout, since);
+
         let query = Operation::new(&self.target, action, &core.owners.next());
         let result = tokio::select! {
             biased;
             result = operate_in_turn(core, query, retry_deadline) => result,
             () = core.closes() => return Err(Error::Closed),
         };
+
         // The caller normally subscribes only after a query has found the object not ready.
         let cause = match self.subscription {
             Some(_) => TimeoutCause::IN_USE,
@@ -144,13 +147,15 @@ impl Watch {
     /// # Errors
     /// [`Error::TimedOut`] at the timeout, and [`Error::Closed`].
     pub(crate) async fn pause(&mut self, seen: Option<SignalCounts>, busy: Busy) -> Result<(), Error> {
-        let (core, target) = (&self.core, &self.target);
+        let core = &self.core;
+        let target = &self.target;
         let (Some(subscription), Some(seen)) = (&self.subscription, seen) else {
             self.check_time()?;
             let subscription = self.subscription.insert(core.engine.subscribe(target, &Topic::CHANGE));
             let channel = Arc::clone(subscription.channel());
             return self.wait(self.deadline, confirmation(core, target, &channel)).await;
         };
+
         let channel = subscription.channel();
         let pause = recheck_after(&core.settings, target, busy, channel.is_live());
         let end = core.clock_now().plus(pause).or_earlier(self.deadline);

@@ -65,6 +65,7 @@ impl Attempt {
     pub(in crate::service) fn handed_off(self: &Arc<Self>, remote: RemoteGrant, now: Moment) -> Option<Grant> {
         let terms = &self.spec.terms;
         let life = remote.life;
+
         // Three cases need a request:
         //
         // - The lease is fixed, so no renewal would extend the provisional lease.
@@ -74,6 +75,7 @@ impl Attempt {
         if needs_full_lease || remote.block > self.step.block {
             return None;
         }
+
         // The rest of this function computes `trusted`. For example, take a margin of 1 s and a provisional lease
         // (`life`) of 10 s. Less 1% for clock drift, that lease is certain to last 9.9 s (`certain_life`).
         //
@@ -90,15 +92,18 @@ impl Attempt {
         if self.waits_since.is_some_and(|since| now.since(since) >= certain_life) {
             return None;
         }
+
         // To convert the expiry to the local clock, assume the earliest possible expiry: the server ran the request the
         // moment it was sent, and its clock is 1% fast. `first_sent` is normally that moment, because the dispatcher
         // resets it before each run (`reset_first_sent`). After a retry it is earlier, which only makes `expires`
         // earlier too.
         let after_reply = (remote.outlasts)(&remote, self.replied_at()?)?;
         let expires = self.step.requests.first_sent()?.plus(after_reply - after_reply / 100);
+
         // A jump of the server's clock between that request and the hand-off can make `expires` too late. In any case,
         // the grant cannot have more than one provisional lease left.
         let left = expires.since(now).min(certain_life);
+
         // Subtract the margin, and 2 ms for the server's rounding. If less than a quarter of the provisional lease
         // remains, that is too little to start with, and the grant is confirmed by a request.
         let trusted = left.checked_sub(terms.effective_margin() + Duration::from_millis(2))?;

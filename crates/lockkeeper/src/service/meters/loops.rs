@@ -50,13 +50,15 @@ impl JobMeters {
     }
 
     pub(crate) fn set_mark(&self, mark: SystemTime) {
-        let (name, unix_time) = (self.0.to_string(), length(&(UNIX_EPOCH..mark)));
+        let name = self.0.to_string();
+        let unix_time = length(&(UNIX_EPOCH..mark));
         #[cfg(feature = "metrics-0_25")]
         metrics::gauge!("lockkeeper_job_mark_timestamp_seconds", "name" => name).set(unix_time);
     }
 
     fn add_runs(&self, result: RunResult, count: u64) {
-        let (name, result) = (self.0.to_string(), result.label());
+        let name = self.0.to_string();
+        let result = result.label();
         #[cfg(feature = "metrics-0_25")]
         metrics::counter!("lockkeeper_job_runs_total", "name" => name, "result" => result).increment(count);
     }

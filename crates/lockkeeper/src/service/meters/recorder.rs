@@ -42,6 +42,7 @@ impl MetricHandles {
             Counted::Revocation => counter!("lockkeeper_revocations_total"),
             Counted::Lost(reason) => counter!("lockkeeper_lost_total", "reason" => reason),
         });
+
         Self {
             counters: counters.collect(),
             wait: histogram!("lockkeeper_wait_seconds"),
@@ -81,10 +82,12 @@ impl CurrentRecorder {
         if let Some(later) = self.later.get() {
             return later;
         }
+
         // The recorder is unchanged if it was a real one from the start, or if the placeholder is still in place.
         if self.placeholder.is_none_or(|known| known == with_recorder(address_of)) {
             return &self.first;
         }
+
         self.later.get_or_init(|| {
             let later = MetricHandles::register();
             for (counter, total) in later.counters.iter().zip(totals) {

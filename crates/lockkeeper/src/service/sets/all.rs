@@ -56,7 +56,8 @@ pub(crate) async fn acquire_all(
     for SetMember { queue, .. } in members {
         queue.core.check(&queue.target)?;
     }
-    let mut order = Vec::from_iter(0..members.len());
+
+    let mut order: Vec<_> = (0..members.len()).collect();
     order.sort_by_cached_key(|index| members[*index].rank());
     let timeout = SetTimeout::start(&members[0].queue.core, wait_timeout);
     let mut set = PartialSet {
@@ -66,10 +67,12 @@ pub(crate) async fn acquire_all(
         was_refresh_too_slow: false,
     };
     let result = set.complete().await;
+
     // Put the acquired guards back into the caller's order.
-    let mut guards = Vec::from_iter(order.into_iter().zip(set.kept));
+    let mut guards: Vec<_> = order.into_iter().zip(set.kept).collect();
     guards.sort_by_key(|(index, _)| *index);
-    let guards = Vec::from_iter(guards.into_iter().filter_map(|(_, kept)| Some(kept?.guard)));
+    let guards: Vec<_> = guards.into_iter().filter_map(|(_, kept)| Some(kept?.guard)).collect();
+
     if let Err(error) = result {
         // Release the members that were acquired. Dropping their guards does that in the background. But the process
         // may exit right after a failed try, so a try waits for the releases.
@@ -78,11 +81,13 @@ pub(crate) async fn acquire_all(
             let releases = join_all(guards.into_iter().map(GuardInner::unlock));
             timeout.core.timeout_at(until, releases).await;
         }
+
         members[0]
             .queue
             .report_call(wait_timeout, timeout.waited(), Err(&error));
         return Err(error);
     }
+
     for guard in &guards {
         guard.queue.report_call(wait_timeout, timeout.waited(), Ok(guard));
     }
@@ -130,10 +135,12 @@ impl PartialSet<'_> {
             for later in (busy..self.kept.len()).filter(|later| Some(*later) != exception) {
                 self.kept[later] = None;
             }
+
             let began = self.timeout.waited();
             let has_namesake = self.has_namesake(busy);
             let allowed = exception.map_or(hold_time, |_| FIRST_HOLD_TIME * 2);
             let wait = self.wait_for(busy, allowed.mul_f64(1.0 + fastrand::f64())).await?;
+
             // In a round with the exception, the hold time was short on purpose.
             if wait == MemberWait::GaveWay && exception.is_none() {
                 // The first time is nearly always due to a slow queue. If all its callers then broke the order, they
@@ -163,18 +170,20 @@ impl PartialSet<'_> {
         let timeout = self.timeout;
         loop {
             self.refresh().await?;
+
             // Suppose that two callers make a try for the same set. If both attempted all members at once, each could
             // get some, and both would fail. So a try attempts the first member alone, and only the caller that wins
             // this contest continues.
             let is_contest = timeout.wait_timeout == WaitTimeout::Try && self.kept[0].is_none();
             let missing = (0..self.kept.len()).filter(|index| self.kept[*index].is_none());
-            let missing = Vec::from_iter(missing.take(if is_contest { 1 } else { MAX_ATTEMPTS }));
+            let missing: Vec<_> = missing.take(if is_contest { 1 } else { MAX_ATTEMPTS }).collect();
             if missing.is_empty() {
                 return Ok(None);
             } else if self.members.len() == 1 && timeout.wait_timeout != WaitTimeout::Try {
                 // A set of one member can go straight to `wait_for`, which begins with an attempt anyway.
                 return Ok(Some(0));
             }
+
             let members = missing.iter().map(|index| self.members[*index]);
             let attempts = join_all(members.map(|member| timeout.try_for(&member.queue, &member.request))).await;
             let mut errors = Vec::new();
@@ -184,6 +193,7 @@ impl PartialSet<'_> {
                     Err(error) => errors.push((index, error)),
                 }
             }
+
             // Of several errors that end the call, report a real failure rather than a busy member.
             let final_errors = errors.iter().filter(|(_, error)| !timeout.outlasts(error));
             let is_no_failure = |error: &Error| error.is_busy() || matches!(error, Error::TimedOut { .. });
@@ -213,6 +223,7 @@ impl PartialSet<'_> {
         let timeout = self.timeout;
         let SetMember { queue, request } = self.members[index];
         let mut wait = MemberWait::KeptOthers;
+
         let giving_way = async {
             if self.kept.iter().any(Option::is_some) {
                 self.keep_for_hold_time(index, hold_time).await?;
@@ -222,11 +233,13 @@ impl PartialSet<'_> {
             // Giving way does not end the wait. This future finishes only with an error.
             pending().await
         };
+
         let guard = tokio::select! {
             biased;
             result = timeout.wait_for(queue, request) => result?,
             failure = giving_way => return failure,
         };
+
         self.kept[index] = Some(KeptMember::new(guard));
         Ok(wait)
     }
@@ -258,6 +271,7 @@ impl PartialSet<'_> {
                 self.refresh().await?;
             }
             core.sleep_until(end).await;
+
             // Without a namesake both lists are empty, so the loop ends after one hold time.
             let before = std::mem::replace(&mut holders, self.holders_of_namesake(busy).await?);
             if before == holders {
@@ -281,6 +295,7 @@ impl PartialSet<'_> {
         if !self.has_namesake(busy) {
             return Ok(Vec::new());
         }
+
         let holders = self.members[busy].holders(self.timeout).await;
         let is_holder = |kept: &KeptMember| holders.iter().any(|holder| holder == kept.guard.hold.owner().as_str());
         if self.kept.iter().flatten().any(is_holder) {
@@ -300,6 +315,7 @@ impl PartialSet<'_> {
     async fn refresh(&mut self) -> Result<(), Error> {
         let timeout = self.timeout;
         self.drop_lost()?;
+
         // A lease may be shorter than a refresh takes. Each refresh would then lose a member, the caller would acquire
         // it again, and the call would never end. So if the last refresh lost a member, and the caller has all members
         // again, it skips the refresh and finishes.
@@ -307,15 +323,10 @@ impl PartialSet<'_> {
         if is_futile || self.fresh_for() != Some(Duration::ZERO) {
             return Ok(());
         }
-        // A member whose refresh fails is dropped, which releases it.
-        let refresh = async |slot: &mut Option<KeptMember>| {
-            let Some(kept) = slot else { return Ok(()) };
-            let refreshed = timeout.core.timeout_at(timeout.deadline, kept.refresh()).await;
-            let result = refreshed.unwrap_or_else(|| Err(timeout.timed_out(&kept.guard.queue, BusyCause::InUse)));
-            result.inspect_err(|_| *slot = None)
-        };
+
         let before = self.kept.iter().flatten().count();
-        let results = join_all(self.kept.iter_mut().map(refresh)).await;
+        let results = join_all(self.kept.iter_mut().map(|slot| refresh_or_release(slot, timeout))).await;
+
         // Any error ends a try. A caller that waits continues after a lost hold or a retryable error, and acquires that
         // member again.
         let is_final =
@@ -323,6 +334,7 @@ impl PartialSet<'_> {
         if let Some(error) = results.into_iter().filter_map(Result::err).find(is_final) {
             return Err(error);
         }
+
         // A member may have expired while another one was refreshed.
         self.drop_lost()?;
         self.was_refresh_too_slow = self.kept.iter().flatten().count() < before;
@@ -341,4 +353,16 @@ impl PartialSet<'_> {
         }
         Ok(())
     }
+}
+
+/// Refreshes the member in `slot`, if there is one. If that fails, it drops the member, which releases it.
+async fn refresh_or_release(slot: &mut Option<KeptMember>, timeout: &SetTimeout<'_>) -> Result<(), Error> {
+    let Some(kept) = slot else { return Ok(()) };
+
+    let refreshed = timeout.core.timeout_at(timeout.deadline, kept.refresh()).await;
+    let result = refreshed.unwrap_or_else(|| Err(timeout.timed_out(&kept.guard.queue, BusyCause::InUse)));
+    if result.is_err() {
+        *slot = None;
+    }
+    result
 }

@@ -36,14 +36,13 @@ pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) ->
     // The server sometimes keeps a free mutex for other waiters, as during the yield, and then gives a busy reply to
     // requests with `will_wait`. The search offers a mutex only once each time that it finds it free, so a try with
     // that flag would waste the offer. The flag is therefore cleared.
-    let (first, request) = (
-        &queues[0],
-        &Request {
-            will_wait: false,
-            ..request.clone()
-        },
-    );
+    let request = &Request {
+        will_wait: false,
+        ..request.clone()
+    };
+    let first = &queues[0];
     first.core.check(&first.target)?;
+
     let timeout = SetTimeout::start(&first.core, request.wait_timeout);
     let chosen = &queues[fastrand::usize(..queues.len())];
     let mut result = match timeout.try_for(chosen, request).await {
@@ -51,20 +50,26 @@ pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) ->
         Err(Error::Busy { .. }) => try_others(&timeout, queues, chosen, request).await,
         result => result,
     };
+
     // With several names, the error is about all of them, as in "a or 2 others".
-    if let (Err(Error::Busy { name, .. } | Error::TimedOut { name, .. }), others @ 1..) =
-        (&mut result, queues.len() - 1)
+    let others = queues.len() - 1;
+    if others > 0
+        && let Err(Error::Busy { name, .. } | Error::TimedOut { name, .. }) = &mut result
     {
         let plural = if others == 1 { "" } else { "s" };
         *name = format!("{} or {others} other{plural}", first.target.name);
     }
+
     // The error is about all the names, so the holder of just one of them would mislead.
-    if let (Err(Error::TimedOut { held_by, cause, .. }), 2..) = (&mut result, queues.len()) {
+    if others > 0
+        && let Err(Error::TimedOut { held_by, cause, .. }) = &mut result
+    {
         if let TimeoutCause::Busy(_) = cause {
             *cause = TimeoutCause::IN_USE;
         }
         *held_by = None;
     }
+
     let queue = result.as_ref().map_or(first, |guard| &guard.queue);
     queue.report_call(request.wait_timeout, timeout.waited(), result.as_deref());
     result
@@ -80,9 +85,11 @@ async fn try_others(
     tried: &Arc<WaitQueue>,
     request: &Request,
 ) -> GuardResult {
-    let (core, response_timeout) = (timeout.core, timeout.core.settings.response_timeout);
-    let mut others = Vec::from_iter(queues.iter().filter(|queue| !Arc::ptr_eq(queue, tried)));
+    let core = timeout.core;
+    let response_timeout = timeout.core.settings.response_timeout;
+    let mut others: Vec<_> = queues.iter().filter(|queue| !Arc::ptr_eq(queue, tried)).collect();
     fastrand::shuffle(&mut others);
+
     // Wait for this process's pending releases. A read that overtook one would find the name busy.
     let released = async {
         for queue in &others {
@@ -90,16 +97,16 @@ async fn try_others(
         }
     };
     core.timeout_at(timeout.after(response_timeout), released).await;
-    let names = Vec::from_iter(others.iter().map(|queue| queue.target.name.clone()));
+    let names: Vec<_> = others.iter().map(|queue| queue.target.name.clone()).collect();
+
     // Two futures run side by side. `reading` sends the index of each name that is worth a try, and `trying` tries
     // those names as they arrive. Only `trying` can finish.
     let (sender, mut candidates) = mpsc::unbounded_channel();
     let reading = async move {
-        let (mut peeks, mut unread) = (
-            core.engine
-                .peek(StepOrigin::Caller, Freshness::Current, &names, response_timeout),
-            Vec::new(),
-        );
+        let mut peeks = core
+            .engine
+            .peek(StepOrigin::Caller, Freshness::Current, &names, response_timeout);
+        let mut unread = Vec::new();
         while let Some((index, found)) = peeks.next().await {
             match found {
                 Ok(Some(_occupied)) => {}
@@ -107,12 +114,14 @@ async fn try_others(
                 Err(_) => unread.push(index),
             }
         }
+
         for index in unread {
             _ = sender.send(index);
         }
         drop(sender);
         pending().await
     };
+
     let trying = async {
         while let Some(index) = candidates.recv().await {
             match timeout.try_for(others[index], request).await {
@@ -122,6 +131,7 @@ async fn try_others(
         }
         Err(Error::busy(&tried.target.name, None))
     };
+
     tokio::select! {
         biased;
         never = reading => never,
@@ -137,9 +147,11 @@ async fn wait_for_any(
     request: &Request,
 ) -> GuardResult {
     let search = Search::join(queues);
-    let (mut chosen, mut stay) = (chosen, FIRST_STAY);
+    let mut chosen = chosen;
+    let mut stay = FIRST_STAY;
     let mut waiting = Box::pin(timeout.wait_for(chosen, request));
     let mut offered = pin!(search.try_offers(timeout, request));
+
     let result = loop {
         let since = timeout.core.clock_now();
         tokio::select! {
@@ -148,15 +160,18 @@ async fn wait_for_any(
             result = &mut offered => break result,
             () = timeout.core.sleep_until(since.plus(stay)) => {}
         }
+
         // Staying in one queue could starve the caller. Its name may never be released, while the other names pass
         // straight from one queued waiter to the next, so that the search never finds them free. So if the caller's
         // queue has not moved during this stay, it changes to one that has. There it starts at the back, and needs time
         // to reach the front. Each stay is therefore twice as long as the one before.
         if let Some(faster) = search.faster_than(chosen, since) {
-            (chosen, stay) = (faster, stay.saturating_mul(2));
+            chosen = faster;
+            stay = stay.saturating_mul(2);
             waiting.set(timeout.wait_for(chosen, request));
         }
     };
+
     match result {
         // If the search could not read some name, that name may have been free. So report that failure, and not a
         // timeout.

@@ -29,7 +29,7 @@ impl SetMember {
     /// their servers.
     pub(super) fn rank(&self) -> impl Ord {
         // Two processes may list the same hosts in different orders in their URLs, and must still get the same rank.
-        let mut addresses = Vec::from_iter(self.queue.core.settings.servers.split([',', ' ']));
+        let mut addresses: Vec<_> = self.queue.core.settings.servers.split([',', ' ']).collect();
         addresses.sort_unstable();
         (self.portable_rank(), addresses)
     }
@@ -47,7 +47,8 @@ impl SetMember {
 
     /// The owner ids that hold the object now. The list is empty if they cannot be read.
     pub(super) async fn holders(&self, timeout: &SetTimeout<'_>) -> Vec<String> {
-        let (core, step) = (&self.queue.core, Inspect::of(self.queue.target.name.clone()));
+        let core = &self.queue.core;
+        let step = Inspect::of(self.queue.target.name.clone());
         let inspection = core
             .engine
             .ask(StepOrigin::Caller, step, core.settings.response_timeout);
@@ -88,7 +89,9 @@ impl KeptMember {
     /// Restarts the member's fixed lease and its `max_hold`, with a request. Does nothing if it has neither.
     pub(super) async fn refresh(&mut self) -> Result<(), Error> {
         if self.fresh_for().is_some() {
-            let (hold, now) = (&self.guard.hold, self.guard.core().now());
+            let hold = &self.guard.hold;
+            let now = self.guard.core().now();
+
             // `max_hold` caps the guard's deadline, and this call only moves that cap. The deadline itself moves when
             // the server confirms the extension.
             hold.restart_max_hold(now);

@@ -90,6 +90,7 @@ impl<'a> SetTimeout<'a> {
         if let Some(left) = self.left() {
             retry_deadline = retry_deadline.at_most(retry_deadline.since.plus(left));
         }
+
         let mut result = Box::pin(queue.acquire_uncounted(&request, retry_deadline)).await;
         // Report how long the whole call has waited, and not just this acquire.
         if let Err(Error::TimedOut { waited, .. }) = &mut result {

@@ -106,14 +106,16 @@ impl Search {
     #[inline]
     pub(super) fn join(queues: &[Arc<WaitQueue>]) -> Arc<Self> {
         let core = &queues[0].core;
-        let mut names = Vec::from_iter(queues.iter().map(|queue| queue.target.name.clone()));
+        let mut names: Vec<_> = queues.iter().map(|queue| queue.target.name.clone()).collect();
         names.sort_unstable();
         let key = (queues[0].target.spec.layout, Arc::from(names));
+
         let mut searches = lock(&core.searches);
         let known = searches.entry(key.clone()).or_default();
         if let Some(search) = known.upgrade() {
             return search;
         }
+
         let mut queues = queues.to_vec();
         fastrand::shuffle(&mut queues);
         let offers = Arc::new(Offers {
@@ -125,6 +127,7 @@ impl Search {
             idle: watch::Sender::new(0),
             unread: Mutex::default(),
         });
+
         let (_stop, stopped) = oneshot::channel();
         let search = Arc::new(Self {
             key,
@@ -133,6 +136,7 @@ impl Search {
         });
         *known = Arc::downgrade(&search);
         drop(searches);
+
         core.executor.spawn(async move {
             tokio::select! {
                 biased;
@@ -156,9 +160,11 @@ impl Search {
                 offers.added.notified().await;
                 continue;
             };
+
             let cancelled = OnDrop::new(|| offers.add(index));
             let result = timeout.try_for(&offers.queues[index], request).await;
             cancelled.disarm();
+
             match result {
                 // Another client was faster, or the server is unavailable. Wait for the next offer. If an outage lasts,
                 // the caller's wait in its own queue reports it.
@@ -174,7 +180,9 @@ impl Search {
     /// of `own` has moved too. The caller should then stay where it is.
     pub(super) fn faster_than(&self, own: &WaitQueue, since: Moment) -> Option<&Arc<WaitQueue>> {
         let all = self.offers.queues.iter().zip(&self.offers.moved);
-        let moved = Vec::from_iter(all.filter_map(|(queue, moved)| (moved.get() > since).then_some(queue)));
+        let moved: Vec<_> = all
+            .filter_map(|(queue, moved)| (moved.get() > since).then_some(queue))
+            .collect();
         let has_own = moved.iter().any(|queue| queue.target.name == own.target.name);
         fastrand::choice(moved).filter(|_| !has_own)
     }
@@ -213,29 +221,36 @@ impl Offers {
     /// The background task, with the three phases that the module's comment lists. It never returns.
     async fn search(&self) {
         let core = &*self.core;
-        let mut names = Vec::from_iter((0..self.queues.len()).map(|index| WatchedName {
-            index,
-            subscription: None,
-            seen: 0,
-            turn: None,
-            due: core.clock_now(),
-        }));
+        let mut names: Vec<_> = (0..self.queues.len())
+            .map(|index| WatchedName {
+                index,
+                subscription: None,
+                seen: 0,
+                turn: None,
+                due: core.clock_now(),
+            })
+            .collect();
+
         // Phase 1: read all names.
         self.read(names.iter_mut().collect()).await;
+
         // Phase 2: subscribe to them in batches, and read each batch again.
         for batch in names.chunks_mut(SUBSCRIPTION_BATCH) {
             // The names that were found free may already be enough for all callers, and subscribing would then be
             // wasted. So go on only once more callers are waiting than there are offers.
             let is_needed = |idle: &usize| *idle > lock(&self.free).len();
             drop(self.idle.subscribe().wait_for(is_needed).await);
-            let confirmations = batch.iter_mut().map(|name| {
+
+            let mut confirmations = Vec::with_capacity(batch.len());
+            for name in &mut *batch {
                 let target = &self.queues[name.index].target;
                 let subscription = name.subscription.insert(core.engine.subscribe(target, &Topic::CHANGE));
-                confirmation(core, target, subscription.channel())
-            });
+                confirmations.push(confirmation(core, target, subscription.channel()));
+            }
             join_all(confirmations).await;
             self.read(batch.iter_mut().collect()).await;
         }
+
         // Phase 3: merge the signals of all names into one stream, which only serves to wake this task.
         let signals = names.iter().filter_map(|name| {
             let start = (Arc::clone(name.subscription.as_ref()?.channel()), name.seen);
@@ -247,12 +262,14 @@ impl Offers {
             Some(signals.boxed())
         });
         let mut signals = stream::select_all(signals).ready_chunks(names.len());
+
         let timer_pause = TIMER_PAUSE_PER_NAME * u32::try_from(names.len()).unwrap_or(u32::MAX);
         let mut next_round = core.now();
         loop {
             let due = names.iter().map(|name| name.due).min();
             let due = due.map_or(next_round, |due| due.max(next_round));
             core.timeout_at(due, signals.next()).await;
+
             let now = core.now();
             if now >= due {
                 next_round = now.plus(timer_pause);
@@ -265,13 +282,15 @@ impl Offers {
 
     /// Reads the names, offers those that are free, and sets when each is read again without a signal.
     async fn read(&self, mut names: Vec<&mut WatchedName>) {
-        let (core, settings) = (&self.core, &self.core.settings);
+        let core = &self.core;
+        let settings = &self.core.settings;
         let mut wanted = Vec::new();
         for name in &mut names {
             // Take the count before the read, so that a signal during the read causes another one.
             name.seen = name.signals();
             wanted.push(self.queues[name.index].target.name.clone());
         }
+
         // The signal of a release that this read misses causes another one.
         let mut peeks = core.engine.peek(
             StepOrigin::Background,
@@ -282,7 +301,9 @@ impl Offers {
         while let Some((position, found)) = peeks.next().await {
             let name = &mut *names[position];
             let now = core.clock_now();
-            let (index, channel) = (name.index, name.subscription.as_ref().map(Subscription::channel));
+            let index = name.index;
+            let channel = name.subscription.as_ref().map(Subscription::channel);
+
             // `pause` is the time until the name is read again without a signal. The default is the short one of a
             // waiter that gets no signals. A free name needs that, because only releases are signalled, so the search
             // would not learn that another process has acquired it.
@@ -295,6 +316,7 @@ impl Offers {
                     if std::mem::replace(&mut name.turn, turn).is_some_and(|last| Some(last) != turn) {
                         self.moved[index].set(now);
                     }
+
                     let is_live = channel.is_some_and(|channel| channel.is_live());
                     pause = recheck_after(settings, &self.queues[index].target, found.busy, is_live);
                 }

@@ -25,9 +25,11 @@ impl GuardInner {
         let lost = |reason| guard.lost_error(reason);
         guard.check()?;
         let mut conversion = Conversion::new(&guard, to);
+
         // Stop renewing the write hold first, without releasing it. Otherwise a renewal that ran after the downgrade
         // would find the write hold gone, and report it as lost.
         guard.forget().map_err(lost)?;
+
         let error = match conversion.run().await {
             AttemptOutcome::Granted(grant) => return conversion.granted(grant).map_err(lost),
             // Nothing can block the writer's own downgrade. So a busy reply means that the write hold is gone.
@@ -44,6 +46,7 @@ impl GuardInner {
     pub(crate) async fn upgrade(self: &Arc<Self>, to: &Arc<WaitQueue>) -> Result<Arc<Self>, Error> {
         self.check()?;
         let hold = &self.hold;
+
         // Calls the upgrade off, and leaves the read hold as it was.
         let keep_reading = || {
             hold.is_converting.store(false, Ordering::Release);
@@ -53,6 +56,7 @@ impl GuardInner {
             to.core.renewal.remove(hold);
             to.core.renewal.add(hold);
         };
+
         hold.is_converting.store(true, Ordering::Release);
         // Another thread may re-enter the hold right now: it clones this `Arc`, and then calls `check_not_converting`.
         // This thread has set the flag, and then checks for clones. The fence here and the one in that function make
@@ -62,6 +66,7 @@ impl GuardInner {
             keep_reading();
             return Err(self.shared_error());
         }
+
         let lose = |reason: LossReason| {
             hold.lose(reason.clone());
             self.lost_error(reason)
@@ -80,6 +85,7 @@ impl GuardInner {
                 _ => (error.effect, error.into_error("upgrading", &to.target)),
             },
         };
+
         // If a request of the upgrade may have run, or may still run, it may remove the read hold on the server. So
         // that hold counts as lost, and dropping `conversion` revokes both owner ids.
         if effect == Effect::Possible || conversion.attempt.is_unresolved() {
@@ -127,6 +133,7 @@ impl<'a> Conversion<'a> {
     /// gets only the time that is left, so that a conversion does not extend the limit.
     fn new(from: &'a GuardInner, to: &'a Arc<WaitQueue>) -> Self {
         let hold = &from.hold;
+
         // The new id is random, and not derived from the old one. Otherwise a conversion back would reuse the old id,
         // and a revocation of that id that is still running could end the new hold.
         let mut spec = hold.spec().clone();
@@ -134,6 +141,7 @@ impl<'a> Conversion<'a> {
         spec.max_hold = hold.max_deadline().map(|end| end.since(to.core.clock_now()));
         let mut step = Acquire::new(&to.target, &owner, spec.terms.milliseconds);
         step.from = Some(hold.owner().clone());
+
         // Count the step as a direct attempt, so that a closing keeper waits for it.
         lock(&to.state).begin_direct();
         Self {
@@ -149,9 +157,11 @@ impl<'a> Conversion<'a> {
         let core = &self.to.core;
         let deadline = self.from.hold.deadline();
         let until = core.clock_now().plus(core.settings.unreachable_after).min(deadline);
+
         // Another reader of this process may have dropped its guard, whose release is still on its way. Wait for such
         // releases, or an upgrade could overtake them and find the lock busy.
         core.timeout_at(until, core.wait_for_releases(&self.to.target)).await;
+
         let retry_deadline = RetryDeadline::until(until, core.clock_now());
         self.attempt.run(core, StepOrigin::Caller, retry_deadline).await
     }
@@ -160,6 +170,7 @@ impl<'a> Conversion<'a> {
     fn granted(&mut self, grant: Grant) -> Result<Arc<GuardInner>, LossReason> {
         let guard = self.to.guard_of(grant).ok_or(LossReason::DeadlinePassed)?;
         self.is_resolved = true;
+
         // The old hold's own acquire may have been retried, with one of its requests still unanswered. If that request
         // arrived now, it would acquire the lock again under the old owner id. So revoke that id.
         if self.from.hold.grant.attempt.is_unresolved() {

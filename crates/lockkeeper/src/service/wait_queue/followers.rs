@@ -21,11 +21,13 @@ impl WaitQueue {
             request,
             AttemptPlan::SINGLE.block,
         ));
+
         let cancelled = OnDrop::new(|| self.revoke_in_order(&attempt));
         let outcome = attempt
             .run_in_turn(&self.core, RequestClass::Waiter, retry_deadline)
             .await;
         cancelled.disarm();
+
         if let AttemptOutcome::Granted(grant) = outcome {
             return self.serve_head(grant, self.core.now());
         }

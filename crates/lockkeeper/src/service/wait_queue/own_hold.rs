@@ -22,6 +22,7 @@ impl WaitQueue {
         if !matches!(self.target.spec.kind, Mutex | FairMutex | RedissonFencedMutex | RwLock) {
             return pending().await;
         }
+
         loop {
             let next_check = self.core.clock_now().plus(OWN_HOLD_CHECK_INTERVAL);
             self.core.sleep_until(next_check).await;

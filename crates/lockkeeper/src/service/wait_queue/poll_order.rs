@@ -68,6 +68,7 @@ impl PollPosition {
         let shared = queue.shared();
         let caller = queue.key.caller;
         let key = PollKey { rank, caller };
+
         // On Redis, a waiter's polls also keep its entry from expiring, so the next waiter must start soon. On a store
         // with sessions, the heartbeats do that. A poll there only makes up for a lost signal, so it can wait for the
         // setting `recheck`, 30 seconds by default.
@@ -76,6 +77,7 @@ impl PollPosition {
         } else {
             FIRST_POLL_DELAY
         };
+
         lock(&shared.poll_order.waiters).insert(key, Arc::clone(queue));
         Self { shared, key, next_poll }
     }
@@ -103,7 +105,9 @@ impl PollPosition {
     pub(super) fn report_failure(&self) {
         if self.is_first() {
             let waiters: Vec<_> = lock(&self.shared.poll_order.waiters).values().cloned().collect();
-            waiters.iter().for_each(|queue| resume_polling(queue, Duration::ZERO));
+            for queue in &waiters {
+                resume_polling(queue, Duration::ZERO);
+            }
         }
     }
 }
@@ -112,15 +116,19 @@ impl Drop for PollPosition {
     fn drop(&mut self) {
         let mut waiters = lock(&self.shared.poll_order.waiters);
         let _removed = waiters.remove(&self.key);
+
         // If a waiter of this rank or an earlier one remains, it is polling already.
         let first = waiters.keys().next().map(|key| key.rank);
         let first = first.filter(|first| *first > self.key.rank);
         let next = waiters.iter().take_while(|(key, _)| Some(key.rank) == first);
         let next: Vec<_> = next.map(|(_, queue)| Arc::clone(queue)).collect();
+
         // Unlock first. A dispatcher calls `is_first` while its queue's state is locked, and `resume_polling` locks
         // that state.
         drop(waiters);
-        next.iter().for_each(|queue| resume_polling(queue, self.next_poll));
+        for queue in &next {
+            resume_polling(queue, self.next_poll);
+        }
     }
 }
 

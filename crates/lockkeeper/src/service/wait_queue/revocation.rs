@@ -176,23 +176,30 @@ impl Revocation {
         if self.attempt.step.requests.had_no_effect() {
             return self.report(Some(Released::NotThere));
         }
+
         let core = Arc::clone(&self.queue.core);
         let running = core.revocations.begin();
         if self.may_block_lock() {
             self.unflushed = core.flush.begin();
         }
         let server = core.server_of(&self.release.target.name);
-        let register = || core.releases.begin(&self.release.target, None);
-        let first = self.may_block_lock().then(|| (register(), server.add_to_backlog()));
+        let first = if self.may_block_lock() {
+            Some((core.releases.begin(&self.release.target, None), server.add_to_backlog()))
+        } else {
+            None
+        };
+
         let task = FutureExt::boxed(async move {
             let core = Arc::clone(&self.queue.core);
             let mut backoff = Backoff::new();
             let mut next = Some(core.clock_now());
+
             // Direct attempts wait only for the first request, whether or not it is answered.
             if let Some(_pending) = first {
                 let _slot = server.slot(RequestClass::Release).await;
                 next = self.send(&mut backoff).boxed().await;
             }
+
             while let Some(again) = next.filter(|again| *again < self.expires) {
                 core.sleep_until(again).await;
                 let server = core.server_of(&self.release.target.name);
@@ -208,9 +215,11 @@ impl Revocation {
                     None => Some(core.clock_now().plus(backoff.next())),
                 };
             }
+
             if next.is_some() && self.release.queue_entry.is_some() {
                 lock(&self.queue.stale_entries).push(Arc::clone(&self.attempt));
             }
+
             // If no reply has come, tell those who still wait that the revocation has given up.
             self.report(None);
             drop(running);
@@ -226,13 +235,16 @@ impl Revocation {
         let lease = Duration::from_millis(self.attempt.step.lease);
         let requests = &self.attempt.step.requests;
         let timeout = requests.pace.timeout(core.settings.response_timeout, lease);
+
         self.release.unanswered = requests.if_open();
         let name = &self.release.target.name;
         let step = self.release.clone().into();
         let result = core.send::<Release>(StepOrigin::Background, name, step, timeout).await;
+
         // Any retry uses the general script, as in `after_fault`.
         self.release.is_uncontended = false;
         requests.pace.note(core.clock_now().since(sent));
+
         let pause = match result {
             Ok(answer) => {
                 self.report(Some(match answer.reply.outcome {
@@ -252,6 +264,7 @@ impl Revocation {
                 self.may_have_released |= error.effect == Effect::Possible;
                 let (name, owner) = (&self.release.target.name, &self.release.owner);
                 tracing::debug!(%name, %owner, ?error, "retrying a release");
+
                 // Give up on an error that a retry will not fix. Being out of memory does not count as transient, but
                 // is worth retrying here, because the server may recover before the lease expires.
                 if !error.is_transient() && !matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _)) {

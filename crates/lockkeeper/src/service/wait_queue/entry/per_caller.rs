@@ -43,10 +43,13 @@ impl PerCaller {
 impl EntryMode for PerCaller {
     fn take_handoff(&mut self, releases: Option<&Channel>, now: Moment) -> Option<Grant> {
         let channel = self.position.as_ref().and(releases)?;
-        std::iter::from_fn(|| channel.next_notice()).find_map(|notice| {
+        while let Some(notice) = channel.next_notice() {
             self.was_handed_off |= matches!(notice, Notice::Granted(..));
-            self.queue.update(|state| state.apply_notice(notice, now))
-        })
+            if let Some(grant) = self.queue.update(|state| state.apply_notice(notice, now)) {
+                return Some(grant);
+            }
+        }
+        None
     }
 
     fn will_subscribe(&mut self) {

@@ -56,10 +56,15 @@ impl EntryMode for PerProcess {
 
     fn take_handoff(&mut self, _releases: Option<&Channel>, now: Moment) -> Option<Grant> {
         let channel = self.process_channel.as_ref()?.channel();
+
         // Read the count first, so that a later notice ends the next pause.
         self.signals_read = channel.count();
-        std::iter::from_fn(|| channel.next_notice())
-            .find_map(|notice| self.queue.update(|state| state.apply_notice(notice, now)))
+        while let Some(notice) = channel.next_notice() {
+            if let Some(grant) = self.queue.update(|state| state.apply_notice(notice, now)) {
+                return Some(grant);
+            }
+        }
+        None
     }
 
     fn notices(&self) -> Option<(&Channel, u64)> {
@@ -70,7 +75,9 @@ impl EntryMode for PerProcess {
     fn attempt_ended(&mut self, outcome: &AttemptOutcome, _releases: Option<&Channel>) {
         if !matches!(outcome, AttemptOutcome::Failed(_)) {
             let stale = std::mem::take(&mut *lock(&self.queue.stale_entries));
-            stale.iter().for_each(|attempt| self.queue.revoke(attempt));
+            for attempt in &stale {
+                self.queue.revoke(attempt);
+            }
         }
     }
 

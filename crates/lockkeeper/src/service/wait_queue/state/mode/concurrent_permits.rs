@@ -51,6 +51,7 @@ impl LocalMode for ConcurrentPermits {
         if !dispatcher.is_running {
             return;
         }
+
         self.freed = self.freed.saturating_add(1);
         // This process has freed permits itself, so its waiters need not wait for a signal that may come much later.
         if self.freed > 1 {

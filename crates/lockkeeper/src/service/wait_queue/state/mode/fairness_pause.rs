@@ -57,10 +57,12 @@ impl FairnessPause {
         let Some(GrantRun { started, grants }) = self.run else {
             return;
         };
-        let (budget, least) = (settings.handoff, HandoffBudget::default());
+        let budget = settings.handoff;
+        let least = HandoffBudget::default();
         if grants < budget.count.max(least.count) && now.since(started) <= budget.time.max(least.time) {
             return;
         }
+
         self.run = None;
         if receivers > u64::from(is_subscribed) {
             // The pause ends early once each other subscriber can have had its turn. For example, with this process and

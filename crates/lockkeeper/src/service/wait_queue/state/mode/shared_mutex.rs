@@ -59,6 +59,7 @@ impl LocalMode for SharedMutex {
         if request.wait_timeout == WaitTimeout::Try {
             return Some(known_busy(queue, now).unwrap_or(Admission::Direct(DirectRole::Independent)));
         }
+
         self.is_contended |= is_taken || queue.releasing_since.is_some();
         None
     }
@@ -77,6 +78,7 @@ impl LocalMode for SharedMutex {
                 deadline: hold.deadline(),
             });
         }
+
         if let Some(since) = self.first_direct {
             let until = since.plus(settings.response_timeout.saturating_add(settings.pickup_timeout));
             if now < until {
@@ -84,17 +86,20 @@ impl LocalMode for SharedMutex {
             }
             self.first_direct = None;
         }
+
         if let Some(since) = queue.releasing_since {
             let mut silence = RetryDeadline::for_silence(settings.unreachable_after, since);
             if now < silence.end() {
                 return Some(Obstacle::Pause(DispatcherPause::until(silence.end())));
             }
+
             // If the server replies to other requests, the unlock's future is probably not being polled.
             silence.note_answer(answered);
             if now >= silence.end() {
                 return Some(Obstacle::Outage { since: silence.since });
             }
         }
+
         let until = Some(self.fairness_pause_end(queue.dispatcher, now)?);
         // The signals of the other processes' releases can end this pause early.
         let seen = queue
@@ -143,6 +148,7 @@ impl LocalMode for SharedMutex {
 
     fn granted(&mut self, hold: &Hold, now: Moment) {
         self.tokens_used = 0;
+
         // When the hand-off budget starts depends on the lease:
         //
         // - With a renewed lease, it starts when the grant arrives, so that a slow network does not use it up.
@@ -181,6 +187,7 @@ fn known_busy(queue: &QueueView<'_>, now: Moment) -> Option<Admission> {
         // Only the server knows whether a doubtful hold still exists.
         return (hold.state(now) == HoldState::Held).then(|| Admission::Busy(Some(hold.deadline().since(now))));
     }
+
     // If the dispatcher has just found the lock busy, a request could succeed only by overtaking the waiters.
     let busy = queue.dispatcher.last_busy_reply?;
     let is_fresh = !queue.waiters.is_empty() && now < busy.fresh_until;
