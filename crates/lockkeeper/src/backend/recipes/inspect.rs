@@ -56,6 +56,7 @@ pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
             holder.held_for = age.map(Duration::from_micros);
         }
     }
+
     Inspection {
         token: found.token.or(token),
         may_be_data: may_be_data(&found),
@@ -142,6 +143,7 @@ fn holders(fields: &BTreeMap<String, String>, time_left: Option<u64>) -> Option<
     if time_left.is_none() && is_data(fields) {
         return None;
     }
+
     let holder = |(owner, holds): (&String, &String)| {
         Some(Holder {
             holds: holds.parse().ok()?,
@@ -177,6 +179,7 @@ fn number(text: &str, stored: &StoredKeys) -> Option<Inspection> {
     if text.parse::<i64>().is_err() || !is_known && stored.time_left.is_some() {
         return None;
     }
+
     // Redisson's counting semaphore and latch have neither of these helper keys. They cannot be told apart, and are
     // reported as `Number`.
     let mut kinds = all_specs().map(|spec| spec.kind);
@@ -186,10 +189,12 @@ fn number(text: &str, stored: &StoredKeys) -> Option<Inspection> {
             .find(|kind| stored.number_kind.as_deref() == Some(kind.name()))
             .unwrap_or(ObjectKind::Number),
     };
+
     let none = LeasedPermits::default();
     let permits = stored.permits.as_ref().unwrap_or(&none);
     let mut found = Inspection::of_kind(kind);
     found.holders.clone_from(&permits.holders);
+
     let number = parse_counter(text);
     match kind {
         ObjectKind::Semaphore => {

@@ -122,9 +122,11 @@ pub(crate) fn remote_grant(first_token: u64, block: u32, ends: u64, life: Durati
 fn outlasts(grant: &RemoteGrant, busy_at: u64) -> Option<Duration> {
     let expires_at = grant.ends.checked_mul(1_000)?;
     let granted_at = expires_at.saturating_sub(u64::try_from(grant.life.as_micros()).ok()?);
+
     // Any client can publish on the channel, so reject values that the server would not send. A real token is at or
     // slightly above the server time of its grant.
     let is_plausible = grant.first_token.checked_sub(granted_at)? <= MAX_TOKEN_LEAD_MICROS;
+
     // The message is stale if the hand-off came too long after the busy reply, or before it:
     //
     // - Too long after: more than one and a half times `QUEUE_POLL_INTERVAL`, the longest pause between a waiter's
@@ -148,7 +150,9 @@ impl Notice {
         if kind == "retry-after" {
             return Some(Self::RetryAfter(Duration::from_millis(number()?)));
         }
-        let (first_token, block) = (number()?, u32::try_from(number()?).ok()?);
+
+        let first_token = number()?;
+        let block = u32::try_from(number()?).ok()?;
         let grant = remote_grant(first_token, block, number()?, Duration::from_millis(number()?));
         let owner = Owner::from_text(words.next()?);
         (kind == "granted").then_some(Self::Granted(owner, grant))

@@ -3,7 +3,10 @@
 -- Returns the kind of object in a kind record, if the record exists.
 local function kind_on_record(key)
   local name = string_or_empty(key)
-  return #name <= ${MAX_KIND_LEN} and string.find(name, '^%l[%l ]*$') and name or nil
+  if #name <= ${MAX_KIND_LEN} and string.find(name, '^%l[%l ]*$') then
+    return name
+  end
+  return nil
 end
 
 -- Returns the counter of an object of the kind `name`, or nil if there is none. If the keys hold another kind of
@@ -17,23 +20,31 @@ local function read_counter(name, leases_permits)
   if permits ~= 'zset' and permits ~= 'none' then
     return nil, permits
   end
-  if permits == 'zset' and not leases_permits or permits == 'none' and kind == 'string' then
+
+  local has_foreign_permits = permits == 'zset' and not leases_permits
+  local is_bare_counter = permits == 'none' and kind == 'string'
+  if has_foreign_permits or is_bare_counter then
     local recorded = kind_on_record(KEYS.kind_record)
-    local other = recorded ~= name and recorded or permits == 'zset' and 'permits'
-    if other then
-      return nil, other
+    if recorded and recorded ~= name then
+      return nil, recorded
+    elseif has_foreign_permits then
+      return nil, 'permits'
     end
   end
+
   local text = kind == 'string' and get_string(KEYS.counter)
-  if text and text ~= '0' and (not string.find(text, '^%-?[1-9]%d*$') or math.abs(text) >= ${NUMBER_LIMIT}) then
-    return nil, 'string'
+  if text and text ~= '0' then
+    if not string.find(text, '^%-?[1-9]%d*$') or math.abs(text) >= ${NUMBER_LIMIT} then
+      return nil, 'string'
+    end
   end
   return tonumber(text)
 end
 
 -- Writes the kind record. It expires no later than the counter.
 local function record_kind(name)
-  local left, ttl = call('PTTL', KEYS.counter), ${KIND_RECORD_TTL}
+  local left = call('PTTL', KEYS.counter)
+  local ttl = ${KIND_RECORD_TTL}
   call('SET', KEYS.kind_record, name, 'PX', left >= 0 and math.max(math.min(left, ttl), 1) or ttl)
 end
 

@@ -25,16 +25,21 @@ pub(super) fn read_counter(store: &mut Store<'_>, target: &Target) -> Result<Opt
     let exists = store.check_kind(target.key(), "string")?;
     let has_permits = store.check_kind(&target.permits_key(), "zset")?;
     let other = read_kind_record(store, target).filter(|known| known != target.spec.kind.name());
+
     // Only the semaphore with leased permits has owner ids of the form `Permits`.
     if has_permits && target.spec.owner_ids != OwnerIds::Permits {
         return Err(wrong_kind(other.as_deref().unwrap_or("permits")));
     }
+
     // A kind record without its counter is a leftover, and is ignored.
     if let Some(other) = other.filter(|_| exists && !has_permits) {
         return Err(wrong_kind(&other));
     }
-    let parse = |text: &mut String| parse_counter(text).ok_or_else(|| wrong_kind("string"));
-    store.text(target.key()).map(parse).transpose()
+
+    store
+        .text(target.key())
+        .map(|text| parse_counter(text).ok_or_else(|| wrong_kind("string")))
+        .transpose()
 }
 
 /// The kind of object in the kind record, if there is one. In Lua, this is `kind_on_record`.

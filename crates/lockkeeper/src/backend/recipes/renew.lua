@@ -22,5 +22,8 @@ return renew_locks(first_owner, function(key, owner)
   -- Another client may have written a mode of any size, so its length is checked first.
   local length = pcall('HSTRLEN', key, 'mode')
   local has_field = length == #mode and call('HEXISTS', key, owner) == 1
-  return has_field and (length == 0 or call('HGET', key, 'mode') == mode), length
+  if has_field and length > 0 then
+    return call('HGET', key, 'mode') == mode, length
+  end
+  return has_field, length
 end)

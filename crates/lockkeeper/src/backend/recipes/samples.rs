@@ -102,7 +102,8 @@ pub(crate) fn operations(spec: &ObjectSpec) -> Vec<Action> {
             Action::RemovePermits,
         ],
         ObjectKind::Barrier => {
-            let (parties, lease) = (2, 5_000);
+            let parties = 2;
+            let lease = 5_000;
             let actions = [
                 BarrierAction::Query,
                 BarrierAction::Arrive {
@@ -126,6 +127,7 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
     let calls = calls_of(target.spec);
     let asking = Acquire::new(target, owner, LEASE);
     let mut steps = vec![Step::Inspect(Inspect::of(target.name.clone()))];
+
     // Building the call fails for an object that cannot be acquired, such as a latch.
     if calls.acquire(&asking, WINDOW).is_ok() {
         // A try, and a waiter. The waiter also states that the semaphore has 3 permits in total. Other objects ignore
@@ -154,6 +156,7 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
                 requests: Arc::new(InFlightRequests::new()),
             }]));
         }
+
         if target.spec.kind == ObjectKind::RwLock {
             // An acquire with `from` replaces the hold of that owner id. It is an upgrade if the target is the write
             // lock, and otherwise a downgrade. The first sample moves the hold to `owner`, and the second away from it.
@@ -167,6 +170,7 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
         }
         steps.push(Step::Release(Release::new(target, owner)));
     }
+
     let mut changes = 0;
     for action in operations(target.spec) {
         // A *change* is an action whose result is stored under its idempotency key. Two changes with the same key would
@@ -183,6 +187,7 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
         changes += u32::from(action.is_change());
         steps.push(Step::Operate(Operation::new(target, action, &idempotency_key)));
     }
+
     if calls.force_release(target).is_ok() {
         steps.push(Step::ForceRelease(ForceRelease(Arc::clone(target))));
     }
@@ -211,7 +216,7 @@ pub(crate) fn call_of(step: &Step) -> Option<(&'static Script, Cmd)> {
 /// - For an acquire, and for a release in the plain layout, a small script is tried first.
 /// - In Redisson's layout, the release is an `HDEL`. If there are waiters after all, a script then serves them.
 pub(crate) fn calls_around(step: &Step) -> Vec<(&'static Script, Cmd)> {
-    Vec::from_iter(match step {
+    let call = match step {
         Step::Acquire(step) => {
             let with_all_keys = Acquire {
                 ticket_role: TicketRole::Respects,
@@ -222,7 +227,8 @@ pub(crate) fn calls_around(step: &Step) -> Vec<(&'static Script, Cmd)> {
         Step::Release(step) if step.target.spec == &PLAIN_MUTEX => Some(plain_mutex::release_uncontended_call(step)),
         Step::Release(step) if step.target.spec == &MUTEX => Some(mutex::serve_waiters_call(step)),
         _ => None,
-    })
+    };
+    call.into_iter().collect()
 }
 
 /// All keys that are passed to the scripts of an object.

@@ -78,8 +78,9 @@ impl fmt::Display for GrantRecord {
 
 /// Parses a number that has only digits and is below [`NUMBER_LIMIT`], such as a fencing token.
 pub(crate) fn parse_token(text: &str) -> Option<u64> {
-    let is_valid = |token: &u64| is_digits(text) && *token < NUMBER_LIMIT;
-    text.parse().ok().filter(is_valid)
+    text.parse()
+        .ok()
+        .filter(|token| is_digits(text) && *token < NUMBER_LIMIT)
 }
 
 /// Whether a hash looks like application data rather than a mutex. It is used for a hash without expiry.
@@ -90,11 +91,13 @@ pub(crate) fn parse_token(text: &str) -> Option<u64> {
 /// it. Its only other field can be that owner's grant record. Any other hash counts as data.
 pub(crate) fn is_data(fields: &BTreeMap<String, String>) -> bool {
     // In a mutex, the first field is the owner id, because `<owner id>` sorts before `<owner id>:token`.
-    let is_lock = |(owner, holds): (&String, &String)| {
-        let own_fields = 1 + usize::from(fields.contains_key(&grant_field(owner)));
-        !holds.starts_with('0') && is_digits(holds) && fields.len() == own_fields
+    let Some((owner, holds)) = fields.first_key_value() else {
+        return true;
     };
-    !fields.first_key_value().is_some_and(is_lock)
+
+    let own_fields = 1 + usize::from(fields.contains_key(&grant_field(owner)));
+    let is_lock = !holds.starts_with('0') && is_digits(holds) && fields.len() == own_fields;
+    !is_lock
 }
 
 /// Whether a string looks like the counter of a semaphore or latch: digits, perhaps after a minus sign.
@@ -164,6 +167,7 @@ pub(crate) fn kind_of_found(found: &str) -> ObjectKind {
         let has_permits = found == "permits" && spec.owner_ids == OwnerIds::Permits;
         mode.is_some() && spec.mode() == mode || spec.kind.name() == found || has_permits
     });
+
     let types = ["string", "list", "set", "zset", "stream"];
     match (spec, types.into_iter().find(|known| *known == found)) {
         (Some(spec), _) => spec.kind,

@@ -25,17 +25,21 @@
 --          {${WRONG_KIND}, server time, kind}                      a key holds another kind of object
 --
 -- Cost     about 26 commands, O(log(parties)) and O(subscribers). Opening the round deletes KEYS.participants.
-local participant, lease, parties = ARGV.participant, ARGV.lease + 0, ARGV.parties + 0
+local participant = ARGV.participant
+local lease = ARGV.lease + 0
+local parties = ARGV.parties + 0
 if parties < 1 or lease < 1 then
   return redis.error_reply('ERR bad arguments')
 end
 if is_late(ARGV.use_by, ARGV.timeout) then
   return {${LATE}, now}
 end
+
 local barrier, other = read_barrier()
 if other then
   return {${WRONG_KIND}, now, other}
 end
+
 -- A participant that already has a seat is retrying.
 if read_seat() then
   return heartbeat(barrier, participant, lease)
@@ -43,6 +47,7 @@ end
 if barrier and barrier.parties ~= parties then
   return {${DONE}, now, ${OTHER_PARTIES}, barrier.parties}
 end
+
 barrier = barrier or create_barrier(ARGV.parties)
 extend(KEYS.barrier, integer(lease + ${BARRIER_IDLE_TTL}))
 break_if_expired(barrier)
@@ -52,8 +57,11 @@ end
 if barrier.acting and call('ZSCORE', KEYS.participants, barrier.acting) then
   return {${DONE}, now, ${FULL}, next_expiry() - now_ms}
 end
-local round, index = barrier.round, call('ZCARD', KEYS.participants)
+
+local round = barrier.round
+local index = call('ZCARD', KEYS.participants)
 call('SET', KEYS.seat, integer(round) .. ' ' .. index, 'PX', integer(lease + ${IDEMPOTENCY_TTL}))
+
 local nearest = next_expiry()
 extend_lease(participant, lease)
 if index + 1 < parties or ARGV.acts == '1' then
@@ -68,5 +76,6 @@ if index + 1 < parties or ARGV.acts == '1' then
   call('HSET', KEYS.barrier, 'acting', participant)
   return {${DONE}, now, ${ACTING}, round, index}
 end
+
 start_next_round(barrier)
 return {${DONE}, now, ${OPENED}, round, index}

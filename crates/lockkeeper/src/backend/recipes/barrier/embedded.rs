@@ -44,6 +44,7 @@ impl Steps for BarrierSteps {
             target,
             store,
         };
+
         Ok(Outcome::ParticipantState(match action {
             BarrierAction::Arrive { parties, lease, acts } => context.arrive(parties, lease, acts),
             BarrierAction::Heartbeat { lease } => context.heartbeat(lease),
@@ -75,11 +76,13 @@ impl BarrierContext<'_, '_> {
         if self.seat().is_some() {
             return self.heartbeat(lease);
         }
+
         let mut barrier = match self.barrier.take() {
             None => BarrierRecord::new(parties, self.store.now.server_time),
             Some(barrier) if barrier.parties != parties => return ParticipantState::OtherParties(barrier.parties),
             Some(barrier) => barrier,
         };
+
         self.break_if_expired(&mut barrier);
         let state = if barrier.broken {
             ParticipantState::Broken
@@ -90,6 +93,7 @@ impl BarrierContext<'_, '_> {
         } else {
             self.take_seat(&mut barrier, lease, acts)
         };
+
         self.write_outlasting(&barrier, lease);
         if matches!(state, ParticipantState::Opened(_)) {
             self.vacate();
@@ -100,14 +104,18 @@ impl BarrierContext<'_, '_> {
     /// Gives the participant its seat. The last participant opens the round, unless it must first run its action
     /// (`acts`).
     fn take_seat(&mut self, barrier: &mut BarrierRecord, lease: u64, acts: bool) -> ParticipantState {
-        let (round, index) = (barrier.round, self.waiting());
-        let (seat, stored) = (BarrierSeat { round, index }, format!("{round} {index}"));
+        let round = barrier.round;
+        let index = self.waiting();
+        let seat = BarrierSeat { round, index };
+        let stored = format!("{round} {index}");
         self.store.put_text(&self.seat_key, &stored, lease + IDEMPOTENCY_TTL);
+
         let is_last = index + 1 >= barrier.parties;
         if is_last && !acts {
             self.start_next_round(barrier);
             return ParticipantState::Opened(seat);
         }
+
         let before = self.time_left();
         self.extend_lease(lease);
         if self.time_left() < before {
@@ -116,6 +124,7 @@ impl BarrierContext<'_, '_> {
             // again and learn the earlier time.
             self.store.publish(self.target.channel(), ROUND_CHANGED);
         }
+
         if !is_last {
             return self.waiting_state(seat);
         }
@@ -129,9 +138,11 @@ impl BarrierContext<'_, '_> {
             Ok(live) => live,
             Err(ended) => return ended,
         };
+
         self.extend_lease(lease);
         self.store.extend(&self.seat_key, lease + IDEMPOTENCY_TTL);
         self.write_outlasting(&barrier, lease);
+
         if barrier.acting.take().is_some_and(|acting| acting == self.participant) {
             return ParticipantState::Acting(seat);
         }
@@ -147,6 +158,7 @@ impl BarrierContext<'_, '_> {
         if barrier.acting.as_deref() != Some(self.participant) {
             return self.waiting_state(seat);
         }
+
         self.start_next_round(&mut barrier);
         self.write(&barrier);
         self.vacate();
@@ -165,6 +177,7 @@ impl BarrierContext<'_, '_> {
         if let Some(ended) = barrier.end_of(seat) {
             return ended;
         }
+
         self.break_round(&mut barrier);
         self.write(&barrier);
         ParticipantState::Left
@@ -182,6 +195,7 @@ impl BarrierContext<'_, '_> {
                 barrier
             }
         };
+
         barrier.parties = parties;
         self.write(&barrier);
         self.vacate();
@@ -192,6 +206,7 @@ impl BarrierContext<'_, '_> {
         let Some(barrier) = self.barrier.take() else {
             return BarrierState::default();
         };
+
         // A query writes nothing. So it reports a round with an expired lease as broken, but does not store the break.
         let broken = barrier.broken || self.time_left() == Some(0);
         BarrierState::new(barrier.parties, if broken { 0 } else { self.waiting() }, broken)
@@ -214,6 +229,7 @@ impl BarrierContext<'_, '_> {
         if let Some(ended) = barrier.end_of(seat) {
             return Err(ended);
         }
+
         if self.break_if_expired(&mut barrier) {
             self.write(&barrier);
         }
@@ -265,7 +281,8 @@ impl BarrierContext<'_, '_> {
 
     /// Extends the participant's lease to `lease` milliseconds. A longer one is kept.
     fn extend_lease(&mut self, lease: u64) {
-        let (key, expiry) = (&self.leases_key, self.store.now.milliseconds() + signed(lease));
+        let key = &self.leases_key;
+        let expiry = self.store.now.milliseconds() + signed(lease);
         self.store.add_score(key, self.participant.to_owned(), expiry, i64::max);
         self.store.extend(key, lease + BARRIER_IDLE_TTL);
     }

@@ -26,5 +26,6 @@ end
 if is_late(ARGV.use_by, ARGV.timeout) then
   return {${LATE}, now}
 end
+
 local barrier, other = read_barrier()
 return other and {${WRONG_KIND}, now, other} or heartbeat(barrier, ARGV.participant, lease)

@@ -15,15 +15,18 @@ local barrier, other = read_barrier()
 if other then
   return {${WRONG_KIND}, now, other}
 end
+
 local round, index = read_seat()
 if not round then
   -- The participant's arrive request may still be on its way. It will find this seat, whose round counts as broken.
   call('SET', KEYS.seat, '${REVOKED_SEAT}', 'PX', '${IDEMPOTENCY_TTL}')
   return {${DONE}, now, ${LEFT}}
 end
+
 local ended = end_of(barrier, round, index)
 if ended then
   return ended
 end
+
 break_round(barrier)
 return {${DONE}, now, ${LEFT}}

@@ -47,6 +47,7 @@ pub(super) struct BarrierSteps;
 /// Describes a barrier for an inspection: its state and its participants. `None` if the hash is malformed.
 pub(super) fn inspect(fields: &BTreeMap<String, String>, stored: &StoredKeys) -> Option<Inspection> {
     let parties = fields.get("parties")?.parse().ok()?;
+
     // An expired lease has broken the round, even if no step has stored the break yet.
     let has_expired_lease = stored
         .parties
@@ -54,6 +55,7 @@ pub(super) fn inspect(fields: &BTreeMap<String, String>, stored: &StoredKeys) ->
         .any(|participant| participant.time_left.unwrap_or_default().is_zero());
     let broken = has_expired_lease || fields.contains_key("broken");
     let waiting = if broken { Vec::new() } else { stored.parties.clone() };
+
     let mut found = Inspection::of_kind(ObjectKind::Barrier);
     found.waiting = waiting;
     found.counts.parties = Some(parties);

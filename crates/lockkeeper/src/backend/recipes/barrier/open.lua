@@ -18,6 +18,7 @@ local barrier, other = read_barrier()
 if other then
   return {${WRONG_KIND}, now, other}
 end
+
 local ended, round, index = check_round(barrier, ARGV.participant)
 if ended then
   return ended
@@ -25,5 +26,6 @@ end
 if barrier.acting ~= ARGV.participant then
   return waiting_reply(round, index)
 end
+
 start_next_round(barrier)
 return {${DONE}, now, ${OPENED}, round, index}

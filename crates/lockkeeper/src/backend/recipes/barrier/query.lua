@@ -14,8 +14,10 @@ end
 if not barrier then
   return {${DONE}, now, 0, 0, 0}
 end
+
 local nearest = next_expiry()
-if barrier.broken or nearest and nearest <= now_ms then
+local has_expired_lease = nearest and nearest <= now_ms
+if barrier.broken or has_expired_lease then
   return {${DONE}, now, barrier.parties, 0, 1}
 end
 return {${DONE}, now, barrier.parties, call('ZCARD', KEYS.participants), 0}

@@ -80,6 +80,7 @@ impl BarrierRecord {
             ("since".to_owned(), self.since.to_string()),
             ("broken_rounds".to_owned(), rounds.join(" ")),
         ]);
+
         if self.broken {
             fields.insert("broken".to_owned(), "1".to_owned());
         }

@@ -54,11 +54,15 @@ impl Calls for BarrierSteps {
         let Action::Barrier(action) = step.action else {
             return Err(StepError::not_offered(&step.target));
         };
+
         // All steps of one participant have the same idempotency key, so that key serves as its id. Other operations
         // store their result under a key made from that id. A barrier stores the participant's seat there instead.
-        let (target, id) = (&*step.target, &step.idempotency_key);
-        let (participants, seat) = (target.barrier_parties_key(), target.result_key(id));
+        let target = &*step.target;
+        let id = &step.idempotency_key;
+        let participants = target.barrier_parties_key();
+        let seat = target.result_key(id);
         let keys = &[target.key(), &participants, target.channel(), &seat];
+
         // `LEAVE` needs no id, because the key of the seat identifies the participant.
         Ok(match action {
             BarrierAction::Arrive { parties, lease, acts } => {
@@ -73,8 +77,11 @@ impl Calls for BarrierSteps {
     }
 
     fn outcome(&self, action: Action, reply: &[Value]) -> Option<Outcome> {
-        let number = |value| redis::from_redis_value_ref(value).ok();
-        let numbers: Vec<u64> = reply.iter().map(number).collect::<Option<_>>()?;
+        let numbers: Vec<u64> = reply
+            .iter()
+            .map(|value| redis::from_redis_value_ref(value).ok())
+            .collect::<Option<_>>()?;
+
         Some(match (action, &*numbers) {
             (Action::Barrier(BarrierAction::Reset { .. }), [1]) => Outcome::Number(1),
             (Action::Barrier(BarrierAction::Query), &[parties, waiting, broken]) => {

@@ -17,11 +17,13 @@
 if ARGV.parties + 0 < 1 then
   return redis.error_reply('ERR bad arguments')
 end
+
 return idempotent(KEYS.result, function()
   local barrier, other = read_barrier()
   if other then
     return {${WRONG_KIND}, now, other}
   end
+
   if barrier then
     if not barrier.broken and call('ZCARD', KEYS.participants) > 0 then
       record_broken(barrier)

@@ -31,10 +31,12 @@ end
 if is_late(ARGV.use_by, ARGV.timeout) then
   return {${LATE}, now}
 end
+
 local given = tonumber(get_string(KEYS.granted))
 if given then
   return given == 0 and {${BUSY}, now, -1} or {${DONE}, now}
 end
+
 local available, other = read_available('counting semaphore')
 if other then
   return {${WRONG_KIND}, now, other}
@@ -45,6 +47,7 @@ local no_grant = take_turn(ARGV.role, available < wanted and {${BUSY}, now, -1},
 if no_grant then
   return no_grant
 end
+
 call('DECRBY', KEYS.counter, wanted)
 call('SET', KEYS.granted, ARGV.permits, 'PX', '${IDEMPOTENCY_TTL}')
 return {${DONE}, now}

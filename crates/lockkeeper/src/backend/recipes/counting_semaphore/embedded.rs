@@ -18,7 +18,9 @@ const REVOKED: i64 = 0;
 impl Steps for CountingSemaphoreSteps {
     /// Acquires permits, all or none. A retry gets the same reply, and a revoked owner id gets nothing.
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
-        let (target, key) = (&*step.target, step.target.result_key(&step.owner));
+        let target = &*step.target;
+        let key = step.target.result_key(&step.owner);
+
         // These permits never expire, so a busy reply has no time left to report.
         let busy = Busy::until(None);
         if let Some(granted) = store.number(&key) {
@@ -28,6 +30,7 @@ impl Steps for CountingSemaphoreSteps {
                 Acquired::Busy(busy)
             });
         }
+
         let wanted = i64::from(step.permits);
         let available = read_counter(store, target)?.unwrap_or(0);
         let demand = Demand { available, wanted };
@@ -35,6 +38,7 @@ impl Steps for CountingSemaphoreSteps {
         if let Some(busy) = take_turn(store, target.tickets_key(), &step.ticket_role, busy_reply, demand) {
             return Ok(Acquired::Busy(busy));
         }
+
         add(store, target, -wanted);
         store.put_text(&key, &wanted.to_string(), IDEMPOTENCY_TTL);
         Ok(Acquired::WITHOUT_TOKEN)
@@ -42,13 +46,18 @@ impl Steps for CountingSemaphoreSteps {
 
     /// Undoes a cancelled acquire, and revokes its owner id so that a late request gets nothing.
     fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
-        let (target, key) = (&*step.target, step.target.result_key(&step.owner));
+        let target = &*step.target;
+        let key = step.target.result_key(&step.owner);
         let exists = read_counter(store, target)?.is_some();
         let granted = store.number(&key).filter(|granted| *granted != REVOKED);
         store.put_text(&key, &REVOKED.to_string(), IDEMPOTENCY_TTL);
+        let Some(granted) = granted else {
+            return Ok(Released::NotThere);
+        };
+
         // Return the permits, unless the semaphore has been removed.
-        let receivers = granted.map(|granted| if exists { add(store, target, granted) } else { 0 });
-        Ok(Released::of(receivers))
+        let receivers = if exists { add(store, target, granted) } else { 0 };
+        Ok(Released::Freed { receivers })
     }
 
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {

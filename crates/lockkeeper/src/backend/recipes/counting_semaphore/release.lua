@@ -16,6 +16,7 @@ local available, other = read_available('counting semaphore')
 if other then
   return {${WRONG_KIND}, now, other}
 end
+
 local given = tonumber(get_string(KEYS.granted))
 call('UNLINK', KEYS.granted)
 call('SET', KEYS.granted, '0', 'PX', '${IDEMPOTENCY_TTL}')

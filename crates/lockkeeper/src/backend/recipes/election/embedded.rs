@@ -12,21 +12,25 @@ use crate::engine::{Acquire, Acquired, Busy, Release, Released, StepError, Targe
 impl Steps for ElectionSteps {
     /// Starts a term, or returns the time left of the current one. A retry by the leader gets the same reply.
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
-        let (target, owner) = (&*step.target, step.owner.as_str());
+        let target = &*step.target;
+        let owner = step.owner.as_str();
         let leader = held_by(store, target, owner)?;
         let busy_reply = (leader == HeldBy::Other).then(|| Busy::until(store.ttl(target.key())));
+
         // Even without a leader, the reply is busy during the turn of another process.
         if leader != HeldBy::Caller
             && let Some(busy) = take_turn_at_lock(store, step, busy_reply)
         {
             return Ok(Acquired::Busy(busy));
         }
+
         // The fencing token is the number of the term.
         let grant_record = if leader == HeldBy::Caller {
             token::grant_again(store, step)?
         } else {
             token::grant(store, step)?
         };
+
         if leader == HeldBy::Nobody {
             let candidate = step.candidate.as_deref().unwrap_or_default();
             let fields = [
@@ -42,8 +46,12 @@ impl Steps for ElectionSteps {
     }
 
     fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
-        let leads = held_by(store, &step.target, step.owner.as_str())? == HeldBy::Caller;
-        Ok(Released::of(leads.then(|| end_term(store, &step.target))))
+        if held_by(store, &step.target, step.owner.as_str())? != HeldBy::Caller {
+            return Ok(Released::NotThere);
+        }
+
+        let receivers = end_term(store, &step.target);
+        Ok(Released::Freed { receivers })
     }
 
     fn force_release(&self, store: &mut Store<'_>, target: &Target) -> Result<bool, StepError> {

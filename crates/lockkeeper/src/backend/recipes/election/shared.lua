@@ -3,12 +3,16 @@
 -- Ends the term of `owner`, or of any leader if that is nil. Returns the reply.
 local function end_term(owner)
   local kind = kind_of(KEYS.lock)
-  if kind ~= 'none' and kind ~= 'hash ${ELECTION_MODE}' then
-    return {${WRONG_KIND}, now, kind}
-  end
-  if kind == 'none' or owner and call('HEXISTS', KEYS.lock, owner) == 0 then
+  if kind == 'none' then
     return {${NOT_THERE}, now}
   end
+  if kind ~= 'hash ${ELECTION_MODE}' then
+    return {${WRONG_KIND}, now, kind}
+  end
+  if owner and call('HEXISTS', KEYS.lock, owner) == 0 then
+    return {${NOT_THERE}, now}
+  end
+
   call('UNLINK', KEYS.lock)
   return {${DONE}, now, publish(KEYS.channel, '${TERM_ENDED}')}
 end

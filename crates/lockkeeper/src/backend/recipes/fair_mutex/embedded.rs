@@ -18,10 +18,12 @@ impl Steps for FairMutexSteps {
     ///
     /// A caller that will not wait is not enqueued, and cannot overtake the waiters either.
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
-        let (target, owner) = (&*step.target, step.owner.as_str());
+        let target = &*step.target;
+        let owner = step.owner.as_str();
         let grace = step.if_busy.entry.map(|waiting| span(waiting.grace).max(1));
         let mut busy = Busy::until(None);
         busy.retry_after = grace.and(Some(FAIR_POLL_INTERVAL));
+
         let mut queue = FairQueue::new(store, target);
         let holder = held_by(queue.store, target, owner)?;
         busy.time_left = match holder {
@@ -31,10 +33,12 @@ impl Steps for FairMutexSteps {
             HeldBy::Nobody => Some(0),
             HeldBy::Other => mutex::busy(queue.store, target)?.time_left,
         };
+
         queue.check_kinds()?;
         if queue.len() > 0 {
             queue.note_alive(owner);
         }
+
         let other_head = queue.prune().filter(|head| head != owner);
         if holder == HeldBy::Nobody && other_head.is_none() {
             let granted = MutexSteps.acquire(queue.store, step)?;
@@ -43,6 +47,7 @@ impl Steps for FairMutexSteps {
             queue.extend_front();
             return Ok(granted);
         }
+
         let left = busy.time_left.map_or(0, span);
         if let Some(grace) = grace {
             queue.enqueue(owner, grace, left);
@@ -52,6 +57,7 @@ impl Steps for FairMutexSteps {
         if grace.is_some() || queue.has_new_head {
             queue.extend_front();
         }
+
         if let Some((grace, head)) = grace.zip(other_head) {
             if holder == HeldBy::Nobody {
                 // The lock is free, but it is the head's turn. Wake the head, and report how long it has to acquire.
@@ -70,9 +76,11 @@ impl Steps for FairMutexSteps {
     ///
     /// If possible, a released lock is handed off to the head. If the lock stays free, the head is woken.
     fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
-        let (target, owner) = (&*step.target, step.owner.as_str());
+        let target = &*step.target;
+        let owner = step.owner.as_str();
         let mut queue = FairQueue::new(store, target);
         queue.note_alive(owner);
+
         let was_held = mutex::end_hold(queue.store, target, &step.owner)?;
         if !was_held {
             queue.check_kinds()?;
@@ -80,14 +88,19 @@ impl Steps for FairMutexSteps {
         } else if hand_off(&mut queue, owner).is_some() {
             return Ok(Released::Freed { receivers: 0 });
         }
+
         if queue.check_kinds().is_ok() && queue.prune().is_some() {
             queue.extend_front();
         }
+
         // Signal after a release. Also signal if a waiter gives up while the lock is free: that waiter may have been
         // woken as the head, and the new head must be woken in its place.
         let signals = was_held || store.get(target.key()).is_none();
-        let receivers = signals.then(|| mutex::signal(store, target, Message::Number(RELEASED)));
-        Ok(Released::of(receivers.filter(|_| was_held)))
+        let mut receivers = 0;
+        if signals {
+            receivers = mutex::signal(store, target, Message::Number(RELEASED));
+        }
+        Ok(Released::of(was_held.then_some(receivers)))
     }
 
     fn force_release(&self, store: &mut Store<'_>, target: &Target) -> Result<bool, StepError> {
@@ -99,9 +112,13 @@ impl Steps for FairMutexSteps {
 ///
 /// Returns `None` if no hand-off is possible. The head must then acquire the lock with a request of its own.
 fn hand_off(queue: &mut FairQueue<'_, '_>, owner: &str) -> Option<()> {
-    let (target, head) = (queue.target, queue.at(0)?);
-    let (ttl, woken) = (handoff_ttl(&head)?, queue.woken_key(&head)?);
-    let (store, channel) = (&mut *queue.store, target.waiter_channel(&head));
+    let target = queue.target;
+    let head = queue.at(0)?;
+    let ttl = handoff_ttl(&head)?;
+    let woken = queue.woken_key(&head)?;
+    let store = &mut *queue.store;
+    let channel = target.waiter_channel(&head);
+
     // There is no hand-off in these cases:
     // - The lock's hash still exists after the release, because another client has added a field to it.
     // - Other callers use this name as an ordinary or fenced mutex. They can acquire only a free lock, so hand-offs
@@ -122,13 +139,16 @@ fn hand_off(queue: &mut FairQueue<'_, '_>, owner: &str) -> Option<()> {
     {
         return None;
     }
+
     let token_count = 1;
     let block = token::next_block(store, target, token_count).ok()?;
+
     // If the head is in another process, that process may be frozen. So write its wake-up record, which denies it
     // further hand-offs until it sends a request. Only the existence of the key matters for that.
     if process_of(&head) != process_of(owner) {
         store.put_text(&woken, "", WOKEN_TTL);
     }
+
     // The timeouts are in a key of their own, which may have been evicted or deleted. A head without a timeout gets no
     // hand-off.
     queue.timeout(&head)?;

@@ -174,6 +174,7 @@ impl<'a, 'b> FairQueue<'a, 'b> {
             Some(waiters) => waiters.push_back(owner.into()),
             None => self.store.update(self.waiters, Value::List([owner.into()].into())),
         }
+
         // The new timeout is one grace after the current hold expires, but no earlier than `earliest`, which depends on
         // the waiter before it:
         // - Behind a Redisson waiter, it is one grace after that waiter's timeout, as Redisson computes it.
@@ -195,6 +196,7 @@ impl<'a, 'b> FairQueue<'a, 'b> {
             // differ in length, so one was evicted or deleted, and the list must be searched.
             waiters => waiters.is_some_and(|all| all.iter().take(MAX_QUEUE_LEN).any(|waiter| waiter == owner)),
         };
+
         if is_queued {
             self.extend(owner, lock_left + grace);
             if let Some(tail) = self.tail().filter(|tail| tail.is_ours && tail.owner != owner) {
@@ -233,6 +235,7 @@ impl<'a, 'b> FairQueue<'a, 'b> {
             if !is_silent && !self.is_expired(&head) {
                 break;
             }
+
             // Timeouts in the middle of the queue are not extended, so a waiter that has just become the head may look
             // expired although it is alive. If it is still subscribed, and its process has missed no deadline, it stays
             // and gets one grace to send a request.
@@ -274,6 +277,7 @@ impl<'a, 'b> FairQueue<'a, 'b> {
     pub(super) fn extend_front_behind(&mut self, handoff_ttl: i64) {
         let mut span = handoff_ttl + FRONT_GRACE;
         let mut head_is_expired_peer = false;
+
         for position in 0..MAX_PEER_SCAN {
             let Some(waiter) = self.at(position) else { return };
             if process_of(&waiter).is_none() {
@@ -325,10 +329,10 @@ impl<'a, 'b> FairQueue<'a, 'b> {
 /// The waiters for an inspection, head first.
 pub(crate) fn fair_queue(store: &mut Store<'_>, target: &Target) -> Vec<Holder> {
     let mut queue = FairQueue::new(store, target);
-    let waiter = |position| {
-        let owner = queue.at(position)?;
+    let mut waiters = Vec::new();
+    while let Some(owner) = queue.at(waiters.len()) {
         let time_left = queue.timeout(&owner).map(|timeout| queue.store.now.until(timeout));
-        Some(Holder::new(owner, time_left))
-    };
-    (0..).map_while(waiter).collect()
+        waiters.push(Holder::new(owner, time_left));
+    }
+    waiters
 }

@@ -25,6 +25,7 @@ local process = process_of(owner)
 if process then
   pcall('UNLINK', key_woken(process))
 end
+
 -- If LRANGE fails, `unpack` finds no elements in its error, and there is no head.
 local head, second = unpack(pcall('LRANGE', KEYS.fair_queue, '0', '1'))
 if was_held and not head then
@@ -33,26 +34,32 @@ end
 
 -- Grants the lock to the head and notifies it. Returns nothing if the head must acquire the lock by itself.
 local function hand_off()
-  local head_process, ttl = process_of(head), handoff_ttl(head)
+  local head_process = process_of(head)
+  local ttl = handoff_ttl(head)
+
   -- A hand-off would starve the callers that use this name as an ordinary or fenced mutex, because they need a free
   -- lock. So there is none if their keys exist. The lock itself still exists only if another client has added a field.
   if not ttl or pcall('EXISTS', KEYS.lock, KEYS.peer_token, KEYS.queue, KEYS.yield_record) ~= 0 then
     return
   end
-  local key_channel = KEYS.channel .. ':' .. head
+
   -- The head must be subscribed, and no waiter of an ordinary mutex may listen on the lock's own channel.
+  local key_channel = KEYS.channel .. ':' .. head
   local subscribers = pcall('PUBSUB', 'NUMSUB', KEYS.channel, key_channel)
   if subscribers[2] ~= 0 or subscribers[4] == 0 then
     return
   end
+
   local failure, block = next_block(KEYS.lock, KEYS.clock, nil, 1)
   if failure then
     return
   end
+
   -- Another process gets no hand-off while it has a wake-up record.
   if head_process ~= process and not pcall('SET', key_woken(head_process), '', 'NX', 'PX', '${WOKEN_TTL}') then
     return
   end
+
   if pcall('ZREM', KEYS.timeouts, head) ~= 1 then
     return
   end
@@ -71,18 +78,26 @@ if not was_held then
   if is_failure(removed) then
     return removed
   end
+
   local kind = kind_of(KEYS.lock)
-  wrong_kind = kind ~= 'none' and kind ~= 'hash' and {${WRONG_KIND}, now, kind} or wrong_kind
+  if kind ~= 'none' and kind ~= 'hash' then
+    return {${WRONG_KIND}, now, kind}
+  end
   if wrong_kind then
     return wrong_kind
   end
+
   if call('ZREM', KEYS.timeouts, owner) == 1 or head == owner then
     call('LREM', KEYS.fair_queue, '1', owner)
   end
 end
+
 if not wrong_kind then
   extend_front(prune_queue(not was_held and head == owner))
 end
-local receivers = (was_held or call('EXISTS', KEYS.lock) == 0)
-  and signal(KEYS.channel, KEYS.fair_queue, '${RELEASED}') or 0
+
+local receivers = 0
+if was_held or call('EXISTS', KEYS.lock) == 0 then
+  receivers = signal(KEYS.channel, KEYS.fair_queue, '${RELEASED}')
+end
 return was_held and {${DONE}, now, receivers} or {${NOT_THERE}, now}

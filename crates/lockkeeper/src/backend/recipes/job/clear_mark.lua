@@ -9,4 +9,9 @@
 --
 -- Cost     3 or 4 commands, O(1).
 local _, failure = read_mark()
-return failure or {call('UNLINK', KEYS.mark) == 1 and ${DONE} or ${NOT_THERE}, now}
+if failure then
+  return failure
+end
+
+local existed = call('UNLINK', KEYS.mark) == 1
+return {existed and ${DONE} or ${NOT_THERE}, now}

@@ -9,7 +9,9 @@ local function read_mark()
   if type(text) ~= 'string' then
     return nil, is_failure(text) and text or {${WRONG_KIND}, now, kind_of(KEYS.mark)}
   end
-  local mark = (text == '0' or string.find(text, '^[1-9]%d*$')) and tonumber(text)
+
+  local is_number = text == '0' or string.find(text, '^[1-9]%d*$')
+  local mark = is_number and tonumber(text)
   if not mark or mark >= ${MARK_LIMIT} then
     return nil, {${WRONG_KIND}, now, 'string'}
   end

@@ -21,13 +21,17 @@ local count, other = read_count()
 if other then
   return {${WRONG_KIND}, now, other}
 end
+
 if since > 0 then
   local how, at = string.match(string_or_empty(KEYS.end_record), '^(%a+) (%d+)$')
-  local ended = how == 'open' and ${LATCH_OPENED} or how == 'removed' and ${LATCH_REMOVED}
-  if ended and tonumber(at) > since then
-    count = ended
+  local has_ended_since = at and tonumber(at) > since
+  if has_ended_since and how == 'open' then
+    count = ${LATCH_OPENED}
+  elseif has_ended_since and how == 'removed' then
+    count = ${LATCH_REMOVED}
   elseif count == 0 then
     count = ${LATCH_GONE}
   end
 end
+
 return {${DONE}, now, count, count > 0 and call('PTTL', KEYS.counter) or -1}

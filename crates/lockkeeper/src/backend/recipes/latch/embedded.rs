@@ -8,12 +8,14 @@ use crate::engine::{Action, LatchState, Operation, Outcome, StepError, Target};
 
 impl Steps for LatchSteps {
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
-        let (target, key) = (&*step.target, step.target.key());
+        let target = &*step.target;
+        let key = step.target.key();
         let count = match read_counter(store, target)? {
             // A latch never stores zero or less, so this string is some other data under the same name.
             Some(..=0) => return Err(wrong_kind("string")),
             count => count.unwrap_or(0),
         };
+
         // `SetCount` and `RemoveLatch` reply 1 if they have changed the latch. `CountDown` replies the remaining count.
         Ok(Outcome::Number(match step.action {
             Action::SetCount(wanted) if count == 0 && wanted > 0 => {
@@ -38,6 +40,7 @@ impl Steps for LatchSteps {
             Action::Count => count,
             Action::AwaitLatch { since } => {
                 let end = last_end(store, target);
+
                 // `since` is the server time at which the waiter last saw the latch closed.
                 // A later end counts even if the latch has been set again, or a slow waiter would miss the opening.
                 let state = match end {
@@ -47,6 +50,7 @@ impl Steps for LatchSteps {
                     // The latch has vanished without an end record, as when it expires or another library ends it.
                     _ => LatchState::Gone,
                 };
+
                 let time_left = store.ttl(key).filter(|_| matches!(state, LatchState::Closed(_)));
                 return Ok(Outcome::Latch {
                     state,

@@ -20,8 +20,11 @@ impl Calls for LatchSteps {
     }
 
     fn operate(&self, step: &Operation, window: Window) -> Result<ScriptCall, StepError> {
-        let (target, channel) = (&*step.target, step.target.channel());
-        let (result, end) = (&target.result_key(&step.idempotency_key), &target.end_record_key());
+        let target = &*step.target;
+        let channel = step.target.channel();
+        let result = &target.result_key(&step.idempotency_key);
+        let end = &target.end_record_key();
+
         Ok(match step.action {
             Action::SetCount(count) => counter_call(&SET_COUNT, target, &[channel, result], &[&window, &count]),
             Action::CountDown => counter_call(&COUNT_DOWN, target, &[channel, result, end], &[&window]),

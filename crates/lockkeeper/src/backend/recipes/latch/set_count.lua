@@ -19,10 +19,12 @@ local wanted = ARGV.count + 0
 if wanted < 0 then
   return redis.error_reply('ERR bad arguments')
 end
+
 return change_count(function(count)
   if count > 0 or wanted == 0 then
     return 0
   end
+
   call('SET', KEYS.counter, ARGV.count)
   record_kind('latch')
   publish(KEYS.channel, '${CLOSED_MESSAGE}')

@@ -3,7 +3,10 @@
 -- Returns the count, or 0 if there is no latch. If the keys hold something else, the second result is its kind.
 local function read_count()
   local count, other = read_counter('latch')
-  return count or 0, other or count and count < 1 and 'string'
+  if count and count < 1 then
+    return count, 'string'
+  end
+  return count or 0, other
 end
 
 -- Calls `apply` with the current count, but only once for each idempotency key. Returns the script's reply.

@@ -13,8 +13,12 @@ local kind = kind_of(KEYS.lock)
 if kind == 'none' then
   return {${NOT_THERE}, now}
 end
-if kind ~= 'hash' or call('PTTL', KEYS.lock) == -1 and is_data(KEYS.lock) then
+if kind ~= 'hash' then
   return {${WRONG_KIND}, now, kind}
 end
+if call('PTTL', KEYS.lock) == -1 and is_data(KEYS.lock) then
+  return {${WRONG_KIND}, now, kind}
+end
+
 call('UNLINK', KEYS.lock)
 return {${DONE}, now, signal(KEYS.channel, KEYS.fair_queue, '${RELEASED}')}

@@ -20,8 +20,10 @@ local function serve(entry, ttl, size, owner, key_process)
   if failure then
     return false
   end
+
   pcall('ZREM', KEYS.queue, entry)
   grant_remotely(block, owner, ttl, key_process)
+
   -- The new holder may be frozen, and its lock would then expire without a signal. So the next waiter is told to retry
   -- at that time. With a longer TTL, the waiter's regular poll is soon enough.
   if tonumber(ttl) < ${QUEUE_POLL_INTERVAL} then
@@ -37,18 +39,21 @@ local function hand_off()
   if call('EXISTS', KEYS.lock) == 1 then
     return '${RELEASED}'
   end
+
   local function has_outside_listener()
     -- The holder's process and each entry explain one subscriber.
     local subscribers = pcall('PUBSUB', 'NUMSUB', KEYS.channel)[2] or 0
     local entries = tonumber(pcall('ZCARD', KEYS.queue)) or 0
     return subscribers > entries + 1 or pcall('EXISTS', KEYS.fair_queue) == 1
   end
+
   for _ = 1, ${MAX_ENTRIES_PER_RELEASE} do
     local entry, since = unpack(pcall('ZRANGE', KEYS.queue, '0', '0', 'WITHSCORES'))
     if not entry then
       break
     end
     local ttl, size, owner = string.match(entry, '^(%d+) (%d+) (.+)$')
+
     -- Ask for the subscribers instead of relying on the result of a publish. Replicas forward messages, so a process
     -- that is still connected to a former master would receive the grant without being counted.
     local key_process = owner and process_channel(owner)
@@ -57,6 +62,7 @@ local function hand_off()
       -- A user without PUBSUB cannot hand off.
       break
     end
+
     if subscribers and subscribers[2] > 0 then
       local length = start_yield(KEYS.yield_record, tonumber(since), has_outside_listener)
       if not length then
@@ -65,10 +71,12 @@ local function hand_off()
       publish(key_process, 'retry-after ' .. length)
       return '${OUTSIDE_TURN}'
     end
+
     if pcall('ZREM', KEYS.queue, entry) ~= 1 then
       break
     end
   end
+
   start_yield(KEYS.yield_record)
   return '${RELEASED}'
 end

@@ -66,6 +66,7 @@ pub(super) fn hand_off_or_signal(store: &mut Store<'_>, target: &Target) -> u64 
     if store.get(target.key()).is_some() {
         return signal(store, target, Message::Number(RELEASED));
     }
+
     for _ in 0..MAX_ENTRIES_PER_RELEASE {
         let Some((since, stored)) = head(store, target) else {
             break;
@@ -75,10 +76,12 @@ pub(super) fn hand_off_or_signal(store: &mut Store<'_>, target: &Target) -> u64 
             store.remove_score(target.queue_key(), &stored);
             continue;
         };
+
         if let Some(length) = yielding::start(store, target, Some(since)) {
             notify(store, target, &owner, retry_after(length));
             return signal(store, target, Message::OutsideTurn);
         }
+
         // If no tokens are left, all waiters are woken. Their own acquires then report the error.
         let Ok(block) = token::next_block(store, target, entry.block) else {
             return signal(store, target, Message::Number(RELEASED));
@@ -86,6 +89,7 @@ pub(super) fn hand_off_or_signal(store: &mut Store<'_>, target: &Target) -> u64 
         store.remove_score(target.queue_key(), &stored);
         let message = grant_remotely(store, target, &owner, entry.life, block);
         notify(store, target, &owner, message);
+
         // The new holder may be frozen. Its lock would then expire with the provisional lease, and an expiry sends no
         // signal. So the next waiter is told to retry at that time. That is unnecessary if its regular poll comes
         // sooner.
@@ -94,6 +98,7 @@ pub(super) fn hand_off_or_signal(store: &mut Store<'_>, target: &Target) -> u64 
         }
         return 0;
     }
+
     // No connected process was found, so the lock stays free and there is no queue entry to pass. The call still keeps
     // the yields going for clients that poll outside the queue, or deletes the yield key if none does.
     yielding::start(store, target, None);

@@ -38,6 +38,7 @@ pub(crate) fn write_hold(store: &mut Store<'_>, target: &Target, owner: &Owner, 
     if store.get(target.key()).is_some() {
         return store.extend(target.key(), lease);
     }
+
     let value = match target.spec.layout {
         // The 1 is Redisson's count of re-entrant holds.
         Layout::Redisson => Value::hash(&[
@@ -71,12 +72,18 @@ pub(crate) fn signal(store: &mut Store<'_>, target: &Target, message: Message) -
     if target.spec.layout == Layout::Plain {
         return receivers;
     }
+
     let waiters = store.list(target.fair_queue_key()).into_iter().flatten();
     let channels: Vec<_> = waiters
         .take(MAX_FAIR_WAKE_UPS)
         .map(|waiter| target.waiter_channel(waiter))
         .collect();
-    // The iterator is lazy, so publishing stops at the first waiter that receives the message.
-    let mut woken = channels.iter().map(|channel| store.publish(channel, RELEASED));
-    receivers + woken.find(|woken| *woken > 0).unwrap_or(0)
+
+    for channel in &channels {
+        let woken = store.publish(channel, RELEASED);
+        if woken > 0 {
+            return receivers + woken;
+        }
+    }
+    receivers
 }

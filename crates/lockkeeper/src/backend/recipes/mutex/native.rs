@@ -28,8 +28,10 @@ pub(crate) fn is_native(step: &Release) -> bool {
 pub(crate) fn release(store: &mut Store<'_>, step: &Release) -> Option<NativeReplies> {
     let target = &*step.target;
     let was_held = end_hold(store, target, &step.owner) == Ok(true);
+
     // A pipeline has no conditions, so the message is published even if no hold has ended.
     let receivers = store.publish(target.channel(), RELEASED);
+
     let keys = [
         target.key(),
         target.queue_key(),
@@ -46,6 +48,8 @@ pub(crate) fn release(store: &mut Store<'_>, step: &Release) -> Option<NativeRep
 ///
 /// Returns `None` if another owner has acquired the lock since the native release.
 pub(crate) fn serve_waiters(store: &mut Store<'_>, target: &Target) -> Option<u64> {
-    let is_free = store.get(target.key()).is_none();
-    is_free.then(|| hand_off_or_signal(store, target))
+    if store.get(target.key()).is_some() {
+        return None;
+    }
+    Some(hand_off_or_signal(store, target))
 }

@@ -25,8 +25,13 @@ if has_entry and pcall('ZREM', KEYS.queue, ARGV.entry) == 1 then
   -- The waiter leaves before its turn. If it always does, as with short waits, the queue never serves it.
   note_outside_waiter(KEYS.yield_record, KEYS.queue)
 end
+
 local was_held, removed = end_hold(KEYS.lock, ARGV.owner)
-if was_held or ARGV.has_ended == '1' and call('EXISTS', KEYS.lock) == 0 then
+local serves_waiters = was_held
+if not was_held and ARGV.has_ended == '1' then
+  serves_waiters = call('EXISTS', KEYS.lock) == 0
+end
+if serves_waiters then
   if pcall('EXISTS', KEYS.queue, KEYS.yield_record, KEYS.fair_queue) == 0 then
     return {${DONE}, now, publish(KEYS.channel, '${RELEASED}')}
   end
@@ -41,6 +46,7 @@ local kind = kind_of(KEYS.lock)
 if kind ~= 'none' and kind ~= 'hash' then
   return {${WRONG_KIND}, now, kind}
 end
+
 if kind == 'none' and has_entry then
   -- The waiter that leaves may have been the only one that was told of the free lock, so the next one must retry.
   notify_head(yield_left(KEYS.yield_record) or 0)

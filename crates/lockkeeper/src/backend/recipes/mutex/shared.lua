@@ -21,11 +21,15 @@ local function is_data(key)
   if not is_small(key, 2, 4096) then
     return true
   end
+
   local owner, other = unpack(call('HKEYS', key))
   if other and #other < #owner then
     owner, other = other, owner
   end
-  return other and other ~= owner .. '${GRANT_SUFFIX}' or not string.find(call('HGET', key, owner), '^[1-9]%d*$')
+  if other and other ~= owner .. '${GRANT_SUFFIX}' then
+    return true
+  end
+  return not string.find(call('HGET', key, owner), '^[1-9]%d*$')
 end
 
 -- Grants the released lock to a waiter for `ttl` milliseconds, and tells the waiter so on `key_channel`.
@@ -46,14 +50,19 @@ local function check_mutex(owner)
   if call('HEXISTS', KEYS.lock, owner) == 1 then
     return nil, true
   end
+
   local left = call('PTTL', KEYS.lock)
-  return left == -1 and is_data(KEYS.lock) and {${WRONG_KIND}, now, kind} or {${BUSY}, now, left}
+  if left == -1 and is_data(KEYS.lock) then
+    return {${WRONG_KIND}, now, kind}
+  end
+  return {${BUSY}, now, left}
 end
 
 -- Signals a free lock on its channel. If a fair mutex has waiters under this name, also wakes the first one that is
 -- subscribed. Returns the number of receivers.
 local function signal(key_channel, key_fair_queue, message)
   local receivers = publish(key_channel, message)
+
   -- If LRANGE fails, `ipairs` finds no elements in its error, and the loop is skipped.
   for _, waiter in ipairs(pcall('LRANGE', key_fair_queue, 0, ${MAX_FAIR_WAKE_UPS} - 1)) do
     local woken = pcall('PUBLISH', key_channel .. ':' .. waiter, '${RELEASED}')

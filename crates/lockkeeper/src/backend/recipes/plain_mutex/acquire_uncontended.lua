@@ -22,6 +22,7 @@ local record, declined = take_time_as_token()
 if not record then
   return declined
 end
+
 if not pcall('SET', KEYS.lock, ARGV.owner, 'PX', ARGV.lease).ok then
   return ${DECLINED}
 end

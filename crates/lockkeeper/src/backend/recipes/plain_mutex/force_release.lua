@@ -17,10 +17,12 @@ end
 if kind ~= 'string' then
   return {${WRONG_KIND}, now, kind}
 end
+
 -- A number with a kind record is the counter of a semaphore or latch, and must stay.
 kind = string.find(get_string(KEYS.lock), '^%-?%d+$') and kind_on_record(KEYS.kind_record)
 if kind then
   return {${WRONG_KIND}, now, kind}
 end
+
 call('DEL', KEYS.lock, KEYS.grant_record)
 return {${DONE}, now, publish(KEYS.channel, '${RELEASED}')}

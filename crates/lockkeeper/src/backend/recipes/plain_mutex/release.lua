@@ -18,6 +18,7 @@ if holder == ARGV.owner then
   start_yield(KEYS.yield_record)
   return {${DONE}, now, publish(KEYS.channel, '${RELEASED}')}
 end
+
 if type(holder) == 'table' then
   return is_failure(holder) and holder or {${WRONG_KIND}, now, kind_of(KEYS.lock)}
 end

@@ -14,10 +14,9 @@
 -- ARGV[6]  number     the ticket's number, or empty if it has none yet
 --
 -- Reply    {${DONE}, server time}               granted; a retry gets the same reply
---          {${BUSY}, server time, left, retry}  a writer holds or waits, and `left` is the TTL of the lock or -1.
---                                               Ask again within `retry`
---                                               milliseconds, unless that is -1. If the caller's ticket is stored, {its
---                                               number, the signals up to its turn} follows
+--          {${BUSY}, server time, left, retry}  a writer holds or waits, and `left` is the TTL of the lock or -1. Ask
+--                                               again within `retry` milliseconds, unless that is -1. If the caller's
+--                                               ticket is stored, {its number, the signals up to its turn} follows
 --          {${LATE}, server time}               the use-by has passed or is too far ahead
 --          {${WRONG_KIND}, server time, kind}   a key holds another kind of object
 --

@@ -24,10 +24,12 @@ end
 if is_late(ARGV.use_by, ARGV.timeout) then
   return {${LATE}, now}
 end
+
 local mode, kind = mode_of(KEYS.lock)
 if kind then
   return {${WRONG_KIND}, now, kind}
 end
+
 if mode == 'write' and call('HEXISTS', KEYS.lock, ARGV.writer) == 1 then
   -- HDEL comes first, because a server that is out of memory allows it, and then allows all further writes too.
   call('HDEL', KEYS.lock, ARGV.writer)
@@ -39,6 +41,7 @@ if mode == 'write' and call('HEXISTS', KEYS.lock, ARGV.writer) == 1 then
   publish(KEYS.channel, '${WAKE_ALL}')
   return {${DONE}, now}
 end
+
 -- This is a retry of a downgrade that has succeeded.
 if mode == 'read' and call('HEXISTS', KEYS.lock, ARGV.owner) == 1 and call('PTTL', KEYS.read_hold) > 0 then
   extend(KEYS.lock, lease)

@@ -40,6 +40,7 @@ impl Steps for RwLockSteps {
         if target.spec == &WRITER {
             return renew_lock(store, target, step);
         }
+
         if held_by(store, target, step.owner.as_str()) == Ok(HeldBy::Caller)
             && let Some(ttl) = store.clamp_ttl(&target.hold_key(&step.owner), step.lease, step.longest)
         {
@@ -125,6 +126,7 @@ fn upgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockHas
     if lock.read_holds(store, target, Some(from)) != ReadHolds::AllExpired {
         return Ok(Acquired::Busy(Busy::until(lock.time_left)));
     }
+
     let granted = token::grant(store, step)?;
     store.put(target.key(), new_hash(WRITE_MODE, step), Some(step.lease));
     store.remove(&key);
@@ -137,6 +139,7 @@ fn upgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockHas
 fn downgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockHash) -> Result<Acquired, StepError> {
     let target = &*step.target;
     let key = target.hold_key(&step.owner);
+
     if lock.writes && lock.holds(from) {
         store.remove_field(target.key(), from.as_str());
         set_field(store, target, "mode", READ_MODE);
@@ -150,6 +153,7 @@ fn downgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockH
     } else {
         return Err(not_held());
     }
+
     store.extend(target.key(), step.lease);
     Ok(Acquired::WITHOUT_TOKEN)
 }
@@ -169,14 +173,16 @@ fn release_read(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Result
     let Some(mut lock) = load_hash(store, target)?.filter(|lock| lock.holds(owner)) else {
         return Ok(Released::NotThere);
     };
+
     let key = target.hold_key(owner);
     let was_held = store.ttl(&key).is_some();
     store.remove(&key);
     lock.holders.remove(owner.as_str());
     store.remove_field(target.key(), owner.as_str());
-    let mut receivers = 0;
+
     // Set the hash's TTL from the remaining read holds, unless a writer holds the lock. Redisson lets a writer have
     // read holds too, and the TTL must then remain the writer's lease.
+    let mut receivers = 0;
     if !lock.writes || lock.holders.is_empty() {
         let remaining = lock.read_holds(store, target, None);
         if lock.holders.len() <= FEW_READERS || remaining == ReadHolds::AllExpired {
@@ -196,12 +202,14 @@ fn release_write(store: &mut Store<'_>, target: &Target, owner: &Owner) -> Resul
         return Ok(Released::NotThere);
     };
     store.remove(target.grant_key());
+
     // Redisson lets a writer acquire read holds too. If any are left, the hash stays for them, in read mode. Otherwise
     // `expire_with` deletes it, and the two changes of fields do nothing.
     let remaining = lock.read_holds(store, target, Some(owner));
     expire_with(store, target, remaining);
     store.remove_field(target.key(), owner.as_str());
     set_field(store, target, "mode", READ_MODE);
+
     let receivers = store.publish(target.channel(), WAKE_ALL);
     Ok(Released::Freed { receivers })
 }

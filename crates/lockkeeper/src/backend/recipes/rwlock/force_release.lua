@@ -20,5 +20,6 @@ end
 if mode ~= ARGV.mode then
   return {${NOT_THERE}, now}
 end
+
 call('UNLINK', KEYS.lock, KEYS.grant_record)
 return {${DONE}, now, publish(KEYS.channel, ARGV.message)}

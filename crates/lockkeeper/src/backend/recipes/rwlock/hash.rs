@@ -64,6 +64,7 @@ impl RwLockHash {
         if self.holders.len() as u64 > MAX_READ_HOLDS || are_too_many(others.clone().map(|(_, holds)| *holds)) {
             return ReadHolds::TooMany;
         }
+
         let ttls = others.map(|(owner, holds)| reader_ttl(store, target, owner, *holds));
         match ttls.max() {
             None | Some(0) => ReadHolds::AllExpired,
@@ -111,6 +112,7 @@ pub(super) fn load_hash(store: &mut Store<'_>, target: &Target) -> Result<Option
         Some(READ_MODE) => false,
         _ => return Err(wrong_kind("hash")),
     };
+
     let mut holders = BTreeMap::new();
     for (owner, holds) in fields.iter().filter(|(owner, _)| *owner != "mode") {
         // Any client can have written this value. A number too large for `u64` counts as `u64::MAX`. Any text that is
@@ -118,6 +120,7 @@ pub(super) fn load_hash(store: &mut Store<'_>, target: &Target) -> Result<Option
         let holds = is_digits(holds).then(|| holds.parse().unwrap_or(u64::MAX));
         holders.insert(owner.clone(), holds.unwrap_or(0));
     }
+
     Ok(Some(RwLockHash {
         writes,
         holders,

@@ -50,22 +50,24 @@ pub(super) struct RwLockSteps;
 /// or a hold count is not a number.
 pub(super) fn inspect(fields: &BTreeMap<String, String>, stored: &StoredKeys) -> Option<Inspection> {
     let is_written = fields.get("mode")? == WRITE_MODE;
-    let holders = fields.iter().filter(|(field, _)| *field != "mode");
-    let holder = |(owner, holds): (&String, &String)| {
+
+    let mut holders = Vec::new();
+    for (owner, holds) in fields.iter().filter(|(field, _)| *field != "mode") {
         // A Redisson writer can also have read holds, so a hash in write mode may list readers too. The suffix of the
         // owner id identifies the writer.
         let writes = is_written && is_writing(owner);
         let reads_for = stored.read_holds.get(owner).filter(|_| !writes).copied();
-        Some(Holder {
+        holders.push(Holder {
             holds: holds.parse().ok()?,
             writes,
             // A reader has the time left of its own holds, and the writer that of the hash.
             ..Holder::new(owner.clone(), reads_for.unwrap_or(stored.time_left))
-        })
-    };
+        });
+    }
+
     Some(Inspection {
         layout: Some(Layout::Redisson),
-        holders: holders.map(holder).collect::<Option<_>>()?,
+        holders,
         ..Inspection::of_kind(ObjectKind::RwLock)
     })
 }

@@ -7,8 +7,10 @@ local function enqueue_reader(mode, writer)
 
   -- A group that may already enter takes no newcomers, or it would never end.
   local last_group = number_at(KEYS.readers, '-1')
-  if not number and last_group and (mode == 'write' or writer < last_group) then
-    number = last_group
+  if not number and last_group then
+    if mode == 'write' or writer < last_group then
+      number = last_group
+    end
   end
 
   -- A higher number than a newcomer's means that the clock has stepped back. All later writers would overtake it.

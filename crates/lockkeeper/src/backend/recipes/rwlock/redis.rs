@@ -27,7 +27,9 @@ impl Calls for RwLockSteps {
     }
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
-        let (target, owner, grant_record) = (&*step.target, &step.owner, step.target.grant_key());
+        let target = &*step.target;
+        let owner = &step.owner;
+        let grant_record = step.target.grant_key();
 
         Ok(match (RwSide::of(&step.target), &step.from) {
             (RwSide::Reader, None) => {
@@ -78,16 +80,20 @@ impl Calls for RwLockSteps {
         if batch[0].target.spec != &READER {
             return renew_locks_call(&RENEW, batch, window);
         }
-        let hold_key = |entry: &&Renew| entry.target.hold_key(&entry.owner);
-        let holds: Vec<_> = batch.iter().map(hold_key).collect();
+
+        let holds: Vec<_> = batch.iter().map(|entry| entry.target.hold_key(&entry.owner)).collect();
         let mut keys: Vec<_> = batch.iter().map(|entry| entry.target.key()).collect();
         keys.extend(holds.iter().map(String::as_str));
         renewal_call(&RENEW_READ, batch, window, &keys, NO_ARGUMENTS)
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {
-        let (target, owner) = (&*step.target, &step.owner);
-        let (key, prefix, channel) = (target.key(), target.hold_key_prefix(), target.channel());
+        let target = &*step.target;
+        let owner = &step.owner;
+        let key = target.key();
+        let prefix = target.hold_key_prefix();
+        let channel = target.channel();
+
         Ok(if target.spec == &READER {
             RELEASE_READ.call(&[key, &target.hold_key(owner), &prefix, channel], &[owner])
         } else {

@@ -1,6 +1,7 @@
 --!df flags=allow-undeclared-keys
--- rwlock/release_read: releases a read hold (Redisson's layout). If only expired readers remain, the hash is deleted and
--- waiters are woken. With up to ${FEW_READERS} readers, it expires with the longest hold. With more, it keeps its TTL.
+-- rwlock/release_read: releases a read hold (Redisson's layout). If only expired readers remain, the hash is deleted
+-- and waiters are woken. With up to ${FEW_READERS} readers, it expires with the longest hold. With more, it keeps its
+-- TTL.
 --
 -- KEYS[1]  lock         a hash of `mode` and each holder's hold count
 -- KEYS[2]  read_hold    the key of the read hold, whose TTL is its lease

@@ -21,7 +21,9 @@ end
 if mode ~= 'write' or call('HEXISTS', KEYS.lock, ARGV.owner) == 0 then
   return {${NOT_THERE}, now}
 end
+
 call('UNLINK', KEYS.grant_record)
+
 -- A Redisson writer can also have read holds. If so, the hash stays for them, in read mode.
 local left = 0
 if call('HLEN', KEYS.lock) > 2 then
@@ -36,4 +38,5 @@ else
     call('PEXPIRE', KEYS.lock, left)
   end
 end
+
 return {${DONE}, now, publish(KEYS.channel, '${WAKE_ALL}')}

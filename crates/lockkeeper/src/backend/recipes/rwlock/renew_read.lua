@@ -16,14 +16,17 @@
 -- Cost           7 commands per hold, each O(1). Only PEXPIRE writes, so it works when the server is out of memory.
 local first_owner = 5
 return renew_each(first_owner, function(i, owner, lease, longest)
-  local key, key_hold = KEYS[i], KEYS[#KEYS / 2 + i]
+  local key = KEYS[i]
+  local key_hold = KEYS[#KEYS / 2 + i]
   local length = pcall('HSTRLEN', key, 'mode')
   local is_held = length == 4 and call('HGET', key, 'mode') == 'read' and call('HEXISTS', key, owner) == 1
+
   -- A key without expiry (-1) is held, and gets an expiry.
   local left = is_held and call('PTTL', key_hold) or -2
   if left == -2 then
     return false, length
   end
+
   local ttl = math.min(math.max(left, lease), longest)
   if ttl ~= left then
     call('PEXPIRE', key_hold, ttl)

@@ -8,6 +8,7 @@ local function mode_of(key)
   if kind == 'none' then
     return nil
   end
+
   local mode = kind == 'hash' and call('HSTRLEN', key, 'mode') <= 5 and call('HGET', key, 'mode')
   if mode == 'read' or mode == 'write' then
     return mode
@@ -48,6 +49,7 @@ local function longest_read_ttl(key, key_prefix, except, first)
   if not fields or has_too_many_holds(fields, except) then
     return nil
   end
+
   local longest = 0
   for i = 1, #fields, 2 do
     if fields[i] ~= 'mode' and fields[i] ~= except then

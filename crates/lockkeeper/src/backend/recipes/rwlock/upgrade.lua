@@ -32,6 +32,7 @@ local function check(owner)
   if mode == 'write' and call('HEXISTS', KEYS.lock, owner) == 1 then
     return nil, true
   end
+
   local reader = ARGV.reader
   if mode ~= 'read' or call('HEXISTS', KEYS.lock, reader) == 0 or call('PTTL', KEYS.read_hold) <= 0 then
     return {${NOT_HELD}, now}

@@ -128,6 +128,15 @@ pub(crate) struct ScriptText {
     pub(crate) hash: String,
 }
 
+impl ScriptText {
+    fn new(source: String) -> Self {
+        Self {
+            hash: redis::Script::new(&source).get_hash().to_owned(),
+            source,
+        }
+    }
+}
+
 /// A Lua script. It is assembled and hashed on first use.
 pub(crate) struct Script {
     name: &'static str,
@@ -161,15 +170,11 @@ impl Script {
     }
 
     pub(crate) fn text(&self, pub_sub: PubSubKind) -> &ScriptText {
-        let hashed = |source: String| ScriptText {
-            hash: redis::Script::new(&source).get_hash().to_owned(),
-            source,
-        };
         match pub_sub {
-            PubSubKind::Ordinary => self.ordinary.get_or_init(|| hashed(self.assemble())),
+            PubSubKind::Ordinary => self.ordinary.get_or_init(|| ScriptText::new(self.assemble())),
             PubSubKind::Sharded => self.sharded.get_or_init(|| {
                 let source = self.assemble().replace("'PUBLISH'", "'SPUBLISH'");
-                hashed(source.replace("'NUMSUB'", "'SHARDNUMSUB'"))
+                ScriptText::new(source.replace("'NUMSUB'", "'SHARDNUMSUB'"))
             }),
         }
     }
@@ -195,6 +200,7 @@ impl Script {
             .split_inclusive('\n')
             .take_while(|line| line.starts_with("--"));
         let (header, body) = self.file.split_at(header.map(str::len).sum());
+
         let libraries = || COMMON.iter().chain(self.libraries);
         let definitions = libraries().flat_map(|library| paragraphs_of(library.source));
         let code = names::resolve(header, with_definitions(body, definitions.collect()));
@@ -203,6 +209,7 @@ impl Script {
         } else {
             permissions::check_of(&commands_in(&code))
         };
+
         let mut source = [header, &check, &code].join("\n");
         for (placeholder, value) in libraries().flat_map(|library| library.constants) {
             source = source.replace(placeholder, &value.to_string());
@@ -224,9 +231,11 @@ impl Script {
     pub(crate) fn call_joined(&'static self, keys: &[&str], more: &[&str], arguments: &[&dyn ScriptArg]) -> ScriptCall {
         let count = keys.len() + more.len();
         let key_bytes: usize = keys.iter().chain(more).map(|key| key.len()).sum();
+
         // The room for 10 more words and 288 more bytes is enough for the rest of an acquire or a release. A batch of
         // renewals needs more, and the buffers then grow.
         let mut command = Cmd::with_capacity(count + 10, key_bytes + 288);
+
         // A connection that uses sharded pub/sub replaces the hash before it sends the command.
         command.arg("EVALSHA").arg(self.ordinary_hash()).arg(count);
         command.arg(keys).arg(more);
@@ -241,7 +250,9 @@ impl Script {
         let mut command = redis::cmd("EVAL");
         command.arg(&self.text(pub_sub).source);
         // Skips `EVALSHA` and the hash. The rest is the same for both commands.
-        words_of(call).skip(2).for_each(|word| _ = command.arg(word));
+        for word in words_of(call).skip(2) {
+            command.arg(word);
+        }
         command
     }
 
@@ -286,15 +297,17 @@ fn with_definitions(code: &str, definitions: Vec<&str>) -> String {
 /// This is a text search for `call('`, which also finds `pcall('`. The result is in lower case, and `PUBSUB` comes with
 /// its subcommand, as in `pubsub|numsub`.
 fn commands_in(code: &str) -> Vec<String> {
-    let command = |call: &str| {
-        let mut words = call.split('\'');
-        let command = words.next().unwrap_or_default().to_lowercase();
-        match &*command {
-            "pubsub" => format!("{command}|{}", words.nth(1).unwrap_or_default().to_lowercase()),
-            _ => command,
-        }
-    };
-    code.split("call('").skip(1).map(command).collect()
+    code.split("call('").skip(1).map(command_at_start).collect()
+}
+
+/// The name of a command, given the code that follows its opening quote.
+fn command_at_start(call: &str) -> String {
+    let mut words = call.split('\'');
+    let command = words.next().unwrap_or_default().to_lowercase();
+    match &*command {
+        "pubsub" => format!("{command}|{}", words.nth(1).unwrap_or_default().to_lowercase()),
+        _ => command,
+    }
 }
 
 /// The text by which other code refers to the `local` of a paragraph: `name(` for a function, `name` for a value.

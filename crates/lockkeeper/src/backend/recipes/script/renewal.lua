@@ -4,7 +4,8 @@
 
 -- Returns a reply if the request is invalid or late, or else false and both leases.
 local function check_renewal()
-  local lease, longest = ARGV.lease + 0, ARGV.longest + 0
+  local lease = ARGV.lease + 0
+  local longest = ARGV.longest + 0
   if lease < 1 or longest < lease then
     return redis.error_reply('ERR bad arguments')
   end
@@ -19,6 +20,7 @@ local function renew_each(first_owner, renew)
   if early_reply then
     return early_reply
   end
+
   local reply = {${DONE}, now}
   for i = 1, #ARGV - first_owner + 1 do
     local is_held, found = renew(i, ARGV[first_owner + i - 1], lease, longest)
@@ -40,11 +42,19 @@ local function renew_locks(first_owner, holds)
   if early_reply then
     return early_reply
   end
-  local reply, count = {${DONE}, now}, #ARGV - first_owner + 1
+
+  local reply = {${DONE}, now}
+  local count = #ARGV - first_owner + 1
+  local records = #KEYS - count
+
   -- PEXPIREAT costs the server less than PEXPIRE, and one string serves the whole batch.
-  local expiry, records = integer(now_ms + lease), #KEYS - count
+  local expiry = integer(now_ms + lease)
+
   -- Locals are faster than globals.
-  local keys, arguments, before_owners = KEYS, ARGV, first_owner - 1
+  local keys = KEYS
+  local arguments = ARGV
+  local before_owners = first_owner - 1
+
   for i = 1, count do
     local key = keys[i]
     local is_held, found = holds(key, arguments[before_owners + i])

@@ -27,6 +27,7 @@ return change_permits(function(available)
   if math.abs((available or 0) + more) >= ${NUMBER_LIMIT} then
     return redis.error_reply('PERMITSRANGE ${OUT_OF_RANGE}')
   end
+
   available = call('INCRBY', KEYS.counter, ARGV.permits)
   record_kind(ARGV.kind)
   if more > 0 then

@@ -17,5 +17,6 @@ end
 if not available then
   return {${DONE}, now, 0, 0}
 end
+
 local expired = call('ZCOUNT', KEYS.leased, 0, now_ms)
 return {${DONE}, now, available + expired, call('ZCARD', KEYS.leased) - expired}

@@ -2,73 +2,52 @@
 //!
 //! A permit becomes available again when its lease expires. The owner id of a hold is the concatenation of its permit
 //! ids, and `step.owner.permits()` splits it into those ids again.
+//!
+//! `permits.rs` explains the two keys: the counter of available permits, and the set of leased ones.
+
+use std::collections::BTreeMap;
 
 use super::SemaphoreSteps;
 use super::permits::{add, declare, leased, operate, reclaim, remove_expired};
 use crate::backend::recipes::number::read_counter;
 use crate::backend::recipes::steps::Steps;
-use crate::backend::recipes::store::{Store, Value, signed};
+use crate::backend::recipes::store::{Now, Store, Value, signed};
 use crate::backend::recipes::stored::NEVER;
 use crate::backend::recipes::turns::tickets::{Demand, take_turn};
-use crate::engine::{
-    Acquire, Acquired, Busy, Operation, Outcome, Release, Released, Renew, Renewed, StepError, TicketRole,
-};
+use crate::engine::{Acquire, Acquired, Busy, Operation, Outcome, Release, Released, Renew, Renewed, StepError};
 
 impl Steps for SemaphoreSteps {
     /// Acquires one permit per id, all or none. A retry gets the same reply and never shortens the lease.
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
-        let (target, key, now) = (&*step.target, step.target.permits_key(), store.now.milliseconds());
+        let target = &*step.target;
+
         // An acquire may *declare* the semaphore's total number of permits. That total is stored even if the acquire
         // then finds too few permits.
-        let is_raised = match step.total_permits {
+        let has_total_grown = match step.total_permits {
             Some(total) => declare(store, target, total)?,
             None => false,
         };
         let Some(available) = reclaim(store, target)? else {
             return Ok(Acquired::Busy(Busy::UNSET));
         };
+
+        // A retry of a granted request finds its ids stored, and wants no further permits.
         let held = leased(store, target);
-        // A retry of a granted request finds its ids stored, and takes no further permits.
-        let missing = signed(step.owner.permits().filter(|id| !held.contains_key(*id)).count());
-        let demand = Demand {
-            available,
-            wanted: missing,
-        };
-
-        // A call for more than the total would block the queue forever.
-        let total = available + signed(held.len());
-        let role = if missing <= total {
-            &step.ticket_role
-        } else {
-            &TicketRole::Ignores
-        };
-
-        let busy_reply = (available < missing).then(|| {
-            // The reply says when the next held permit expires. That leaves out the permits that Redisson holds without
-            // a lease, whose expiry is `NEVER`.
-            let next = held.into_values().filter(|at| *at > now && *at < NEVER).min();
-            Busy::until(next.map(|at| store.now.until(at)))
-        });
-        if missing > 0
-            && let Some(busy) = take_turn(store, target.tickets_key(), role, busy_reply, demand)
+        let wanted = signed(step.owner.permits().filter(|id| !held.contains_key(*id)).count());
+        if wanted > 0
+            && let Some(busy) = take_turn_at_semaphore(store, step, &held, Demand { available, wanted })
         {
             return Ok(Acquired::Busy(busy));
         }
-        add(store, target, -missing);
-        for id in step.owner.permits() {
-            store.add_score(&key, id.to_owned(), now.saturating_add_unsigned(step.lease), i64::max);
-        }
-        // The semaphore as a whole may have a TTL, which is that of its counter. Give the set of held permits the same
-        // one, so that the set does not outlive the counter.
-        let expiry = store.get(target.key()).and_then(|entry| entry.expiry);
-        if let Some(entry) = store.get(&key) {
-            entry.expiry = expiry;
-        }
-        // If the declared total has added permits and some are left, wake the waiters. A busy attempt must not do this.
-        // Suppose that waiter A declares a total of 2, waiter B declares 3, and both find too few permits. B's attempt
-        // raises the total, and would wake both. A's next attempt lowers it, B's raises it again, and so on forever.
-        if is_raised && available > missing {
-            store.publish(target.channel(), available - missing);
+
+        add(store, target, -wanted);
+        write_leases(store, step);
+
+        // If the declared total has added permits and some are left, wake the waiters. Only a grant does this.
+        // Otherwise two waiters that declare different totals would lower and raise it, and wake each other forever.
+        let left = available - wanted;
+        if has_total_grown && left > 0 {
+            store.publish(target.channel(), left);
         }
         Ok(Acquired::WITHOUT_TOKEN)
     }
@@ -78,6 +57,8 @@ impl Steps for SemaphoreSteps {
         let now = store.now.milliseconds();
         let earliest = now.saturating_add_unsigned(step.lease);
         let latest = now.saturating_add_unsigned(step.longest.max(step.lease));
+
+        // This changes a copy, so nothing is renewed if one permit is gone.
         let mut held = leased(store, &step.target);
         for id in step.owner.permits() {
             match held.get_mut(id) {
@@ -85,30 +66,90 @@ impl Steps for SemaphoreSteps {
                 _ => return Renewed::Gone,
             }
         }
+
         store.update(&step.target.permits_key(), Value::Scores(held));
         Renewed::Held
     }
 
     /// Releases the permits. An expired one becomes available too, but the hold is then reported as lost.
     fn release(&self, store: &mut Store<'_>, step: &Release) -> Result<Released, StepError> {
-        let (target, key) = (&*step.target, step.target.permits_key());
-        let available = read_counter(store, target)?;
-        let (mut all_held, mut removed) = (true, 0);
+        let target = &*step.target;
+        let key = target.permits_key();
+        let exists = read_counter(store, target)?.is_some();
+
+        let mut released = 0;
+        let mut were_all_held = true;
         for id in step.owner.permits() {
             let expiry = store.remove_score(&key, id);
-            removed += i64::from(expiry.is_some());
-            all_held &= expiry.is_some_and(|expiry| expiry > store.now.milliseconds());
+            if expiry.is_some() {
+                released += 1;
+            }
+            if expiry.is_none_or(|expiry| expiry <= store.now.milliseconds()) {
+                were_all_held = false;
+            }
         }
-        if removed == 0 {
+        if released == 0 {
             return Ok(Released::NotThere);
         }
-        removed += remove_expired(store, target);
-        // Without a counter the semaphore was removed, and adding the permits back would create it again.
-        let receivers = available.map(|_| add(store, target, removed));
-        Ok(Released::of(receivers.filter(|_| all_held)))
+
+        let reclaimed = remove_expired(store, target);
+        if !exists {
+            // The semaphore was removed, and adding the permits back would create it again.
+            return Ok(Released::NotThere);
+        }
+
+        let receivers = add(store, target, released + reclaimed);
+        Ok(if were_all_held {
+            Released::Freed { receivers }
+        } else {
+            Released::NotThere
+        })
     }
 
     fn operate(&self, store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
         operate(store, step)
+    }
+}
+
+/// Returns the busy reply if too few permits are available, or if the ticket queue keeps them for earlier waiters.
+///
+/// `held` has the expiry of each leased permit.
+fn take_turn_at_semaphore(
+    store: &mut Store<'_>,
+    step: &Acquire,
+    held: &BTreeMap<String, i64>,
+    demand: Demand,
+) -> Option<Busy> {
+    let are_too_few = demand.available < demand.wanted;
+    let busy_reply = are_too_few.then(|| Busy::until(until_next_expiry(held, store.now)));
+
+    // A call for more than the total gets no ticket, because it would block the queue forever.
+    let total = demand.available + signed(held.len());
+    if demand.wanted > total {
+        return busy_reply;
+    }
+
+    take_turn(store, step.target.tickets_key(), &step.ticket_role, busy_reply, demand)
+}
+
+/// The milliseconds until the next held permit expires. A permit that Redisson holds without a lease never does.
+fn until_next_expiry(held: &BTreeMap<String, i64>, now: Now) -> Option<u64> {
+    let expiries = held.values().copied();
+    let next = expiries.filter(|at| *at > now.milliseconds() && *at < NEVER).min()?;
+    Some(now.until(next))
+}
+
+/// Stores the caller's permit ids with their expiry. A later expiry is kept.
+fn write_leases(store: &mut Store<'_>, step: &Acquire) {
+    let key = step.target.permits_key();
+    let expiry = store.now.milliseconds().saturating_add_unsigned(step.lease);
+    for id in step.owner.permits() {
+        store.add_score(&key, id.to_owned(), expiry, i64::max);
+    }
+
+    // The semaphore as a whole may have a TTL, which is that of its counter. The set must not outlive the counter.
+    let counter_expiry = store.get(step.target.key()).and_then(|counter| counter.expiry);
+    if let Some(set) = store.get(&key) {
+        set.expiry = counter_expiry;
     }
 }

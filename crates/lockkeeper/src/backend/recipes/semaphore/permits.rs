@@ -61,11 +61,13 @@ pub(super) fn remove_expired(store: &mut Store<'_>, target: &Target) -> i64 {
 
 /// Makes expired permits available again. Returns the new count, or `None` if the semaphore does not exist.
 pub(super) fn reclaim(store: &mut Store<'_>, target: &Target) -> Result<Option<i64>, StepError> {
-    Ok(read_counter(store, target)?.map(|available| {
-        let expired = remove_expired(store, target);
-        add(store, target, expired);
-        available + expired
-    }))
+    let Some(available) = read_counter(store, target)? else {
+        return Ok(None);
+    };
+
+    let expired = remove_expired(store, target);
+    add(store, target, expired);
+    Ok(Some(available + expired))
 }
 
 /// The number of leased permits, including the expired ones that are not yet reclaimed.
@@ -93,6 +95,7 @@ pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome
     if step.action == Action::CountPermits {
         return count(store, target);
     }
+
     let available = reclaim(store, target)?;
     let more = match step.action {
         Action::TrySetPermits { permits, life } if available.is_none() => {
@@ -131,6 +134,7 @@ pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome
         // Nothing to do. That is the case for `AddPermits` with `if_there`, if the semaphore does not exist.
         _ => return Ok(Outcome::Number(0)),
     };
+
     add(store, target, more);
     write_kind_record(store, target);
     Ok(Outcome::Number(1))

@@ -17,11 +17,14 @@ local ids = decode_ids(ARGV.ids)
 if not ids then
   return redis.error_reply('ERR bad arguments')
 end
+
 local available, other = read_available('semaphore')
 if other then
   return {${WRONG_KIND}, now, other}
 end
-local removed, held = 0, 0
+
+local removed = 0
+local held = 0
 for _, id in ipairs(ids) do
   local expiry = call('ZSCORE', KEYS.leased, id)
   if expiry then
@@ -35,10 +38,12 @@ end
 if removed == 0 then
   return {${NOT_THERE}, now}
 end
+
 removed = removed + call('ZREMRANGEBYSCORE', KEYS.leased, 0, now_ms)
 if not available then
   -- The semaphore was removed, and its permits with it.
   return {${NOT_THERE}, now}
 end
+
 local receivers = announce(call('INCRBY', KEYS.counter, removed))
 return held == #ids and {${DONE}, now, receivers} or {${NOT_THERE}, now}

@@ -30,7 +30,11 @@ local function decode_ids(text)
       return string.char(tonumber(pair, 16))
     end)
   end
-  return #ids > 0 and #text == 32 * #ids and ids or nil
+
+  if #ids == 0 or #text ~= 32 * #ids then
+    return nil
+  end
+  return ids
 end
 
 -- Reclaims expired permits and calls `apply`, but only once for each idempotency key. `apply` gets the number of
@@ -38,6 +42,9 @@ end
 local function change_permits(apply)
   return idempotent(KEYS.result, function()
     local available, other = read_available(ARGV.kind)
-    return other and {${WRONG_KIND}, now, other} or apply(available and reclaim(available))
+    if other then
+      return {${WRONG_KIND}, now, other}
+    end
+    return apply(available and reclaim(available))
   end)
 end

@@ -24,6 +24,7 @@ return change_permits(function(available)
     refresh_kind(ARGV.kind)
     return 0
   end
+
   if ARGV.ttl == '' then
     call('SET', KEYS.counter, ARGV.permits)
   else

@@ -75,6 +75,7 @@ pub(crate) fn grant(store: &mut Store<'_>, step: &Acquire) -> Result<GrantRecord
     let target = &*step.target;
     let block = next_block(store, target, step.block)?;
     let grant_record = take_block(store, target, block);
+
     if let Some(key) = target.grant_key_if_used() {
         store.put_text(key, &grant_record.to_string(), step.lease);
     } else if target.spec == &FENCED_MUTEX {
@@ -114,12 +115,14 @@ pub(crate) fn next_block(store: &mut Store<'_>, target: &Target, size: u32) -> R
     let first = high_water_mark
         .max(own)
         .max(peer_token(store, target)?.map_or(0, |peer| peer + 1));
-    let lead = u32::try_from(first - high_water_mark).unwrap_or(u32::MAX);
+
     // The block shrinks by its lead, but keeps `MIN_BLOCK` tokens, or all if fewer were requested.
+    let lead = u32::try_from(first - high_water_mark).unwrap_or(u32::MAX);
     let size = size.saturating_sub(lead).max(size.clamp(1, MIN_BLOCK));
     if first + u64::from(size) > NUMBER_LIMIT {
         return Err(exhausted());
     }
+
     Ok(FreeBlock {
         first,
         size,
@@ -130,17 +133,20 @@ pub(crate) fn next_block(store: &mut Store<'_>, target: &Target, size: u32) -> R
 /// Stores in the clock key that a block is used, so that all later tokens of its name are higher. Redisson's token is
 /// raised if it exists.
 pub(crate) fn take_block(store: &mut Store<'_>, target: &Target, block: FreeBlock) -> GrantRecord {
-    let (clock, high_water_mark) = (target.clock_key(), signed(block.high_water_mark));
+    let clock = target.clock_key();
+    let high_water_mark = signed(block.high_water_mark);
     let grant_record = GrantRecord {
         first: block.first,
         size: block.size,
         since: store.now.server_time,
     };
+
     store.add_score(clock, HIGH_WATER_MARK_MEMBER.to_owned(), high_water_mark, i64::max);
     if grant_record.last() > block.high_water_mark {
         store.add_score(clock, target.key().to_owned(), signed(grant_record.last()), i64::max);
         prune_clock(store, clock);
     }
+
     if let Some(token) = store.text(target.peer_token_key()) {
         *token = grant_record.last().to_string();
     }
@@ -155,6 +161,7 @@ fn prune_clock(store: &mut Store<'_>, clock: &str) {
     else {
         return;
     };
+
     let entries = store.sorted(clock).into_iter().take(MAX_PRUNED_BLOCKS);
     let passed = entries.take_while(|(score, _)| *score < high_water_mark);
     for name in passed.map(|(_, name)| name.clone()).collect::<Vec<_>>() {
@@ -222,13 +229,18 @@ pub(crate) fn raise(
         }
         prune_clock(store, clock);
     }
+
     // The grant record gets the chosen token too, so that a retry of the acquire finds it.
     if let Some(text) = grant_record_text(store, target, owner)
         && let Some(GrantRecord { first, since, .. }) = GrantRecord::parse(text)
         && first < token
     {
-        let (first, size) = (token, 1);
-        *text = GrantRecord { first, size, since }.to_string();
+        let raised = GrantRecord {
+            first: token,
+            size: 1,
+            since,
+        };
+        *text = raised.to_string();
     }
     Ok(())
 }

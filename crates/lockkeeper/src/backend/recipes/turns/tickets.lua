@@ -61,7 +61,8 @@ local function take_turn(role, no_grant, available, wanted)
     return no_grant
   end
   local first, head = number_at(KEYS.tickets, '0')
-  if not first and (not no_grant or role == 'respects') then
+  local needs_no_ticket = not no_grant or role == 'respects'
+  if not first and needs_no_ticket then
     return no_grant
   end
 
@@ -81,7 +82,8 @@ local function take_turn(role, no_grant, available, wanted)
   local reserved = ahead == 0 and 0 or permits_of(head) + ahead - 1
 
   local binds = first and math.abs(now - first) >= ${BINDS_AFTER_US}
-  if not no_grant and (not binds or available >= reserved + wanted) then
+  local may_pass = not binds or available >= reserved + wanted
+  if not no_grant and may_pass then
     if number then
       remove_ticket(KEYS.tickets)
     end

@@ -153,20 +153,24 @@ fn has_outside_listener(store: &mut Store<'_>, target: &Target) -> bool {
 ///
 /// If no client is known to wait, the yield record is deleted.
 pub(crate) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u64>) -> Option<u64> {
-    let (now, mut yield_record) = (store.now.server_time, YieldRecord::read(store, target));
+    let now = store.now.server_time;
+    let mut yield_record = YieldRecord::read(store, target);
     let YieldRecord { ends, polled, .. } = yield_record;
+
     // The yield record must last as long as the queue, or else as long as a client polls.
     let ttl = head_since.map_or(polled.saturating_sub(now).div_ceil(1_000), |_| QUEUE_TTL);
     if ttl == 0 {
         store.remove(target.yield_key());
         return None;
     }
+
     // The first release under contention has no earlier yield from which to compute a length, so it does not yield. It
     // only stores the current time as `ends`.
     let mut length = 0;
     if let Some(ends) = ends {
         let elapsed = now.saturating_sub(ends);
-        let (short, long) = (elapsed / UNSEEN_YIELD_RATIO, elapsed / SEEN_YIELD_RATIO);
+        let short = elapsed / UNSEEN_YIELD_RATIO;
+        let long = elapsed / SEEN_YIELD_RATIO;
         let earned = match head_since {
             _ if polled > now => long,
             Some(since) if has_outside_listener(store, target) => {
@@ -176,6 +180,7 @@ pub(crate) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u
             _ => short,
         };
         length = earned.min(MAX_YIELD_US);
+
         // There is no yield in these cases:
         // - It would be too short to be of use.
         // - The first entry of the queue has already waited during the last yield.
@@ -184,6 +189,7 @@ pub(crate) fn start(store: &mut Store<'_>, target: &Target, head_since: Option<u
             return None;
         }
     }
+
     yield_record.ends = Some(now + length);
     yield_record.write(store, target, ttl);
     (length > 0).then(|| length.div_ceil(1_000))
