@@ -161,10 +161,8 @@ impl Release {
 
     /// Whether an unanswered request can still follow this release, which ran at `server_time` on Redis.
     pub(crate) fn finality_at(&self, server_time: Option<u64>) -> Finality {
-        match (
-            self.unanswered.as_ref().and_then(|requests| requests.open_until()),
-            server_time,
-        ) {
+        let open_until = self.unanswered.as_ref().and_then(|requests| requests.open_until());
+        match (open_until, server_time) {
             (None, _) => Finality::Final,
             (Some(UseBy::At(use_by)), Some(now)) if use_by < now => Finality::Final,
             (Some(UseBy::At(use_by)), Some(now)) => Finality::OpenFor(Duration::from_micros(use_by - now)),

@@ -74,6 +74,7 @@ fn peek_boxed<'a>(names: &'a [Name], size: usize, read: Box<BatchRead<'a>>) -> P
             }))
         })
     });
+
     let replies = stream::iter(batches).buffer_unordered(PEEKS_IN_FLIGHT / size);
     replies.flatten().boxed()
 }

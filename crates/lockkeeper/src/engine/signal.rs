@@ -286,6 +286,7 @@ impl SignalTable {
     ) -> Arc<Self> {
         let keeper = keeper.clone();
         let tasks = Mutex::new(HashMap::default());
+
         Arc::new(Self::new(move |change| {
             let mut tasks = lock(&tasks);
             let unused = match change {
@@ -305,10 +306,12 @@ impl SignalTable {
             .entry(Arc::clone(name))
             .or_insert_with(|| (Arc::new(Channel::new(name)), 0));
         *users += 1;
+
         let channel = Arc::clone(channel);
         if *users == 1 {
             (self.listener)(SignalChange::First(Arc::clone(&channel)));
         }
+
         Subscription {
             channel,
             table: Arc::clone(self),
@@ -326,8 +329,13 @@ impl SignalTable {
 
     /// Wakes the subscribers of every channel.
     pub(crate) fn signal_all(&self) {
-        let channels = Vec::from_iter(lock(&self.channels).values().map(|(channel, _)| Arc::clone(channel)));
-        channels.iter().for_each(|channel| channel.signal());
+        let channels: Vec<_> = lock(&self.channels)
+            .values()
+            .map(|(channel, _)| Arc::clone(channel))
+            .collect();
+        for channel in &channels {
+            channel.signal();
+        }
     }
 
     fn unsubscribe(&self, name: &Arc<str>) {
