@@ -111,9 +111,11 @@ impl Keeper {
             // not know of these pauses, so a waiter would stay in one forever. The two settings are the pause after the
             // hand-off budget is used up, and a waiter's extra wait after a key's expiry. The engine's *timed turns*
             // are the yield and those of the ticket queue.
-            (settings.fairness_pause, settings.expiry_delay_ms) = (Duration::ZERO, 0);
+            settings.fairness_pause = Duration::ZERO;
+            settings.expiry_delay_ms = 0;
             engine.disable_timed_turns();
         }
+
         let link = Arc::new(EmbeddedLink::to(engine));
         let time = Arc::new(VirtualTime {
             link: Arc::clone(&link),
@@ -127,12 +129,14 @@ impl Keeper {
             Executor::embedded(),
             settings,
         );
+
         // From here on the engine runs this keeper's renewals, through `ScheduledWork` below.
         time.renewal.get_or_init(|| Arc::downgrade(&core.renewal));
         link.engine.enroll(Arc::<VirtualTime>::downgrade(&time));
         if let Some(clock) = manual_clock {
             clock.add_core(&core);
         }
+
         Self {
             embedded: Some(link),
             ..Self::new(core)

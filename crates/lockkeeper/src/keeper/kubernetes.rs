@@ -17,6 +17,7 @@ impl KeeperBuilder {
     ) -> Result<(Keeper, Arc<KubernetesEngine>), Error> {
         self.add_credentials(&mut config.options);
         config.check()?;
+
         let (executor, clock) = self.start()?;
         self.settings.servers = config.address();
         let engine = KubernetesEngine::new(

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use super::{Keeper, KeeperBuilder};
 use crate::base::timeouts::Backoff;
+use crate::engine::Engine;
 use crate::error::Error;
 use crate::service::Core;
 
@@ -59,14 +60,9 @@ impl KeeperBuilder {
 /// The keeper works without this task, because each call connects if it has to. The task only runs the engine's
 /// start-up checks, so that a problem such as a wrong password is logged before the first call fails.
 async fn connect_in_background(core: &Weak<Core>) {
-    // The task must not keep the keeper alive.
-    let open_engine = || {
-        let core = core.upgrade()?;
-        core.check_open().is_ok().then(|| Arc::clone(&core.engine))
-    };
     let mut backoff = Backoff::new();
     let mut has_failed = false;
-    while let Some(engine) = open_engine() {
+    while let Some(engine) = engine_if_open(core) {
         match engine.ready().await {
             Ok(()) if has_failed => return tracing::info!("connected after failed attempts"),
             Ok(()) => return,
@@ -74,7 +70,14 @@ async fn connect_in_background(core: &Weak<Core>) {
             Err(_) if has_failed => {}
             Err(error) => tracing::warn!(%error, "not connected yet; retrying"),
         }
+
         has_failed = true;
         tokio::time::sleep(backoff.next()).await;
     }
+}
+
+/// Returns only the engine, because the task that connects must not keep the keeper alive.
+fn engine_if_open(core: &Weak<Core>) -> Option<Arc<dyn Engine>> {
+    let core = core.upgrade()?;
+    core.check_open().is_ok().then(|| Arc::clone(&core.engine))
 }

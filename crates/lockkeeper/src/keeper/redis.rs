@@ -92,11 +92,14 @@ impl KeeperBuilder {
         let (executor, clock) = self.start()?;
         let mut deployment = self.redis_deployment(deployment)?;
         self.settings.prefix = deployment.prefix();
-        // Each node can have its own response timeout. The services need a single value, and use the longest.
-        let timeouts = deployment.nodes().iter().map(|node| node.options.response_timeout);
-        let (response_timeout, runtime) = (timeouts.max().unwrap_or_default(), executor.handle().clone());
         let servers: Vec<_> = deployment.nodes().iter().map(|node| node.server()).collect();
         self.settings.servers = servers.join(",");
+
+        // Each node can have its own response timeout. The services need a single value, and use the longest.
+        let timeouts = deployment.nodes().iter().map(|node| node.options.response_timeout);
+        let response_timeout = timeouts.max().unwrap_or_default();
+
+        let runtime = executor.handle().clone();
         let mut optimistic = None;
         let engine: Arc<dyn Engine> = match deployment {
             Deployment::One(config) => {
@@ -107,6 +110,7 @@ impl KeeperBuilder {
             Deployment::Cluster(seeds) => ClusterEngine::new(&seeds, &clock, &runtime),
             Deployment::Quorum(config) => QuorumEngine::new(config, clock, runtime),
         };
+
         Ok(Keeper {
             optimistic,
             ..self.assemble(engine, executor, response_timeout)

@@ -152,13 +152,18 @@ impl Scan {
             let batch = self.names.iter().take(count);
             let found = join_all(batch.map(|name| self.keeper.inspect_name(name.clone()))).await;
             let found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
+
             // Remove the names only after all inspections have succeeded. After an error or a cancellation, the next
             // call then inspects the same batch again.
             self.names.drain(..count);
-            let is_object =
-                |found: &Inspection| !matches!(found.kind, None | Some(ObjectKind::Other(_))) && !found.may_be_data;
-            let is_wanted = |found: &Inspection| self.pattern.includes_foreign || !found.is_foreign();
-            self.found.extend(found.into_iter().filter(is_object).filter(is_wanted));
+
+            for found in found {
+                let is_object = !matches!(found.kind, None | Some(ObjectKind::Other(_))) && !found.may_be_data;
+                let is_wanted = self.pattern.includes_foreign || !found.is_foreign();
+                if is_object && is_wanted {
+                    self.found.push_back(found);
+                }
+            }
             Ok(())
         })
     }
@@ -168,10 +173,12 @@ impl Scan {
         Box::pin(async move {
             let core = &self.keeper.core;
             core.check_open()?;
+
             let timeout = core.settings.response_timeout;
             let page = core.engine.list(cursor, &self.pattern, timeout).await;
             let (names, next) = page.map_err(|error| error.into_nameless_error("listing"))?;
             self.cursor = next;
+
             for name in names {
                 if self.pattern.matches(&name)
                     && let Some(name) = name.strip_prefix(core.settings.prefix.as_str())

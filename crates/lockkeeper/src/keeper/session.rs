@@ -62,6 +62,7 @@ impl KeeperBuilder {
     ) -> Result<SessionKeeper<E>, Error> {
         self.add_credentials(&mut config.options);
         config.check()?;
+
         let (executor, clock) = self.start()?;
         let ensemble = Arc::new(new_ensemble(&config, Arc::clone(&clock))?);
         self.settings.servers = config.servers();
@@ -73,6 +74,7 @@ impl KeeperBuilder {
             clock,
             executor.handle().clone(),
         );
+
         let keeper = self.assemble(Arc::clone(&engine) as _, executor, config.options.response_timeout);
         Ok(SessionKeeper {
             keeper,

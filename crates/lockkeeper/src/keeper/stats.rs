@@ -70,11 +70,13 @@ impl Keeper {
             round_trips: self.round_trips(),
             ..Stats::default()
         };
+
         for queue in self.core.queues.all() {
             let (holds, waiting) = queue.users();
             stats.held += holds.iter().filter(|hold| !hold.is_lost(now)).count();
             stats.waiting += waiting;
         }
+
         for (event, total) in self.core.meters.totals() {
             match event {
                 Counted::Acquired => stats.acquired = total,

@@ -55,6 +55,7 @@ impl StoreUrl {
             "kubernetes" => Ok(KubernetesConfig::from_url(url)?.options),
             store => Err(missing_feature(store)),
         }?;
+
         Ok(Self {
             // The parsers accept a `#` with nothing after it. Remove it, because `or_client_name` appends to this text.
             text: url.trim().trim_end_matches('#').to_owned(),

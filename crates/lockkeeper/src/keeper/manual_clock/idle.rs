@@ -55,18 +55,23 @@ impl<'a> IdleWait<'a> {
     /// Yields until everything else is idle, or the timeout is reached.
     pub(super) async fn wait(&mut self) {
         let tasks = self.own.as_ref().map_or(0, |own| own.metrics().num_alive_tasks());
-        let (started, mut last, mut quiet) = (Instant::now(), None, 0);
+        let started = Instant::now();
+        let mut last = None;
+        let mut quiet = 0;
+
         while quiet < QUIET_YIELDS + tasks / TASKS_PER_YIELD {
             tokio::task::yield_now().await;
             let activity = self.activity();
             if activity.is_some() && activity == last {
                 quiet += 1;
             } else if started.elapsed() < self.timeout {
-                (last, quiet) = (activity, 0);
+                last = activity;
+                quiet = 0;
             } else {
                 self.timeout = REPEATED_BUSY_TIMEOUT;
                 return;
             }
+
             if activity.is_none() {
                 // Sleep on the thread, because tokio's timers are too coarse and may be paused.
                 std::thread::sleep(BUSY_PAUSE);
@@ -85,6 +90,7 @@ impl<'a> IdleWait<'a> {
         {
             return None;
         }
+
         let cores = upgraded(&self.time.cores);
         let runtimes = cores.iter().map(|core| core.executor.handle()).chain(&self.own);
         let parks: Option<u64> = runtimes.map(|runtime| self.park_count(runtime)).sum();
@@ -97,10 +103,12 @@ impl<'a> IdleWait<'a> {
         // future of a multi-threaded runtime, which is not a task and runs on no worker.
         let occupies_worker = self.own.as_ref().is_some_and(|own| own.id() == runtime.id())
             && (runtime.runtime_flavor() == RuntimeFlavor::CurrentThread || tokio::task::try_id().is_some());
+
         let metrics = runtime.metrics();
         let counts = (0..metrics.num_workers()).map(|worker| metrics.worker_park_unpark_count(worker));
         // The count is odd while a worker is parked.
         let active = counts.clone().filter(|count| count % 2 == 0).count();
+
         // The runtime is idle if no other worker is active, and no task waits in its shared queue.
         (active <= usize::from(occupies_worker) && metrics.global_queue_depth() == 0).then(|| counts.sum())
     }

@@ -139,10 +139,12 @@ impl ManualClock {
             // Reading a keeper's time runs its renewals that are due.
             core.now();
         }
+
         let mut timers = lock(&self.0.timers);
         // With the highest serial number in the key, the timers that are due exactly at `moment` count as due.
         let later = timers.split_off(&(moment, u64::MAX));
         let due = std::mem::replace(&mut *timers, later);
+
         // Dropping the due senders wakes their timers. A waker can run any code, so unlock first.
         drop(timers);
         drop(due);
@@ -162,6 +164,7 @@ impl ManualClock {
                 let sender = lock(&self.0.timers).remove(&key);
                 drop(sender);
             });
+
             // Read the clock only after registering the timer. In the other order, an advance in between would not wake
             // it.
             if Moment::of(self) < moment {
