@@ -20,8 +20,8 @@ pub(crate) struct Acquire {
     /// For an upgrade or downgrade of a read-write lock: the hold that the new one replaces.
     pub(crate) from: Option<Owner>,
     /// The lease in milliseconds.
-    pub(crate) lease: u64,
-    /// The part of `lease` that was added for local hand-offs, in milliseconds.
+    pub(crate) lease_ms: u64,
+    /// The part of `lease_ms` that was added for local hand-offs, in milliseconds.
     ///
     /// A store with sessions needs the caller's own lease to choose a session, and subtracts this field to get it.
     #[cfg_attr(
@@ -51,12 +51,12 @@ pub(crate) struct Acquire {
 
 impl Acquire {
     /// Creates an acquire of one token or permit, for a caller that does not wait.
-    pub(crate) fn new(target: &Arc<Target>, owner: &Owner, lease: u64) -> Self {
+    pub(crate) fn new(target: &Arc<Target>, owner: &Owner, lease_ms: u64) -> Self {
         Self {
             target: Arc::clone(target),
             owner: owner.clone(),
             from: None,
-            lease,
+            lease_ms,
             extra_ms: 0,
             block: 1,
             permits: 1,
@@ -70,15 +70,17 @@ impl Acquire {
 
     /// Whether the step shows no sign of contention. Redis may then use a cheaper script.
     pub(crate) const fn is_uncontended(&self) -> bool {
-        let IfBusy { entry, polls_for, .. } = self.if_busy;
-        self.block <= 1 && entry.is_none() && polls_for.is_none() && self.ticket_role.ticket().is_none()
+        let IfBusy {
+            entry, polls_for_ms, ..
+        } = self.if_busy;
+        self.block <= 1 && entry.is_none() && polls_for_ms.is_none() && self.ticket_role.ticket().is_none()
     }
 
     /// The entry that this step adds to the server's queue if the mutex is busy. `None` without remote hand-offs.
     pub(crate) fn queue_entry(&self) -> Option<QueueEntry> {
         let entry = self.if_busy.entry.filter(|_| self.target.hands_off_remotely())?;
         Some(QueueEntry {
-            life: entry.grace.clamp(1, self.lease.max(1)),
+            life_ms: entry.grace_ms.clamp(1, self.lease_ms.max(1)),
             block: self.block.max(1),
         })
     }
@@ -93,14 +95,14 @@ pub(crate) struct IfBusy {
     /// Whether the caller accepts a busy reply while a yield keeps the free lock for others.
     pub(crate) yields: bool,
     /// For how many milliseconds the server should assume that this caller polls, and so needs yields.
-    pub(crate) polls_for: Option<u64>,
+    pub(crate) polls_for_ms: Option<u64>,
 }
 
 impl IfBusy {
     pub(crate) const GIVE_UP: Self = Self {
         entry: None,
         yields: false,
-        polls_for: None,
+        polls_for_ms: None,
     };
 }
 
@@ -111,14 +113,14 @@ pub(crate) struct EntryRequest {
     ///
     /// - With remote hand-offs, this is the provisional lease of a lock that is handed off to the waiter.
     /// - Otherwise it is how long the server keeps the waiter's entry, as in the queue of a fair mutex.
-    pub(crate) grace: u64,
+    pub(crate) grace_ms: u64,
 }
 
 /// An entry in the server's queue for a mutex. It tells the release script how to grant the lock to this waiter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct QueueEntry {
     /// The provisional lease: the TTL of the handed-off lock until its first renewal, in milliseconds.
-    pub(crate) life: u64,
+    pub(crate) life_ms: u64,
     /// How many tokens to reserve.
     pub(crate) block: u32,
 }
@@ -127,7 +129,7 @@ pub(crate) struct QueueEntry {
 ///
 /// The waiter cannot rely on signals alone. The lock may have been handed off to a process that never reacts, and then
 /// it expires without a signal.
-pub(crate) const QUEUE_POLL_INTERVAL: u64 = 5_000;
+pub(crate) const QUEUE_POLL_INTERVAL_MS: u64 = 5_000;
 
 /// The longest yield, in microseconds. During a yield, a contended mutex is left free for clients outside its queue.
 pub(crate) const MAX_YIELD_US: u64 = 100_000;
@@ -159,10 +161,10 @@ impl Release {
         }
     }
 
-    /// Whether an unanswered request can still follow this release, which ran at `server_time` on Redis.
-    pub(crate) fn finality_at(&self, server_time: Option<u64>) -> Finality {
+    /// Whether an unanswered request can still follow this release, which ran at `server_time_us` on Redis.
+    pub(crate) fn finality_at(&self, server_time_us: Option<u64>) -> Finality {
         let open_until = self.unanswered.as_ref().and_then(|requests| requests.open_until());
-        match (open_until, server_time) {
+        match (open_until, server_time_us) {
             (None, _) => Finality::Final,
             (Some(UseBy::At(use_by)), Some(now)) if use_by < now => Finality::Final,
             (Some(UseBy::At(use_by)), Some(now)) => Finality::OpenFor(Duration::from_micros(use_by - now)),
@@ -192,14 +194,14 @@ pub(crate) struct Renew {
         expect(dead_code, reason = "no engine has sessions")
     )]
     pub(crate) kind: RenewalKind,
-    /// The new TTL in milliseconds. If more time is left already, the server keeps that, up to `longest`.
-    pub(crate) lease: u64,
-    /// The longest TTL that was ever requested for this hold, in milliseconds. It exceeds `lease` if the holder has
+    /// The new TTL in milliseconds. If more time is left already, the server keeps that, up to `longest_ms`.
+    pub(crate) lease_ms: u64,
+    /// The longest TTL that was ever requested for this hold, in milliseconds. It exceeds `lease_ms` if the holder has
     /// extended the hold beyond its usual lease.
     ///
     /// The renewal cuts a longer TTL down to this value. Such a TTL arises if the server's clock steps back, and would
     /// keep a crashed holder's lock for too long.
-    pub(crate) longest: u64,
+    pub(crate) longest_ms: u64,
     /// The same value as `Acquire::requests` of this hold.
     pub(crate) requests: Arc<InFlightRequests>,
 }
@@ -256,10 +258,10 @@ impl Acquired {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Busy {
     /// The milliseconds left of the current hold; `None` if the key has no expiry.
-    pub(crate) time_left: Option<u64>,
-    /// A waiter must retry within this many milliseconds, even without a signal. With `None`, only `time_left` says
+    pub(crate) time_left_ms: Option<u64>,
+    /// A waiter must retry within this many milliseconds, even without a signal. With `None`, only `time_left_ms` says
     /// when to retry.
-    pub(crate) retry_after: Option<u64>,
+    pub(crate) retry_after_ms: Option<u64>,
     pub(crate) cause: BusyCause,
     /// On a store with sessions: the position of the waiter's entry, if a watch will announce its turn.
     pub(crate) position: Option<u64>,
@@ -274,11 +276,11 @@ impl Busy {
         ..Self::until(None)
     };
 
-    /// A busy reply for a hold that has `time_left` milliseconds left.
-    pub(crate) const fn until(time_left: Option<u64>) -> Self {
+    /// A busy reply for a hold that has `time_left_ms` milliseconds left.
+    pub(crate) const fn until(time_left_ms: Option<u64>) -> Self {
         Self {
-            time_left,
-            retry_after: None,
+            time_left_ms,
+            retry_after_ms: None,
             cause: BusyCause::InUse,
             position: None,
             rank: None,

@@ -39,9 +39,9 @@ pub(crate) struct Occupied {
 }
 
 impl Occupied {
-    /// A mutex whose hold expires in `time_left` milliseconds. Pass `None` if no expiry is known.
-    pub(crate) fn until(time_left: Option<u64>) -> Self {
-        let busy = Busy::until(time_left);
+    /// A mutex whose hold expires in `time_left_ms` milliseconds. Pass `None` if no expiry is known.
+    pub(crate) fn until(time_left_ms: Option<u64>) -> Self {
+        let busy = Busy::until(time_left_ms);
         Self { busy, turn: None }
     }
 }

@@ -203,7 +203,7 @@ impl CountDownLatch {
                 let answer = watch.query(Action::AwaitLatch { since }).await?;
                 let Outcome::Latch {
                     state,
-                    time_left,
+                    time_left_ms,
                     version,
                 } = answer.reply
                 else {
@@ -217,13 +217,13 @@ impl CountDownLatch {
                     (LatchState::Removed, _) => return Ok(LatchEnd::Removed),
                     (LatchState::Gone, Some(closed)) => return self.end_from_messages(&watch, closed).await,
                     (LatchState::Closed(_), _) => {
-                        since = version.or(answer.server_time);
+                        since = version.or(answer.server_time_us);
                         closed = heard;
                     }
                 }
 
                 // If the waiter is not subscribed yet, this subscribes instead of sleeping.
-                watch.pause(heard, Busy::until(time_left)).await?;
+                watch.pause(heard, Busy::until(time_left_ms)).await?;
             }
         })
     }

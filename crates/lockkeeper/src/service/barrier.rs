@@ -234,7 +234,7 @@ impl BarrierHeartbeat {
             let state = self.ask(&operation).await;
             let state = state.map_err(|error| error.into_error("waiting", target))?;
 
-            let (progress, time_left) = match state {
+            let (progress, time_left_ms) = match state {
                 ParticipantState::Opened(seat) => return Ok(seat),
                 ParticipantState::Broken | ParticipantState::Left => return Err(self.broken()),
                 ParticipantState::OtherParties(stored) => {
@@ -245,8 +245,8 @@ impl BarrierHeartbeat {
                     );
                     return Err(Error::invalid(InvalidInput::Parties, detail));
                 }
-                ParticipantState::Waiting { time_left, .. } | ParticipantState::Full { time_left } => {
-                    (RoundProgress::Waiting, time_left)
+                ParticipantState::Waiting { time_left_ms, .. } | ParticipantState::Full { time_left_ms } => {
+                    (RoundProgress::Waiting, time_left_ms)
                 }
                 ParticipantState::Acting(seat) => (RoundProgress::Acting(seat), None),
             };
@@ -257,14 +257,14 @@ impl BarrierHeartbeat {
             }
 
             // The next request is due when this lease needs renewal, or just after the earliest lease of any
-            // participant expires (`time_left`). An expiry breaks the round, but sends no signal.
-            let expiry = time_left.map_or(Duration::MAX, |ms| Duration::from_millis(ms.saturating_add(1)));
+            // participant expires (`time_left_ms`). An expiry breaks the round, but sends no signal.
+            let expiry = time_left_ms.map_or(Duration::MAX, |ms| Duration::from_millis(ms.saturating_add(1)));
             tokio::select! {
                 biased;
                 () = self.should_open.wait(), if matches!(state, ParticipantState::Acting(_)) => {
                     operation.action = Action::Barrier(BarrierAction::Open { lease });
                 }
-                paused = watch.pause(seen, Busy::until(time_left)) => paused?,
+                paused = watch.pause(seen, Busy::until(time_left_ms)) => paused?,
                 () = core.sleep_until(sent.plus(self.lease.renewal_period().min(expiry))) => {}
             }
         }

@@ -117,7 +117,7 @@ impl Hold {
             fork: forkguard::new(),
             deadline: AtomicMoment::new(since.plus(grant.trusted).or_earlier(max_deadline)),
             doubtful_from: AtomicMoment::new(doubtful_from),
-            longest_lease_ms: AtomicU64::new(grant.attempt.step.lease),
+            longest_lease_ms: AtomicU64::new(grant.attempt.step.lease_ms),
             users: HoldUsers::default(),
             end: OnceLock::new(),
             changed: Notify::new(),
@@ -353,8 +353,8 @@ impl Hold {
             target: Arc::clone(self.target()),
             owner: self.owner().clone(),
             kind,
-            lease: lease_ms,
-            longest: self.longest_lease_ms(),
+            lease_ms: lease_ms,
+            longest_ms: self.longest_lease_ms(),
             requests: Arc::clone(&self.grant.attempt.step.requests),
         }
     }

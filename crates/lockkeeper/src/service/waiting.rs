@@ -181,14 +181,14 @@ pub(super) fn recheck_after(settings: &Settings, target: &Target, busy: Busy, li
 
     // The busy reply may ask for an earlier retry. That of a fair mutex does, because the waiter ahead may stall, or
     // leave the queue without a signal.
-    if let Some(again) = busy.retry_after {
+    if let Some(again) = busy.retry_after_ms {
         cap = cap.min(Duration::from_millis(again));
     }
 
     // Add jitter, and round to whole milliseconds, the unit of a TTL. In a test with a simulated clock, fractions would
     // add up over the retries, and the last retry would not fall exactly on the lock's expiry.
     let cap = Duration::from_millis(whole_milliseconds(jittered(cap)));
-    busy.time_left
+    busy.time_left_ms
         .map_or(cap, |left| {
             Duration::from_millis(left.saturating_add(settings.expiry_delay_ms)).min(cap)
         })

@@ -33,7 +33,7 @@ use crate::base::lock;
 use crate::base::pattern::Pattern;
 use crate::base::process::Process;
 use crate::engine::{
-    Answer, Cursor, Engine, ForceRelease, IDEMPOTENCY_TTL, InFlightRequests, Inspect, Listing, Operation, Outcome,
+    Answer, Cursor, Engine, ForceRelease, IDEMPOTENCY_TTL_MS, InFlightRequests, Inspect, Listing, Operation, Outcome,
     ProcessFuture, ProcessList, ProcessRequest, Reply, SignalChange, SignalTable, Step, StepError, StepFuture,
     StepOrigin, Subscription, Target, Topic, TypedStep,
 };
@@ -262,7 +262,7 @@ fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError
 
     let outcome = steps_of(step.target.spec).operate(store, step)?;
     if let (Some(key), Outcome::Number(result)) = (&key, &outcome) {
-        store.put_text(key, &result.to_string(), IDEMPOTENCY_TTL);
+        store.put_text(key, &result.to_string(), IDEMPOTENCY_TTL_MS);
     }
     Ok(outcome)
 }

@@ -171,7 +171,7 @@ impl LeaseObject {
         spec["holderIdentity"] = process
             .map_or(owner.to_owned(), |own| format!("{}_{owner}", own.host))
             .into();
-        spec["leaseDurationSeconds"] = whole_seconds(Duration::from_millis(step.lease));
+        spec["leaseDurationSeconds"] = whole_seconds(Duration::from_millis(step.lease_ms));
         spec["acquireTime"] = timestamp(now);
         spec["renewTime"] = timestamp(now);
         spec["leaseTransitions"] = transitions.saturating_add(1).min(i32::MAX.into()).into();

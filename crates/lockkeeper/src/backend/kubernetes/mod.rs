@@ -213,7 +213,7 @@ impl LeaseClient {
                 // gets at most a third of the lease. `longest` is the hold's lease in milliseconds, or the longest
                 // one if the holder has requested several.
                 let renewals = holds.iter().map(|hold| {
-                    let timeout = Duration::from_millis(hold.longest) / TIMEOUTS_PER_LEASE;
+                    let timeout = Duration::from_millis(hold.longest_ms) / TIMEOUTS_PER_LEASE;
                     self.renew(hold, of_leader.each_within(timeout))
                 });
                 Reply::Renewed(join_all(renewals).await)
@@ -233,7 +233,7 @@ impl LeaseClient {
 
 fn validate_step(step: &Step) -> Result<(), InputError> {
     match step {
-        Step::Acquire(acquire) => validate(&acquire.target.name, Duration::from_millis(acquire.lease)),
+        Step::Acquire(acquire) => validate(&acquire.target.name, Duration::from_millis(acquire.lease_ms)),
         Step::Inspect(Inspect { name, .. }) => lease::check_name(name),
         _ => Ok(()),
     }

@@ -57,7 +57,7 @@ pub(super) async fn acquire(call: &QuorumCall, mut step: Acquire) -> Result<Acqu
     //
     // That request has no use-by, because the nodes have no common clock. The request to each node gets its own.
     let in_flight = step.requests.acquiring(call.sent, UseBy::Never)?;
-    quorum.note_lease(step.lease);
+    quorum.note_lease(step.lease_ms);
     let state = quorum.owners.track(&step.owner, &step.requests, quorum.nodes.len());
     state.lock().was_busy = false;
 
@@ -92,8 +92,8 @@ pub(super) async fn acquire(call: &QuorumCall, mut step: Acquire) -> Result<Acqu
                     .backoff
                     .next_pause_ms(&step.target.name, grants.count(), call.sent),
             };
-            let asked_by_nodes = busy_replies.iter().filter_map(|busy| busy.retry_after);
-            busy.retry_after = Some(asked_by_nodes.fold(pause_ms, u64::min));
+            let asked_by_nodes = busy_replies.iter().filter_map(|busy| busy.retry_after_ms);
+            busy.retry_after_ms = Some(asked_by_nodes.fold(pause_ms, u64::min));
 
             Ok(Acquired::Busy(busy))
         }
@@ -134,7 +134,7 @@ async fn first_round(call: &QuorumCall, step: &Acquire, state: &Arc<OwnerState>)
             }
             Ok(Acquired::Busy(busy)) => {
                 tally.set(node, NodeOutcome::Busy);
-                let time_left = |busy: &Busy| busy.time_left.unwrap_or(u64::MAX);
+                let time_left = |busy: &Busy| busy.time_left_ms.unwrap_or(u64::MAX);
                 let index = busy_replies.partition_point(|other| time_left(other) <= time_left(&busy));
                 busy_replies.insert(index, busy);
             }
@@ -209,18 +209,18 @@ pub(super) async fn acquire_on_node(
     step.block = 1;
     // Each node would start its yields at other times, and reply busy during them. Holds would then get only a bare
     // majority.
-    step.if_busy.polls_for = None;
+    step.if_busy.polls_for_ms = None;
     step.requests = state.requests_to(node);
     let answer = call.on_node(node, step.into()).await?.of::<Acquire>()?;
 
-    if let Some(server_time) = answer.server_time {
+    if let Some(server_time) = answer.server_time_us {
         let quorum = &call.quorum;
         quorum.node_clocks.note(node, server_time, Moment::of(&*quorum.clock));
     }
     if matches!(answer.reply, Acquired::Busy(_)) {
         state.lock().nodes[node].has_replied_busy = true;
     } else {
-        state.lock().nodes[node].note_held(answer.server_time);
+        state.lock().nodes[node].note_held(answer.server_time_us);
     }
     Ok(answer.reply)
 }

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use crate::base::owner::Owner;
-use crate::engine::{Channel, Notice, QUEUE_POLL_INTERVAL, QueueEntry, RemoteGrant, SignalTable};
+use crate::engine::{Channel, Notice, QUEUE_POLL_INTERVAL_MS, QueueEntry, RemoteGrant, SignalTable};
 
 /// How far the token in a hand-off message may be ahead of the server's time.
 ///
@@ -87,7 +87,7 @@ impl QueueEntry {
     pub(in crate::backend) fn read(entry: &str) -> Option<(Owner, Self)> {
         let mut words = entry.splitn(3, ' ');
         let queue_entry = Self {
-            life: words.next()?.parse().ok()?,
+            life_ms: words.next()?.parse().ok()?,
             block: words.next()?.parse().ok()?,
         };
         Some((Owner::from_text(words.next()?), queue_entry))
@@ -95,7 +95,7 @@ impl QueueEntry {
 
     /// Formats the entry as it is stored.
     pub(in crate::backend) fn entry(self, owner: &Owner) -> String {
-        format!("{} {} {}", self.life, self.block, owner.as_str())
+        format!("{} {} {}", self.life_ms, self.block, owner.as_str())
     }
 }
 
@@ -129,14 +129,14 @@ fn outlasts(grant: &RemoteGrant, busy_at: u64) -> Option<Duration> {
 
     // The message is stale if the hand-off came too long after the busy reply, or before it:
     //
-    // - Too long after: more than one and a half times `QUEUE_POLL_INTERVAL`, the longest pause between a waiter's
+    // - Too long after: more than one and a half times `QUEUE_POLL_INTERVAL_MS`, the longest pause between a waiter's
     //   requests. The allowance for clock drift grows with the time since the busy reply, so it might leave too little
     //   of the lease for the first renewal.
     // - Before: the busy reply shows that the waiter did not hold the lock, so an earlier grant had ended by then.
     //
     // All times here are in microseconds. The factor 1,500 is 1.5 times the conversion from milliseconds. `granted_at`
     // was rounded down to a whole millisecond, so the second test adds 1,000.
-    let is_stale = granted_at > busy_at + QUEUE_POLL_INTERVAL * 1_500 || granted_at + 1_000 <= busy_at;
+    let is_stale = granted_at > busy_at + QUEUE_POLL_INTERVAL_MS * 1_500 || granted_at + 1_000 <= busy_at;
     let left = Duration::from_micros(expires_at.checked_sub(busy_at)?);
     (is_plausible && !is_stale).then_some(left)
 }

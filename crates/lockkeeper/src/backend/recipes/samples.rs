@@ -73,7 +73,7 @@ pub(crate) fn operations(spec: &ObjectSpec) -> Vec<Action> {
         }],
         ObjectKind::Job => vec![
             Action::RaiseMark {
-                start: 7_000,
+                start_ms: 7_000,
                 ttl_ms: LEASE,
             },
             Action::ReadMark(Freshness::Current),
@@ -137,7 +137,7 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
             total_permits: Some(3),
             ..asking
         };
-        waiting.if_busy.entry = Some(EntryRequest { grace: 2_000 });
+        waiting.if_busy.entry = Some(EntryRequest { grace_ms: 2_000 });
         if target.has_tickets_for(1) {
             waiting.ticket_role = TicketRole::Joins(ticket(owner));
         }
@@ -151,8 +151,8 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
                 kind: RenewalKind::Scheduled,
                 target: Arc::clone(target),
                 owner: owner.clone(),
-                lease: LEASE,
-                longest: LEASE,
+                lease_ms: LEASE,
+                longest_ms: LEASE,
                 requests: Arc::new(InFlightRequests::new()),
             }]));
         }

@@ -74,8 +74,8 @@ pub(crate) fn renew_lock(store: &mut Store<'_>, target: &Target, entry: &Renew) 
     if held_by(store, target, entry.owner.as_str()) != Ok(HeldBy::Caller) {
         return Renewed::Gone;
     }
-    store.clamp_ttl(target.key(), entry.lease, entry.longest);
+    store.clamp_ttl(target.key(), entry.lease_ms, entry.longest_ms);
     // A grant record that has a key of its own must last as long as the lock.
-    token::extend_grant_record(store, target, entry.lease);
+    token::extend_grant_record(store, target, entry.lease_ms);
     Renewed::Held
 }

@@ -9,7 +9,7 @@ use std::fmt;
 use crate::base::kind::ObjectKind;
 use crate::base::random::HashMap;
 use crate::base::token::Token;
-use crate::engine::{Holder, MARK_LIMIT, ObjectSpec, OwnerIds, WRITER, all_specs};
+use crate::engine::{Holder, MARK_LIMIT_MS, ObjectSpec, OwnerIds, WRITER, all_specs};
 
 /// Tokens and counts stay below this bound, 2^53, so that they are exact in Lua and JavaScript too.
 pub(crate) const NUMBER_LIMIT: u64 = Token::LIMIT;
@@ -126,7 +126,7 @@ pub(crate) fn is_digits(text: &str) -> bool {
 }
 
 pub(crate) fn parse_mark(text: &str) -> Option<i64> {
-    parse_counter(text).filter(|mark| (0..MARK_LIMIT).contains(mark))
+    parse_counter(text).filter(|mark| (0..MARK_LIMIT_MS).contains(mark))
 }
 
 /// The field `mode` of a read-write lock's hash, while readers or a writer hold it.

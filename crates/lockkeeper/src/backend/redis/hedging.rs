@@ -86,7 +86,7 @@ pub(super) async fn perform(
 /// For a step that must not run twice, the delay is the whole timeout, so the step is never hedged.
 fn delay_of(step: &Step, timeout: Duration, waits_for_replicas: bool) -> Duration {
     let useful = match step {
-        Step::Acquire(acquire) => timeout.min(Duration::from_millis(acquire.lease)),
+        Step::Acquire(acquire) => timeout.min(Duration::from_millis(acquire.lease_ms)),
         // A second request could release a lock that another owner acquired in between.
         Step::ForceRelease(_) => return timeout,
         // A second request would find the round broken by the first, and report that another participant broke it.

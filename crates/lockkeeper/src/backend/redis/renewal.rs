@@ -67,7 +67,11 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
     // A deadline counts from when its request was sent. The earliest of these times is safe for all holds.
     let now = connection.server.now();
     let sent = answers.iter().flatten().map(|answer| answer.sent).fold(now, Ord::min);
-    let server_time = answers.iter().flatten().filter_map(|answer| answer.server_time).min();
+    let server_time_us = answers
+        .iter()
+        .flatten()
+        .filter_map(|answer| answer.server_time_us)
+        .min();
 
     let mut results = vec![Ok(Renewed::Gone); entries.len()];
     for (batch, answer) in batches.into_iter().zip(answers) {
@@ -81,7 +85,7 @@ pub(super) async fn renew(connection: &Connection, entries: &[Renew], until: Ins
     Ok(Answer {
         reply,
         sent,
-        server_time,
+        server_time_us,
     })
 }
 
@@ -120,7 +124,7 @@ fn batch_key(entry: &Renew, scope: BatchScope) -> impl Ord {
         BatchScope::ByName => (None, Some(key)),
     };
     let script = calls_of(spec).renewal(spec);
-    let leases = (entry.lease, entry.longest.max(entry.lease));
+    let leases = (entry.lease_ms, entry.longest_ms.max(entry.lease_ms));
     (group, script.name(), spec.mode(), leases)
 }
 

@@ -108,7 +108,7 @@ fn parse_acquired(reply: &ScriptReply<'_>) -> Option<Acquired> {
         // A semaphore whose number of permits is not set.
         (status::BUSY, []) => Acquired::Busy(Busy::UNSET),
         (status::BUSY, [left, optional @ ..]) if optional.len() <= 2 => Acquired::Busy(Busy {
-            retry_after: optional.first().and_then(time_left),
+            retry_after_ms: optional.first().and_then(time_left),
             rank: optional.get(1).and_then(parse_rank),
             ..Busy::until(time_left(left))
         }),

@@ -42,7 +42,7 @@ pub(super) async fn acquire(
     let replicas = connection.server.config.replicas;
     let is_worth_trying = step.is_uncontended() && replicas == 0 && !step.requests.has_abandoned();
     // The small script requires a lease of at least 1 ms.
-    if !is_worth_trying || step.lease == 0 || contention.affects_acquire(name, sent) {
+    if !is_worth_trying || step.lease_ms == 0 || contention.affects_acquire(name, sent) {
         return Ok(None);
     }
 

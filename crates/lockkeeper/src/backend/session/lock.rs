@@ -86,9 +86,9 @@ impl Contender {
 
     /// Leaves the queue after too many lost races. A waiter retries soon.
     pub(super) async fn give_up_for_now(&mut self) -> Result<Standing, StepError> {
-        let retry_after = Some(PAUSE_AFTER_ROUNDS_MS);
+        let retry_after_ms = Some(PAUSE_AFTER_ROUNDS_MS);
         self.give_up(Busy {
-            retry_after,
+            retry_after_ms,
             ..Busy::until(None)
         })
         .await

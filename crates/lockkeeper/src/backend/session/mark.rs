@@ -38,8 +38,8 @@ impl SessionEngine {
                 };
                 Outcome::Mark(mark_in(&self.any_session().await?.commit_one(read).await?))
             }
-            Action::RaiseMark { start, ttl_ms } => {
-                self.raise_mark(&name, start, Duration::from_millis(ttl_ms)).await?;
+            Action::RaiseMark { start_ms, ttl_ms } => {
+                self.raise_mark(&name, start_ms, Duration::from_millis(ttl_ms)).await?;
                 Outcome::Number(0)
             }
             _ => return Err(StepError::not_offered(&step.target)),

@@ -335,9 +335,9 @@ fn apply(draft: &mut RecordDraft<'_>, action: Action) -> DraftOutcome {
 
     match (action, &mut draft.record) {
         (Action::CountPermits, _) => return Ok(Done(Outcome::Permits { available, acquired })),
-        (Action::TrySetPermits { permits, life }, record @ None) => {
+        (Action::TrySetPermits { permits, life_ms }, record @ None) => {
             let record = set_total(record, signed(permits));
-            if let Some(ttl_ms) = life {
+            if let Some(ttl_ms) = life_ms {
                 record.expire_after(Duration::from_millis(ttl_ms), draft.now);
             }
         }

@@ -58,7 +58,7 @@ impl FairQueueStage {
     async fn acquire(&self, caller: u64, waiting: bool) -> Acquired {
         let step = Acquire {
             if_busy: IfBusy {
-                entry: waiting.then_some(EntryRequest { grace: GRACE }),
+                entry: waiting.then_some(EntryRequest { grace_ms: GRACE }),
                 ..IfBusy::GIVE_UP
             },
             ..Acquire::new(&self.target, &owner(caller), LEASE)
@@ -67,9 +67,9 @@ impl FairQueueStage {
     }
 
     /// A request of a waiting caller.
-    async fn poll(&self, caller: u64, grace: u64) -> Acquired {
+    async fn poll(&self, caller: u64, grace_ms: u64) -> Acquired {
         let mut step = Acquire::new(&self.target, &owner(caller), LEASE);
-        step.if_busy.entry = Some(EntryRequest { grace });
+        step.if_busy.entry = Some(EntryRequest { grace_ms });
         self.perform(step).await
     }
 
@@ -173,7 +173,7 @@ async fn the_queue_has_redissons_layout(side: Side) {
     queue.assert_queue(&[]).await;
     for caller in [2, 3, 4] {
         match queue.acquire(caller, true).await {
-            Acquired::Busy(busy) => assert!(busy.time_left.unwrap().abs_diff(LEASE) <= queue.tolerance()),
+            Acquired::Busy(busy) => assert!(busy.time_left_ms.unwrap().abs_diff(LEASE) <= queue.tolerance()),
             granted => panic!("{granted:?}"),
         }
     }
@@ -235,7 +235,7 @@ async fn a_head_that_does_not_come_is_hurried_once(side: Side) {
     let Acquired::Busy(busy) = queue.acquire(3, true).await else {
         panic!("it is the head's turn");
     };
-    assert!(busy.time_left.unwrap() <= GRACE, "{busy:?}");
+    assert!(busy.time_left_ms.unwrap() <= GRACE, "{busy:?}");
     heard(&head, seen).await;
     queue.assert_queue(&[(2, GRACE - 1_000), (3, 35_000)]).await;
     assert!(!queue.is_granted(3).await);

@@ -244,7 +244,7 @@ impl Stage {
 
     pub(crate) fn busy(&self, target: &Arc<Target>) -> Option<u64> {
         match self.acquire(target, &self.owner(), 1000, 1).unwrap() {
-            Acquired::Busy(busy) => busy.time_left,
+            Acquired::Busy(busy) => busy.time_left_ms,
             granted => panic!("{granted:?}"),
         }
     }
@@ -273,13 +273,13 @@ pub(crate) fn target(layout: Layout, name: &str) -> Arc<Target> {
     Arc::new(Target::new(mutex_in(layout), Name::new(name).unwrap()))
 }
 
-pub(crate) fn renewal(target: &Arc<Target>, owner: &Owner, lease: u64, longest: u64) -> Renew {
+pub(crate) fn renewal(target: &Arc<Target>, owner: &Owner, lease_ms: u64, longest_ms: u64) -> Renew {
     Renew {
         kind: RenewalKind::Scheduled,
         target: Arc::clone(target),
         owner: owner.clone(),
-        lease,
-        longest,
+        lease_ms,
+        longest_ms,
         requests: Arc::new(InFlightRequests::new()),
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::operations::{self, checked};
 use crate::base::lease::Lease;
-use crate::engine::{Action, COUNTING_SEMAPHORE, IDEMPOTENCY_TTL};
+use crate::engine::{Action, COUNTING_SEMAPHORE, IDEMPOTENCY_TTL_MS};
 use crate::error::{BusyCause, Error};
 use crate::keeper::Keeper;
 use crate::object::options::{Options, QueueRef};
@@ -72,8 +72,8 @@ impl Keeper {
             options: Options {
                 // The permits never expire. This lease only sets how long the client tries to undo the grant of a
                 // failed or cancelled acquire. That is possible only while the server remembers the acquire, which it
-                // does for `IDEMPOTENCY_TTL`.
-                lease: Some(Lease::fixed(Duration::from_millis(IDEMPOTENCY_TTL))),
+                // does for `IDEMPOTENCY_TTL_MS`.
+                lease: Some(Lease::fixed(Duration::from_millis(IDEMPOTENCY_TTL_MS))),
                 ..Options::default()
             },
         }

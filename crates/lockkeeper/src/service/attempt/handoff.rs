@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Attempt, Grant};
 use crate::base::clock::Moment;
 use crate::base::lease::{DEFAULT_LEASE, whole_milliseconds};
-use crate::engine::{QUEUE_POLL_INTERVAL, RemoteGrant};
+use crate::engine::{QUEUE_POLL_INTERVAL_MS, RemoteGrant};
 use crate::service::Settings;
 
 /// The time that a provisional lease includes for the first renewal: its short delay, and its round trip.
@@ -46,7 +46,7 @@ impl Attempt {
     pub(in crate::service) fn accept_fair_handoff(&mut self, settings: &Settings) {
         let life = self.provisional_lease();
         if self.spec.terms.lease.is_renewed() && life <= settings.fair_grace * MAX_HANDOFF_GRACES {
-            let ttl_ms = whole_milliseconds(life).min(self.step.lease);
+            let ttl_ms = whole_milliseconds(life).min(self.step.lease_ms);
             // The fair queue stores only owner ids. So the TTL for the hand-off is appended to the id, where the
             // release script finds it.
             self.step.owner = self.step.owner.accepting_handoff(ttl_ms);
@@ -119,6 +119,7 @@ impl Attempt {
     /// The lock may have been handed off to a process that never reacts. It then expires after a provisional lease, and
     /// no signal announces that.
     pub(in crate::service) fn queue_poll_interval(&self) -> Duration {
-        self.provisional_lease().min(Duration::from_millis(QUEUE_POLL_INTERVAL))
+        self.provisional_lease()
+            .min(Duration::from_millis(QUEUE_POLL_INTERVAL_MS))
     }
 }

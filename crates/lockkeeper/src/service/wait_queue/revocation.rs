@@ -140,7 +140,7 @@ impl Revocation {
         queue.core.meters.count(Counted::Revocation);
         let mut release = Release::new(&queue.target, &attempt.step.owner);
         release.queue_entry = attempt.step.queue_entry();
-        Self::new(queue, attempt, release, attempt.step.lease)
+        Self::new(queue, attempt, release, attempt.step.lease_ms)
     }
 
     /// Puts the revocation *in order*: the dispatcher's next attempt waits for its first reply.
@@ -232,7 +232,7 @@ impl Revocation {
     async fn send(&mut self, backoff: &mut Backoff) -> Option<Moment> {
         let core = &self.queue.core;
         let sent = self.queue.core.clock_now();
-        let lease = Duration::from_millis(self.attempt.step.lease);
+        let lease = Duration::from_millis(self.attempt.step.lease_ms);
         let requests = &self.attempt.step.requests;
         let timeout = requests.pace.timeout(core.settings.response_timeout, lease);
 

@@ -39,7 +39,7 @@ pub(super) fn describe(step: &Step, node: usize) -> Call {
         Step::Acquire(step) => {
             let mut call = of(CallKind::Acquire, &step.target);
             call.owners.push(step.owner.as_str().to_owned());
-            call.lease = Some(Duration::from_millis(step.lease));
+            call.lease = Some(Duration::from_millis(step.lease_ms));
             if step.from.is_some() {
                 let is_upgrade = step.target.spec == &WRITER;
                 call.detail += if is_upgrade { " upgrade" } else { " downgrade" };
@@ -53,7 +53,7 @@ pub(super) fn describe(step: &Step, node: usize) -> Call {
                 call.names.extend(one.names);
                 call.owners.push(entry.owner.as_str().to_owned());
                 call.detail = one.detail;
-                call.lease = call.lease.max(Some(Duration::from_millis(entry.lease)));
+                call.lease = call.lease.max(Some(Duration::from_millis(entry.lease_ms)));
             }
             call
         }
@@ -116,8 +116,8 @@ impl ModelServer {
         if let Reply::Acquired(Acquired::Busy(busy)) = &mut reply
             && self.has(RedisDefect::OmitsTimeLeft)
         {
-            busy.time_left = None;
-            busy.retry_after = None;
+            busy.time_left_ms = None;
+            busy.retry_after_ms = None;
         }
         Ok(Served { reply, server_time, at })
     }

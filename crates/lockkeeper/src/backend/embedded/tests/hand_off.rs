@@ -66,7 +66,7 @@ impl Scene {
     fn ask(&self, process: &WaitingProcess) -> Acquire {
         Acquire {
             if_busy: IfBusy {
-                entry: Some(EntryRequest { grace: LIFE }),
+                entry: Some(EntryRequest { grace_ms: LIFE }),
                 yields: true,
                 ..IfBusy::GIVE_UP
             },
@@ -100,7 +100,7 @@ impl Scene {
     fn poll(&self, polls_for: u64) -> Acquired {
         self.acquire(Acquire {
             if_busy: IfBusy {
-                polls_for: Some(polls_for),
+                polls_for_ms: Some(polls_for),
                 ..IfBusy::GIVE_UP
             },
             ..Acquire::new(&self.target, &self.stage.owner(), LEASE)
@@ -203,7 +203,7 @@ fn turns_of_others(scene: &Scene, turns: usize) -> Vec<usize> {
     for turn in 0..turns {
         scene.stage.pass(LONG_TURN);
         scene.release(&holder, false);
-        let left = scene.enqueue(&holder).time_left;
+        let left = scene.enqueue(&holder).time_left_ms;
         if !waiting.has_the_lock() {
             free.push(turn);
             scene.stage.pass(left.expect("others come first"));
@@ -372,7 +372,7 @@ fn a_lone_holder_yields_for_as_long_as_another_client_polls() {
                 if_busy: IfBusy {
                     yields: true,
                     // Its own busy replies during a yield must not prolong the record.
-                    polls_for: Some(300),
+                    polls_for_ms: Some(300),
                     ..IfBusy::GIVE_UP
                 },
                 ..scene.ask(&holder)
@@ -443,7 +443,7 @@ fn a_queueing_client_cannot_take_the_turn_of_outside_waiters() {
     let Acquired::Busy(busy) = scene.acquire(again) else {
         panic!("a process that comes back took the turn of those who wait")
     };
-    assert!(busy.time_left.is_some_and(|left| left > 0));
+    assert!(busy.time_left_ms.is_some_and(|left| left > 0));
     assert!(matches!(scene.try_once(), Acquired::Granted { .. }));
 }
 
@@ -451,7 +451,7 @@ fn a_queueing_client_cannot_take_the_turn_of_outside_waiters() {
 fn leaving_the_queue_of_a_free_lock_wakes_the_next_waiter() {
     let scene = Scene::new();
     let (released, first) = turn_of_others(&scene);
-    let left = scene.enqueue(&released).time_left.expect("the rest of the turn");
+    let left = scene.enqueue(&released).time_left_ms.expect("the rest of the turn");
     assert_eq!(released.messages(), []);
     assert_eq!(scene.release(&first, true), Released::NotThere);
     assert_eq!(released.messages(), [retry_after(left)]);

@@ -72,7 +72,7 @@ fn an_answer_carries_its_times_and_leaves_no_request_in_flight() {
         ..Acquire::new(&target(Layout::Redisson, "a"), &stage.owner(), 1000)
     });
     let answer = answer.unwrap();
-    assert_eq!(answer.server_time.unwrap(), EPOCH + 250_000);
+    assert_eq!(answer.server_time_us.unwrap(), EPOCH + 250_000);
     assert_eq!(requests.first_sent(), Some(answer.sent));
     assert_eq!(requests.open_until(), None);
     assert_eq!(stage.embedded().round_trips(), 1);

@@ -79,13 +79,13 @@ impl ScheduledWork for Renewing {
     }
 
     fn run_due(&self, at: Moment, engine: &EmbeddedEngine) {
-        let lease = u64::try_from(self.lease.as_millis()).unwrap();
+        let lease_ms = u64::try_from(self.lease.as_millis()).unwrap();
         let step = Renew {
             kind: RenewalKind::Scheduled,
             target: Arc::clone(&self.target),
             owner: self.owner.clone(),
-            lease,
-            longest: lease,
+            lease_ms,
+            longest_ms: lease_ms,
             requests: Arc::new(InFlightRequests::new()),
         };
         let answer = engine.perform_at(at, step).unwrap();

@@ -60,7 +60,7 @@ end
 
 local round = barrier.round
 local index = call('ZCARD', KEYS.participants)
-call('SET', KEYS.seat, integer(round) .. ' ' .. index, 'PX', integer(lease + ${IDEMPOTENCY_TTL}))
+call('SET', KEYS.seat, integer(round) .. ' ' .. index, 'PX', integer(lease + ${IDEMPOTENCY_TTL_MS}))
 
 local nearest = next_expiry()
 extend_lease(participant, lease)

@@ -18,7 +18,7 @@
 //! Each participant has a lease, which it renews with *heartbeats*. The keys outlast the leases:
 //!
 //! - The hash and the sorted set stay for another `BARRIER_IDLE_TTL`.
-//! - A seat stays for another `IDEMPOTENCY_TTL`. That is longer than a client retries, so a retried arrival always
+//! - A seat stays for another `IDEMPOTENCY_TTL_MS`. That is longer than a client retries, so a retried arrival always
 //!   finds its seat, and is not counted twice.
 
 use super::record::{BarrierRecord, read};
@@ -26,8 +26,8 @@ use super::{BARRIER_IDLE_TTL, BarrierSteps, REVOKED_SEAT, ROUND_CHANGED};
 use crate::backend::recipes::steps::Steps;
 use crate::backend::recipes::store::{Store, Value, signed};
 use crate::engine::{
-    Action, BarrierAction, BarrierSeat, BarrierState, IDEMPOTENCY_TTL, Operation, Outcome, ParticipantState, StepError,
-    Target,
+    Action, BarrierAction, BarrierSeat, BarrierState, IDEMPOTENCY_TTL_MS, Operation, Outcome, ParticipantState,
+    StepError, Target,
 };
 
 impl Steps for BarrierSteps {
@@ -46,8 +46,12 @@ impl Steps for BarrierSteps {
         };
 
         Ok(Outcome::ParticipantState(match action {
-            BarrierAction::Arrive { parties, lease, acts } => context.arrive(parties, lease, acts),
-            BarrierAction::Heartbeat { lease } => context.heartbeat(lease),
+            BarrierAction::Arrive {
+                parties,
+                lease_ms,
+                acts,
+            } => context.arrive(parties, lease_ms, acts),
+            BarrierAction::Heartbeat { lease_ms } => context.heartbeat(lease_ms),
             BarrierAction::Open { .. } => context.open(),
             BarrierAction::Leave { .. } => context.leave(),
             BarrierAction::Reset { parties } => return Ok(context.reset(parties)),
@@ -108,7 +112,7 @@ impl BarrierContext<'_, '_> {
         let index = self.waiting();
         let seat = BarrierSeat { round, index };
         let stored = format!("{round} {index}");
-        self.store.put_text(&self.seat_key, &stored, lease + IDEMPOTENCY_TTL);
+        self.store.put_text(&self.seat_key, &stored, lease + IDEMPOTENCY_TTL_MS);
 
         let is_last = index + 1 >= barrier.parties;
         if is_last && !acts {
@@ -140,7 +144,7 @@ impl BarrierContext<'_, '_> {
         };
 
         self.extend_lease(lease);
-        self.store.extend(&self.seat_key, lease + IDEMPOTENCY_TTL);
+        self.store.extend(&self.seat_key, lease + IDEMPOTENCY_TTL_MS);
         self.write_outlasting(&barrier, lease);
 
         if barrier.acting.take().is_some_and(|acting| acting == self.participant) {
@@ -168,7 +172,7 @@ impl BarrierContext<'_, '_> {
     /// Removes the participant. That breaks its round, unless the round has already ended.
     fn leave(&mut self) -> ParticipantState {
         let Some(seat) = self.seat() else {
-            self.store.put_text(&self.seat_key, REVOKED_SEAT, IDEMPOTENCY_TTL);
+            self.store.put_text(&self.seat_key, REVOKED_SEAT, IDEMPOTENCY_TTL_MS);
             return ParticipantState::Left;
         };
         let Some(mut barrier) = self.barrier.take() else {
@@ -318,8 +322,8 @@ impl BarrierContext<'_, '_> {
     fn vacate(&mut self) {
         let key = self.target.key();
         // The hash's TTL is the longest lease plus `BARRIER_IDLE_TTL`. Cut it to that lease plus
-        // `IDEMPOTENCY_TTL`, which is how long the seats last.
+        // `IDEMPOTENCY_TTL_MS`, which is how long the seats last.
         let lease_left = self.store.ttl(key).unwrap_or(0).saturating_sub(BARRIER_IDLE_TTL);
-        self.store.clamp_ttl(key, 0, lease_left + IDEMPOTENCY_TTL);
+        self.store.clamp_ttl(key, 0, lease_left + IDEMPOTENCY_TTL_MS);
     }
 }

@@ -19,7 +19,7 @@ end
 local round, index = read_seat()
 if not round then
   -- The participant's arrive request may still be on its way. It will find this seat, whose round counts as broken.
-  call('SET', KEYS.seat, '${REVOKED_SEAT}', 'PX', '${IDEMPOTENCY_TTL}')
+  call('SET', KEYS.seat, '${REVOKED_SEAT}', 'PX', '${IDEMPOTENCY_TTL_MS}')
   return {${DONE}, now, ${LEFT}}
 end
 

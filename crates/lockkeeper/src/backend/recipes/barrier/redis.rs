@@ -65,10 +65,12 @@ impl Calls for BarrierSteps {
 
         // `LEAVE` needs no id, because the key of the seat identifies the participant.
         Ok(match action {
-            BarrierAction::Arrive { parties, lease, acts } => {
-                ARRIVE.call(keys, &[id, &lease, &window, &parties, &acts])
-            }
-            BarrierAction::Heartbeat { lease } => HEARTBEAT.call(keys, &[id, &lease, &window]),
+            BarrierAction::Arrive {
+                parties,
+                lease_ms,
+                acts,
+            } => ARRIVE.call(keys, &[id, &lease_ms, &window, &parties, &acts]),
+            BarrierAction::Heartbeat { lease_ms } => HEARTBEAT.call(keys, &[id, &lease_ms, &window]),
             BarrierAction::Open { .. } => OPEN.call(keys, &[id]),
             BarrierAction::Leave { .. } => LEAVE.call(keys, &[]),
             BarrierAction::Reset { parties } => RESET.call(keys, &[&window, &parties]),

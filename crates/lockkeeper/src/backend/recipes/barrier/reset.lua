@@ -32,7 +32,7 @@ return idempotent(KEYS.result, function()
     call('HSET', KEYS.barrier, 'parties', ARGV.parties)
   else
     create_barrier(ARGV.parties)
-    call('PEXPIRE', KEYS.barrier, '${IDEMPOTENCY_TTL}')
+    call('PEXPIRE', KEYS.barrier, '${IDEMPOTENCY_TTL_MS}')
   end
   return 1
 end)

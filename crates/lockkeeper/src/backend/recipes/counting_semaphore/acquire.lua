@@ -49,5 +49,5 @@ if no_grant then
 end
 
 call('DECRBY', KEYS.counter, wanted)
-call('SET', KEYS.granted, ARGV.permits, 'PX', '${IDEMPOTENCY_TTL}')
+call('SET', KEYS.granted, ARGV.permits, 'PX', '${IDEMPOTENCY_TTL_MS}')
 return {${DONE}, now}

@@ -10,7 +10,7 @@ use crate::backend::recipes::semaphore::{SemaphoreSteps, add};
 use crate::backend::recipes::steps::Steps;
 use crate::backend::recipes::store::Store;
 use crate::backend::recipes::turns::tickets::{Demand, take_turn};
-use crate::engine::{Acquire, Acquired, Busy, IDEMPOTENCY_TTL, Operation, Outcome, Release, Released, StepError};
+use crate::engine::{Acquire, Acquired, Busy, IDEMPOTENCY_TTL_MS, Operation, Outcome, Release, Released, StepError};
 
 /// Stored in place of the number of permits once an owner id is revoked.
 const REVOKED: i64 = 0;
@@ -40,7 +40,7 @@ impl Steps for CountingSemaphoreSteps {
         }
 
         add(store, target, -wanted);
-        store.put_text(&key, &wanted.to_string(), IDEMPOTENCY_TTL);
+        store.put_text(&key, &wanted.to_string(), IDEMPOTENCY_TTL_MS);
         Ok(Acquired::WITHOUT_TOKEN)
     }
 
@@ -50,7 +50,7 @@ impl Steps for CountingSemaphoreSteps {
         let key = step.target.result_key(&step.owner);
         let exists = read_counter(store, target)?.is_some();
         let granted = store.number(&key).filter(|granted| *granted != REVOKED);
-        store.put_text(&key, &REVOKED.to_string(), IDEMPOTENCY_TTL);
+        store.put_text(&key, &REVOKED.to_string(), IDEMPOTENCY_TTL_MS);
         let Some(granted) = granted else {
             return Ok(Released::NotThere);
         };

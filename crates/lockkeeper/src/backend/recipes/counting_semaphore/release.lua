@@ -19,7 +19,7 @@ end
 
 local given = tonumber(get_string(KEYS.granted))
 call('UNLINK', KEYS.granted)
-call('SET', KEYS.granted, '0', 'PX', '${IDEMPOTENCY_TTL}')
+call('SET', KEYS.granted, '0', 'PX', '${IDEMPOTENCY_TTL_MS}')
 if not given or given == 0 then
   return {${NOT_THERE}, now}
 end

@@ -41,7 +41,7 @@ impl Steps for ElectionSteps {
             store.update(target.key(), Value::hash(&fields));
             store.publish(target.channel(), TERM_STARTED);
         }
-        store.extend(target.key(), step.lease);
+        store.extend(target.key(), step.lease_ms);
         Ok(grant_record.into())
     }
 

@@ -20,18 +20,18 @@ impl Steps for FairMutexSteps {
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
         let target = &*step.target;
         let owner = step.owner.as_str();
-        let grace = step.if_busy.entry.map(|waiting| span(waiting.grace).max(1));
+        let grace = step.if_busy.entry.map(|waiting| span(waiting.grace_ms).max(1));
         let mut busy = Busy::until(None);
-        busy.retry_after = grace.and(Some(FAIR_POLL_INTERVAL));
+        busy.retry_after_ms = grace.and(Some(FAIR_POLL_INTERVAL));
 
         let mut queue = FairQueue::new(store, target);
         let holder = held_by(queue.store, target, owner)?;
-        busy.time_left = match holder {
+        busy.time_left_ms = match holder {
             // The caller already holds the lock, because this is a retry or the lock was handed off to it. A hold is
             // stored like that of an ordinary mutex, so that mutex's step can reply.
             HeldBy::Caller => return MutexSteps.acquire(store, step),
             HeldBy::Nobody => Some(0),
-            HeldBy::Other => mutex::busy(queue.store, target)?.time_left,
+            HeldBy::Other => mutex::busy(queue.store, target)?.time_left_ms,
         };
 
         queue.check_kinds()?;
@@ -48,7 +48,7 @@ impl Steps for FairMutexSteps {
             return Ok(granted);
         }
 
-        let left = busy.time_left.map_or(0, span);
+        let left = busy.time_left_ms.map_or(0, span);
         if let Some(grace) = grace {
             queue.enqueue(owner, grace, left);
         } else if holder == HeldBy::Other {
@@ -61,7 +61,7 @@ impl Steps for FairMutexSteps {
         if let Some((grace, head)) = grace.zip(other_head) {
             if holder == HeldBy::Nobody {
                 // The lock is free, but it is the head's turn. Wake the head, and report how long it has to acquire.
-                busy.time_left = queue.hurry(&head, grace);
+                busy.time_left_ms = queue.hurry(&head, grace);
             } else if process_of(owner).is_some() && process_of(&head) == process_of(owner) {
                 // The head is another waiter of the caller's process. Only one waiter of a process polls, and the
                 // process may have picked one that is not its first in this queue. So the caller's poll also counts for

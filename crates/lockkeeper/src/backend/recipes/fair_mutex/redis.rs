@@ -23,7 +23,10 @@ impl Calls for FairMutexSteps {
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let timeouts = step.target.timeout_key();
         let keys = waiter_keys(&step.target, &timeouts);
-        let grace = step.if_busy.entry.map_or(DOES_NOT_WAIT, |waiting| waiting.grace.max(1));
+        let grace = step
+            .if_busy
+            .entry
+            .map_or(DOES_NOT_WAIT, |waiting| waiting.grace_ms.max(1));
         Ok(grant_call(&ACQUIRE, step, window, &keys, &grace))
     }
 

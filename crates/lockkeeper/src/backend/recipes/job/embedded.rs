@@ -19,9 +19,9 @@ impl Steps for JobSteps {
         let key = step.target.mark_key();
         Ok(match step.action {
             Action::ReadMark(_) => Outcome::Mark(read_mark(store, &key)?),
-            Action::RaiseMark { start, ttl_ms } => {
-                if read_mark(store, &key)? <= Some(start) {
-                    store.put_text(&key, &start.to_string(), ttl_ms);
+            Action::RaiseMark { start_ms, ttl_ms } => {
+                if read_mark(store, &key)? <= Some(start_ms) {
+                    store.put_text(&key, &start_ms.to_string(), ttl_ms);
                 }
                 // This operation has no result, and always replies 0.
                 Outcome::Number(0)

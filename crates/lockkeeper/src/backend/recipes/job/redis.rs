@@ -4,12 +4,12 @@ use super::JobSteps;
 use crate::backend::recipes::calls::{Calls, Window};
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
-use crate::engine::{Action, MARK_LIMIT, Operation, StepError, Target};
+use crate::engine::{Action, MARK_LIMIT_MS, Operation, StepError, Target};
 
 /// What the scripts read and reply for a missing mark. It is lower than every mark.
 const NO_MARK: i64 = -1;
 
-const MARK_LUA: LuaLibrary = library!("shared.lua", MARK_LIMIT, NO_MARK);
+const MARK_LUA: LuaLibrary = library!("shared.lua", MARK_LIMIT_MS, NO_MARK);
 
 scripts! { "job" with [MARK_LUA];
     READ_MARK = "read_mark";
@@ -30,7 +30,7 @@ impl Calls for JobSteps {
         let keys = [step.target.key(), &step.target.mark_key()];
         Ok(match step.action {
             Action::ReadMark(_) => READ_MARK.call(&keys, &[]),
-            Action::RaiseMark { start, ttl_ms } => RAISE_MARK.call(&keys, &[&window, &start, &ttl_ms]),
+            Action::RaiseMark { start_ms, ttl_ms } => RAISE_MARK.call(&keys, &[&window, &start_ms, &ttl_ms]),
             _ => return Err(StepError::not_offered(&step.target)),
         })
     }

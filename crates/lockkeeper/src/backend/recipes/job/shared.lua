@@ -12,7 +12,7 @@ local function read_mark()
 
   local is_number = text == '0' or string.find(text, '^[1-9]%d*$')
   local mark = is_number and tonumber(text)
-  if not mark or mark >= ${MARK_LIMIT} then
+  if not mark or mark >= ${MARK_LIMIT_MS} then
     return nil, {${WRONG_KIND}, now, 'string'}
   end
   return mark

@@ -11,10 +11,10 @@ mod embedded;
 mod redis;
 
 use crate::backend::recipes::library::{LuaLibrary, library};
-use crate::engine::{IDEMPOTENCY_TTL, LatchState};
+use crate::engine::{IDEMPOTENCY_TTL_MS, LatchState};
 
 /// TTL of the end record in milliseconds. It exceeds the time between two polls of a waiter, so no waiter misses it.
-const LATCH_END_TTL: u64 = IDEMPOTENCY_TTL;
+const LATCH_END_TTL: u64 = IDEMPOTENCY_TTL_MS;
 
 /// The message that the latch has opened.
 ///

@@ -26,7 +26,7 @@ local function serve(entry, ttl, size, owner, key_process)
 
   -- The new holder may be frozen, and its lock would then expire without a signal. So the next waiter is told to retry
   -- at that time. With a longer TTL, the waiter's regular poll is soon enough.
-  if tonumber(ttl) < ${QUEUE_POLL_INTERVAL} then
+  if tonumber(ttl) < ${QUEUE_POLL_INTERVAL_MS} then
     notify_head(ttl)
   end
   return true

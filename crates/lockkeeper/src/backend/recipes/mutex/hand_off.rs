@@ -15,7 +15,7 @@ use crate::backend::recipes::store::token::{self, FreeBlock};
 use crate::backend::recipes::store::{Store, signed};
 use crate::backend::recipes::turns::yielding::{self, QUEUE_TTL};
 use crate::base::owner::Owner;
-use crate::engine::{Holder, Notice, QUEUE_POLL_INTERVAL, QueueEntry, Target};
+use crate::engine::{Holder, Notice, QUEUE_POLL_INTERVAL_MS, QueueEntry, Target};
 
 /// The most entries that one release examines. If all of them are disconnected, the release leaves the lock free and
 /// wakes all waiters.
@@ -23,7 +23,7 @@ const MAX_ENTRIES_PER_RELEASE: usize = 16;
 
 pub(super) const HANDOFF_LUA: LuaLibrary = library!(
     "hand_off.lua",
-    QUEUE_POLL_INTERVAL,
+    QUEUE_POLL_INTERVAL_MS,
     MAX_ENTRIES_PER_RELEASE,
     OUTSIDE_TURN
 );
@@ -87,14 +87,14 @@ pub(super) fn hand_off_or_signal(store: &mut Store<'_>, target: &Target) -> u64 
             return signal(store, target, Message::Number(RELEASED));
         };
         store.remove_score(target.queue_key(), &stored);
-        let message = grant_remotely(store, target, &owner, entry.life, block);
+        let message = grant_remotely(store, target, &owner, entry.life_ms, block);
         notify(store, target, &owner, message);
 
         // The new holder may be frozen. Its lock would then expire with the provisional lease, and an expiry sends no
         // signal. So the next waiter is told to retry at that time. That is unnecessary if its regular poll comes
         // sooner.
-        if entry.life < QUEUE_POLL_INTERVAL {
-            notify_head(store, target, entry.life);
+        if entry.life_ms < QUEUE_POLL_INTERVAL_MS {
+            notify_head(store, target, entry.life_ms);
         }
         return 0;
     }

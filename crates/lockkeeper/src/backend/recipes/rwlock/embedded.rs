@@ -26,7 +26,7 @@ impl Steps for RwLockSteps {
             // A retry by the writer gets the same tokens.
             (RwSide::Writer, _) if lock.is_some_and(|lock| lock.writes && lock.holds(&step.owner)) => {
                 let grant_record = token::grant_again(store, step)?;
-                store.extend(step.target.key(), step.lease);
+                store.extend(step.target.key(), step.lease_ms);
                 Ok(grant_record.into())
             }
             (RwSide::Writer, None) => write(store, step, lock),
@@ -42,7 +42,7 @@ impl Steps for RwLockSteps {
         }
 
         if held_by(store, target, step.owner.as_str()) == Ok(HeldBy::Caller)
-            && let Some(ttl) = store.clamp_ttl(&target.hold_key(&step.owner), step.lease, step.longest)
+            && let Some(ttl) = store.clamp_ttl(&target.hold_key(&step.owner), step.lease_ms, step.longest_ms)
         {
             store.extend(target.key(), ttl);
             return Renewed::Held;
@@ -84,8 +84,8 @@ fn read(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Acq
     } else {
         store.update(target.key(), new_hash(READ_MODE, step));
     }
-    store.extend(target.key(), step.lease);
-    set_flag(store, &target.hold_key(&step.owner), step.lease);
+    store.extend(target.key(), step.lease_ms);
+    set_flag(store, &target.hold_key(&step.owner), step.lease_ms);
 
     order::reader_entered(store, step);
     Acquired::WITHOUT_TOKEN
@@ -112,7 +112,7 @@ fn write(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Re
     }
 
     let granted = token::grant(store, step)?;
-    store.put(target.key(), new_hash(WRITE_MODE, step), Some(step.lease));
+    store.put(target.key(), new_hash(WRITE_MODE, step), Some(step.lease_ms));
     Ok(granted.into())
 }
 
@@ -128,7 +128,7 @@ fn upgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockHas
     }
 
     let granted = token::grant(store, step)?;
-    store.put(target.key(), new_hash(WRITE_MODE, step), Some(step.lease));
+    store.put(target.key(), new_hash(WRITE_MODE, step), Some(step.lease_ms));
     store.remove(&key);
     Ok(granted.into())
 }
@@ -144,17 +144,17 @@ fn downgrade(store: &mut Store<'_>, step: &Acquire, from: &Owner, lock: &RwLockH
         store.remove_field(target.key(), from.as_str());
         set_field(store, target, "mode", READ_MODE);
         set_field(store, target, step.owner.as_str(), "1");
-        store.put_text(&key, "1", lock.time_left.unwrap_or(0).max(step.lease));
+        store.put_text(&key, "1", lock.time_left.unwrap_or(0).max(step.lease_ms));
         store.remove(target.grant_key());
         store.publish(target.channel(), WAKE_ALL);
     } else if !lock.writes && lock.holds(&step.owner) && store.ttl(&key).is_some() {
         // This is a retry of a downgrade that has succeeded.
-        store.extend(&key, step.lease);
+        store.extend(&key, step.lease_ms);
     } else {
         return Err(not_held());
     }
 
-    store.extend(target.key(), step.lease);
+    store.extend(target.key(), step.lease_ms);
     Ok(Acquired::WITHOUT_TOKEN)
 }
 

@@ -30,7 +30,7 @@ pub(super) fn reader_turn(store: &mut Store<'_>, step: &Acquire, lock: Option<&R
 
         // That writer may be dead, and no signal would announce the expiry of its ticket. A reader does not cut that
         // time to one turn, or a stream of readers would starve a distant writer.
-        busy.retry_after = Some(cut_ttl(store, target.tickets_key(), TICKETS_TTL_MS) + 1);
+        busy.retry_after_ms = Some(cut_ttl(store, target.tickets_key(), TICKETS_TTL_MS) + 1);
     }
 
     if let Some(ticket) = ticket {
@@ -102,7 +102,7 @@ pub(super) fn writer_turn(store: &mut Store<'_>, step: &Acquire, held: Option<&R
 
     // Overlapping readers send no signal, so only a poll restores an expired queue.
     if *role != TicketRole::Ignores {
-        busy.retry_after.get_or_insert(HEAD_POLL_MS);
+        busy.retry_after_ms.get_or_insert(HEAD_POLL_MS);
     }
     Some(busy)
 }

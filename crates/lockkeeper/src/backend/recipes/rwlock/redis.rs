@@ -44,7 +44,7 @@ impl Calls for RwLockSteps {
                     &keys,
                     &[
                         owner,
-                        &step.lease,
+                        &step.lease_ms,
                         &window,
                         &ticket_argument(ticket),
                         &number_argument(ticket),
@@ -53,7 +53,7 @@ impl Calls for RwLockSteps {
             }
             (RwSide::Reader, Some(from)) => {
                 let keys = [target.key(), &target.hold_key(owner), target.channel(), grant_record];
-                DOWNGRADE.call(&keys, &[owner, &step.lease, from, &window])
+                DOWNGRADE.call(&keys, &[owner, &step.lease_ms, from, &window])
             }
             (RwSide::Writer, None) => {
                 let keys = [

@@ -45,7 +45,7 @@ use crate::backend::recipes::turns::record::YIELD_RECORD_LUA;
 use crate::backend::recipes::turns::tickets::TICKETS_LUA;
 use crate::backend::recipes::turns::yielding::YIELD_LUA;
 use crate::base::owner::Owner;
-use crate::engine::IDEMPOTENCY_TTL;
+use crate::engine::IDEMPOTENCY_TTL_MS;
 
 /// Declares a static `Script` for each Lua file of one folder, and the static `SCRIPTS`, which lists them.
 ///
@@ -63,7 +63,7 @@ pub(crate) use scripts;
 const COMMON: &[LuaLibrary] = &[
     library!(
         "basics.lua",
-        IDEMPOTENCY_TTL,
+        IDEMPOTENCY_TTL_MS,
         MAX_MODE_LEN,
         NUMBER_LIMIT,
         RELEASED,

@@ -55,8 +55,8 @@ impl Steps for SemaphoreSteps {
     /// Renews the permits if all are still held. It never acquires an expired permit again.
     fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
         let now = store.now.milliseconds();
-        let earliest = now.saturating_add_unsigned(step.lease);
-        let latest = now.saturating_add_unsigned(step.longest.max(step.lease));
+        let earliest = now.saturating_add_unsigned(step.lease_ms);
+        let latest = now.saturating_add_unsigned(step.longest_ms.max(step.lease_ms));
 
         // This changes a copy, so nothing is renewed if one permit is gone.
         let mut held = leased(store, &step.target);
@@ -142,7 +142,7 @@ fn until_next_expiry(held: &BTreeMap<String, i64>, now: Now) -> Option<u64> {
 /// Stores the caller's permit ids with their expiry. A later expiry is kept.
 fn write_leases(store: &mut Store<'_>, step: &Acquire) {
     let key = step.target.permits_key();
-    let expiry = store.now.milliseconds().saturating_add_unsigned(step.lease);
+    let expiry = store.now.milliseconds().saturating_add_unsigned(step.lease_ms);
     for id in step.owner.permits() {
         store.add_score(&key, id.to_owned(), expiry, i64::max);
     }

@@ -98,8 +98,8 @@ pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome
 
     let available = reclaim(store, target)?;
     let more = match step.action {
-        Action::TrySetPermits { permits, life } if available.is_none() => {
-            store.put(target.key(), Value::Text("0".to_owned()), life);
+        Action::TrySetPermits { permits, life_ms } if available.is_none() => {
+            store.put(target.key(), Value::Text("0".to_owned()), life_ms);
             signed(permits)
         }
         Action::TrySetPermits { .. } => {

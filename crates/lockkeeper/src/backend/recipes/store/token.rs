@@ -77,7 +77,7 @@ pub(crate) fn grant(store: &mut Store<'_>, step: &Acquire) -> Result<GrantRecord
     let grant_record = take_block(store, target, block);
 
     if let Some(key) = target.grant_key_if_used() {
-        store.put_text(key, &grant_record.to_string(), step.lease);
+        store.put_text(key, &grant_record.to_string(), step.lease_ms);
     } else if target.spec == &FENCED_MUTEX {
         // This mutex shares its tokens with Redisson's fenced lock, so it creates the key of Redisson's token.
         store.put(
@@ -101,7 +101,7 @@ pub(crate) fn grant_again(store: &mut Store<'_>, step: &Acquire) -> Result<Grant
         let block = next_block(store, target, step.block)?;
         take_block(store, target, block)
     };
-    extend_grant_record(store, target, step.lease);
+    extend_grant_record(store, target, step.lease_ms);
     Ok(grant_record)
 }
 

@@ -99,7 +99,7 @@ pub(crate) fn take_turn(
     }
 
     // If permits are left, the head may be dead, and no signal would announce the expiry of the queue.
-    let retry_after = if ahead == 0 {
+    let retry_after_ms = if ahead == 0 {
         store.clamp_ttl(key, TICKETS_TTL_MS, TICKETS_TTL_MS);
         Some(HEAD_POLL_MS)
     } else if available >= head_permits {
@@ -113,7 +113,7 @@ pub(crate) fn take_turn(
     // A waiter sends one signal when it leaves or releases, however many permits it wants.
     let signals = ahead + 1 - available.max(0);
     Some(Busy {
-        retry_after,
+        retry_after_ms,
         rank: own.map(|(_, number)| rank(store, number, signals)),
         ..busy_reply.unwrap_or(Busy::until(None))
     })

@@ -91,7 +91,7 @@ pub(crate) fn yield_terms(step: &Acquire) -> YieldTerms {
     } else if step.target.hands_off_locally() {
         YieldTerms {
             yields: step.if_busy.yields,
-            polls_for: step.if_busy.polls_for.unwrap_or(0).min(MAX_POLLS_FOR),
+            polls_for: step.if_busy.polls_for_ms.unwrap_or(0).min(MAX_POLLS_FOR),
         }
     } else {
         // Other objects have no hand-offs, and so need no yields.

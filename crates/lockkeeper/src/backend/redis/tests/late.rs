@@ -121,7 +121,7 @@ async fn every_answer_brings_its_times() {
         let (ours, theirs) = (SystemClock.now(), server_time(&stage).await);
         let answer = stage.perform(step).await.unwrap();
         assert!(answer.sent.as_nanos() >= u64::try_from(ours.as_nanos()).unwrap());
-        assert!((theirs..=server_time(&stage).await).contains(&answer.server_time.unwrap()));
+        assert!((theirs..=server_time(&stage).await).contains(&answer.server_time_us.unwrap()));
         first_sent.get_or_insert(answer.sent);
     }
     assert_eq!(acquire.requests.first_sent(), first_sent);

@@ -133,7 +133,7 @@ impl Stage {
     /// Expects a busy reply for a new owner, and returns the time left.
     async fn busy(&self, target: &Arc<Target>) -> Option<u64> {
         match self.acquire(&asking(target, &owner())).await {
-            Ok(Acquired::Busy(busy)) => busy.time_left,
+            Ok(Acquired::Busy(busy)) => busy.time_left_ms,
             other => panic!("{other:?}"),
         }
     }
@@ -141,7 +141,7 @@ impl Stage {
     /// Like `busy`, for a given owner id.
     async fn busy_as(&self, target: &Arc<Target>, owner: &Owner) -> Option<u64> {
         match self.acquire(&asking(target, owner)).await {
-            Ok(Acquired::Busy(busy)) => busy.time_left,
+            Ok(Acquired::Busy(busy)) => busy.time_left_ms,
             other => panic!("{other:?}"),
         }
     }
@@ -200,8 +200,8 @@ fn renewing(target: &Arc<Target>, owner: &Owner) -> Renew {
         kind: RenewalKind::Scheduled,
         target: Arc::clone(target),
         owner: owner.clone(),
-        lease: 30_000,
-        longest: 30_000,
+        lease_ms: 30_000,
+        longest_ms: 30_000,
         requests: Arc::new(InFlightRequests::new()),
     }
 }

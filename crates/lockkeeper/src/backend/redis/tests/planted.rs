@@ -272,7 +272,7 @@ async fn the_queue_length_is_limited() {
     embedded.put_foreign(target.fair_queue_key(), Foreign::Queue(waiters), None);
     let late = Acquire {
         if_busy: IfBusy {
-            entry: Some(EntryRequest { grace: 2_000 }),
+            entry: Some(EntryRequest { grace_ms: 2_000 }),
             ..IfBusy::GIVE_UP
         },
         ..asking(&target, &owner())
@@ -283,7 +283,7 @@ async fn the_queue_length_is_limited() {
         let Acquired::Busy(busy) = answer.reply else {
             panic!("{answer:?}");
         };
-        assert_eq!(busy.retry_after, Some(1_000));
+        assert_eq!(busy.retry_after_ms, Some(1_000));
     }
     assert_eq!(stage.ask::<u64>(&["LLEN", target.fair_queue_key()]).await, 10_000);
 }

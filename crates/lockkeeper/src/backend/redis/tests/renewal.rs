@@ -23,8 +23,8 @@ async fn a_big_batch_is_split_and_its_results_are_in_order() {
         .iter()
         .enumerate()
         .map(|(number, (target, owner, _))| Renew {
-            lease: [30_000, 40_000][number / 100 % 2],
-            longest: 40_000,
+            lease_ms: [30_000, 40_000][number / 100 % 2],
+            longest_ms: 40_000,
             ..renewing(target, owner)
         })
         .collect();
@@ -84,7 +84,7 @@ async fn a_lock_that_turned_into_another_kind_is_not_renewed() {
     let both = [(&mutex, owner()), (&writer, owner().writing())];
     for (target, owner) in &both {
         let short = Acquire {
-            lease: 20_000,
+            lease_ms: 20_000,
             ..asking(target, owner)
         };
         stage.granted(&short).await;

@@ -17,7 +17,7 @@ fn sides(name: &str) -> (Arc<Target>, Arc<Target>) {
 
 fn for_seconds(target: &Arc<Target>, owner: &Owner, seconds: u64) -> Acquire {
     Acquire {
-        lease: seconds * 1_000,
+        lease_ms: seconds * 1_000,
         ..asking(target, owner)
     }
 }
@@ -51,7 +51,7 @@ impl Stage {
         let Ok(Acquired::Busy(busy)) = answer else {
             panic!("{answer:?}")
         };
-        let left = busy.time_left.expect("a TTL");
+        let left = busy.time_left_ms.expect("a TTL");
         assert!((seconds * 1_000 - 3_000..=seconds * 1_000).contains(&left), "{left}");
     }
 }
@@ -335,7 +335,7 @@ async fn neither_a_release_nor_a_writer_examines_a_crowd_of_readers() {
     for reader in &readers {
         stage
             .granted(&Acquire {
-                lease: 600_000,
+                lease_ms: 600_000,
                 ..asking(&read, reader)
             })
             .await;

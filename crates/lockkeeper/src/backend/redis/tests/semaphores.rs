@@ -64,9 +64,9 @@ fn bytes(owner: &Owner) -> BTreeSet<Vec<u8>> {
         .collect()
 }
 
-fn leased(target: &Arc<Target>, owner: &Owner, lease: u64) -> Acquire {
+fn leased(target: &Arc<Target>, owner: &Owner, lease_ms: u64) -> Acquire {
     Acquire {
-        lease,
+        lease_ms,
         ..asking(target, owner)
     }
 }

@@ -34,7 +34,7 @@ async fn unlock(stage: &Stage, hold: &Acquire) -> Result<Released, StepError> {
 fn waiting(target: &Arc<Target>, owner: &str) -> Acquire {
     Acquire {
         if_busy: IfBusy {
-            entry: Some(EntryRequest { grace: 20_000 }),
+            entry: Some(EntryRequest { grace_ms: 20_000 }),
             ..IfBusy::GIVE_UP
         },
         ..asking(target, &Owner::from_text(owner))
@@ -201,7 +201,7 @@ async fn a_poller_unknown_to_the_holder_starts_the_count_for_a_yield() {
         stage.granted(&hold).await;
         let polling = Acquire {
             if_busy: IfBusy {
-                polls_for: Some(60_000),
+                polls_for_ms: Some(60_000),
                 ..IfBusy::GIVE_UP
             },
             ..asking(&hold.target, &owner())

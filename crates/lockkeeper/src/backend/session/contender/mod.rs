@@ -197,7 +197,7 @@ pub(super) async fn run(
 /// `step.lease` can be longer. It includes `extra_ms` for the hand-off budget, so that a caller which gets the lock by
 /// a local hand-off still has a full lease.
 const fn lease_of(step: &Acquire) -> Duration {
-    Duration::from_millis(step.lease.saturating_sub(step.extra_ms))
+    Duration::from_millis(step.lease_ms.saturating_sub(step.extra_ms))
 }
 
 impl Contender {
@@ -308,7 +308,7 @@ impl Contender {
             Standing::Idle => false,
             // A recent busy result is reused only if a watch will report any change. One with a `time_left` is not
             // reused, because that time has shrunk since.
-            Standing::Waiting { busy, .. } => is_fresh && self.watch.is_some() && busy.time_left.is_none(),
+            Standing::Waiting { busy, .. } => is_fresh && self.watch.is_some() && busy.time_left_ms.is_none(),
             Standing::Holding(_) => is_fresh || self.check_entries().await?,
         };
 
@@ -329,7 +329,7 @@ impl Contender {
             Standing::Waiting { busy, .. } => Acquired::Busy(*busy),
             Standing::Holding(tokens) => {
                 let since = self.engine.now();
-                let expires = since.plus(Duration::from_millis(self.step.lease));
+                let expires = since.plus(Duration::from_millis(self.step.lease_ms));
                 self.expires = Some(expires);
                 self.lease_end.raise(expires);
                 Acquired::InSession {
@@ -411,7 +411,7 @@ impl Contender {
                 Some(self.confirmed)
             }
             Standing::Waiting { .. } => None,
-            Standing::Holding(_) => Some(self.confirmed.plus(Duration::from_millis(self.step.lease))),
+            Standing::Holding(_) => Some(self.confirmed.plus(Duration::from_millis(self.step.lease_ms))),
         };
 
         self.lease_end

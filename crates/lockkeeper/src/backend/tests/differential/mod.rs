@@ -107,24 +107,24 @@ fn at_barrier(step: &mut Step) -> Option<&mut BarrierAction> {
 const PLANTED: &[(&str, Alteration)] = &[
     ("a lease of a second more", |step| {
         if let Step::Acquire(acquire) = step {
-            acquire.lease += 1000;
+            acquire.lease_ms += 1000;
         }
     }),
     ("a queue position with a longer timeout", |step| {
         if let Step::Acquire(acquire) = step
             && let Some(waiting) = &mut acquire.if_busy.entry
         {
-            waiting.grace += 1_000;
+            waiting.grace_ms += 1_000;
         }
     }),
     ("a queue position for a caller that does not wait", |step| {
         if let Step::Acquire(acquire) = step {
-            acquire.if_busy.entry.get_or_insert(EntryRequest { grace: 1_000 });
+            acquire.if_busy.entry.get_or_insert(EntryRequest { grace_ms: 1_000 });
         }
     }),
     ("a poll that is not recorded", |step| {
         if let Step::Acquire(acquire) = step {
-            acquire.if_busy.polls_for = None;
+            acquire.if_busy.polls_for_ms = None;
         }
     }),
     ("a caller that takes the lock during a yield", |step| {
@@ -143,8 +143,8 @@ const PLANTED: &[(&str, Alteration)] = &[
         }
     }),
     ("a participant with a longer lease", |step| {
-        if let Some(BarrierAction::Arrive { lease, .. } | BarrierAction::Heartbeat { lease }) = at_barrier(step) {
-            *lease += 1_000;
+        if let Some(BarrierAction::Arrive { lease_ms, .. } | BarrierAction::Heartbeat { lease_ms }) = at_barrier(step) {
+            *lease_ms += 1_000;
         }
     }),
     ("a participant whose action is skipped", |step| {
@@ -154,7 +154,7 @@ const PLANTED: &[(&str, Alteration)] = &[
     }),
     ("a leave that does not break the round", |step| {
         if let Some(action @ BarrierAction::Leave { .. }) = at_barrier(step) {
-            *action = BarrierAction::Heartbeat { lease: 1 };
+            *action = BarrierAction::Heartbeat { lease_ms: 1 };
         }
     }),
     ("a reader that forgets its number", |step| {
@@ -182,7 +182,7 @@ const PLANTED: &[(&str, Alteration)] = &[
         if let Step::Acquire(acquire) = step
             && acquire.target.spec == &SEMAPHORE
         {
-            acquire.lease += 1_000;
+            acquire.lease_ms += 1_000;
         }
     }),
     ("permits set as if none were held", |step| {
@@ -212,7 +212,7 @@ const PLANTED: &[(&str, Alteration)] = &[
         if let Step::Acquire(acquire) = step
             && acquire.from.is_some()
         {
-            acquire.lease /= 2;
+            acquire.lease_ms /= 2;
         }
     }),
     ("a conversion of a missing hold", |step| {
@@ -255,12 +255,12 @@ const PLANTED: &[(&str, Alteration)] = &[
     }),
     ("a renewal that never cuts", |step| {
         if let Step::Renew(entries) = step {
-            entries.iter_mut().for_each(|entry| entry.longest = 1_000_000);
+            entries.iter_mut().for_each(|entry| entry.longest_ms = 1_000_000);
         }
     }),
     ("a renewal that lengthens too little", |step| {
         if let Step::Renew(entries) = step {
-            entries.iter_mut().for_each(|entry| entry.lease /= 2);
+            entries.iter_mut().for_each(|entry| entry.lease_ms /= 2);
         }
     }),
     ("a renewal that forgets its last entry", |step| {

@@ -48,9 +48,9 @@ impl Stage {
     }
 }
 
-fn busy(time_left: u64, retry_after: Option<u64>) -> Acquired {
+fn busy(time_left: u64, retry_after_ms: Option<u64>) -> Acquired {
     Acquired::Busy(Busy {
-        retry_after,
+        retry_after_ms,
         ..Busy::until(Some(time_left))
     })
 }

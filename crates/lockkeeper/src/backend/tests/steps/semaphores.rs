@@ -53,7 +53,7 @@ impl CounterStage {
 
     fn busy(&self, count: u32) -> Option<u64> {
         match self.acquire(&self.owners.next_permits(count), 1000, count) {
-            Acquired::Busy(busy) => busy.time_left,
+            Acquired::Busy(busy) => busy.time_left_ms,
             granted => panic!("{granted:?}"),
         }
     }
@@ -384,7 +384,7 @@ fn the_ends_of_a_latch_are_told_apart_while_the_time_stands_still() {
                 state: LatchState::Closed(1),
                 version,
                 ..
-            } => version.or(answer.server_time),
+            } => version.or(answer.server_time_us),
             other => panic!("{other:?}"),
         }
     };

@@ -43,7 +43,7 @@ impl Caller<'_> {
             .expect("a busy reply");
         let rank = busy.rank.expect("a stored ticket");
         self.ticket.number = Some(rank.number);
-        (rank.signals, busy.retry_after)
+        (rank.signals, busy.retry_after_ms)
     }
 
     #[track_caller]
@@ -291,7 +291,7 @@ fn readers_that_died_waiting_cost_writers_one_turn(side: Side) {
     stage.waiters([read; 3]);
     writer.releases();
 
-    assert_eq!(writer.ask_as(TicketRole::Respects).unwrap().time_left, Some(250));
+    assert_eq!(writer.ask_as(TicketRole::Respects).unwrap().time_left_ms, Some(250));
     stage.pass(250);
     writer.enters();
 }

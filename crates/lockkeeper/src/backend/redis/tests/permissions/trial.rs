@@ -23,7 +23,7 @@ use crate::engine::{
 use crate::error::Refusal;
 
 const WAITS: IfBusy = IfBusy {
-    entry: Some(EntryRequest { grace: 2_000 }),
+    entry: Some(EntryRequest { grace_ms: 2_000 }),
     ..IfBusy::GIVE_UP
 };
 
@@ -167,10 +167,10 @@ impl Trial {
         listener
     }
 
-    async fn acquire(&self, target: &Arc<Target>, owner: &Owner, lease: u64, if_busy: IfBusy) {
+    async fn acquire(&self, target: &Arc<Target>, owner: &Owner, lease_ms: u64, if_busy: IfBusy) {
         self.step(Step::Acquire(Acquire {
             if_busy,
-            lease,
+            lease_ms,
             ..asking(target, owner)
         }))
         .await;
@@ -196,10 +196,10 @@ impl Trial {
         }
     }
 
-    async fn renew(&self, target: &Arc<Target>, owner: &Owner, lease: u64, longest: u64) {
+    async fn renew(&self, target: &Arc<Target>, owner: &Owner, lease_ms: u64, longest_ms: u64) {
         let entry = Renew {
-            lease,
-            longest,
+            lease_ms,
+            longest_ms,
             ..renewing(target, owner)
         };
         self.step(Step::Renew(vec![entry])).await;
@@ -293,7 +293,7 @@ impl Trial {
                 self.acquire(&target, &first, 5_000, IfBusy::GIVE_UP).await;
                 let polling = Acquire {
                     if_busy: IfBusy {
-                        polls_for: Some(1_000),
+                        polls_for_ms: Some(1_000),
                         ..IfBusy::GIVE_UP
                     },
                     ..asking(&target, &second)

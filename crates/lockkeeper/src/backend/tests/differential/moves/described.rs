@@ -29,7 +29,7 @@ fn describe(step: &Step, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 target,
                 owner,
                 from,
-                lease,
+                lease_ms,
                 block,
                 ..
             } = step;
@@ -37,13 +37,17 @@ fn describe(step: &Step, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             if let Some(from) = from {
                 write!(f, " from {}", from.as_str())?;
             }
-            write!(f, ", lease {lease}, block {block}, {:?}", step.ticket_role)
+            write!(f, ", lease {lease_ms}, block {block}, {:?}", step.ticket_role)
         }
         Step::Renew(entries) => {
             f.write_str("renew")?;
             entries.iter().try_for_each(|entry| {
-                let (lease, longest) = (entry.lease, entry.longest);
-                write!(f, " [{}, lease {lease} of {longest}]", of(&entry.target, &entry.owner))
+                let (lease_ms, longest) = (entry.lease_ms, entry.longest_ms);
+                write!(
+                    f,
+                    " [{}, lease {lease_ms} of {longest}]",
+                    of(&entry.target, &entry.owner)
+                )
             })
         }
         Step::Release(step) => write!(f, "release {} {:?}", of(&step.target, &step.owner), step.queue_entry),

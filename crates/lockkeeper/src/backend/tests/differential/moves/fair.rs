@@ -33,7 +33,7 @@ impl Moves {
         Step::Acquire(Acquire {
             if_busy: IfBusy {
                 entry: (what < 11).then(|| EntryRequest {
-                    grace: [1, 5_000, 200_000][self.random.usize(0..3)],
+                    grace_ms: [1, 5_000, 200_000][self.random.usize(0..3)],
                 }),
                 ..IfBusy::GIVE_UP
             },

@@ -53,10 +53,10 @@ impl Moves {
         let acquire = Acquire {
             if_busy: IfBusy {
                 entry: self.random.bool().then(|| EntryRequest {
-                    grace: self.random.u64(1..=8_000),
+                    grace_ms: self.random.u64(1..=8_000),
                 }),
                 yields: self.random.bool(),
-                polls_for: [None, None, None, Some(3_000)][self.random.usize(0..4)],
+                polls_for_ms: [None, None, None, Some(3_000)][self.random.usize(0..4)],
             },
             permits: self.random.u32(1..4),
             total_permits: (target.spec == &SEMAPHORE && self.random.u32(0..3) == 0).then(|| self.random.u32(0..7)),
@@ -105,10 +105,10 @@ impl Moves {
         let acquire = Acquire {
             if_busy: IfBusy {
                 entry: (what < 10).then(|| EntryRequest {
-                    grace: [2_000, 2_000, 12_000][self.random.usize(0..3)],
+                    grace_ms: [2_000, 2_000, 12_000][self.random.usize(0..3)],
                 }),
                 yields: self.random.u32(0..4) > 0,
-                polls_for: [None, Some(3_000), Some(100_000)][self.random.usize(0..3)],
+                polls_for_ms: [None, Some(3_000), Some(100_000)][self.random.usize(0..3)],
             },
             block: self.random.u32(1..3),
             ..Acquire::new(&target, &owner, 30_000)
@@ -163,7 +163,7 @@ impl Moves {
             }
             2..7 => Action::ReadMark(Freshness::Current),
             _ => Action::RaiseMark {
-                start: self.random.i64(0..6) * 1_000_000_000_000,
+                start_ms: self.random.i64(0..6) * 1_000_000_000_000,
                 ttl_ms: self.lease() * 10,
             },
         };
@@ -325,13 +325,13 @@ impl Moves {
             {
                 continue;
             }
-            let lease = self.lease();
+            let lease_ms = self.lease();
             entries.push(Renew {
                 kind: RenewalKind::Scheduled,
                 target,
                 owner,
-                lease,
-                longest: lease + if self.random.bool() { 0 } else { self.lease() },
+                lease_ms,
+                longest_ms: lease_ms + if self.random.bool() { 0 } else { self.lease() },
                 requests: Arc::new(InFlightRequests::new()),
             });
         }
