@@ -24,6 +24,7 @@ async fn main() -> Result<(), Error> {
         Ok(url) => Keeper::connect(&url).await?,
         Err(_) => Keeper::embedded(),
     };
+
     let shutdown = async {
         tokio::time::sleep(Duration::from_secs(3)).await;
         Ok(keeper.close().await)

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 async fn instance(keeper: Keeper, host: &str, uptime: Duration) -> Result<(), Error> {
     let election = keeper.election("lock:scheduler").candidate(host);
+
     // The end of a term cancels this work, and the next term starts it again.
     let leading = election.lead(async |hold| {
         loop {
@@ -17,11 +18,13 @@ async fn instance(keeper: Keeper, host: &str, uptime: Duration) -> Result<(), Er
             sleep(Duration::from_millis(150)).await;
         }
     });
+
     let shutdown = async {
         sleep(uptime).await;
         println!("{host} stops");
         Ok(keeper.close().await)
     };
+
     tokio::try_join!(leading, shutdown).map(drop)
 }
 
@@ -34,6 +37,7 @@ async fn main() -> Result<(), Error> {
             (keeper.embedded_peer()?, keeper)
         }
     };
+
     let standby = async {
         sleep(Duration::from_millis(100)).await;
         instance(second, "web-2", Duration::from_millis(900)).await

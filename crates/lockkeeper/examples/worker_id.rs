@@ -18,6 +18,7 @@ async fn number_orders(ids: AnyMutex) -> Result<Vec<u128>, Error> {
         let id = hold.name().trim_start_matches("worker:");
         let id: u128 = id.parse().expect("each name ends with a number");
         println!("a worker has the id {id}");
+
         let mut numbers = Vec::new();
         for _ in 0..20 {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -43,6 +44,7 @@ async fn main() -> Result<(), Error> {
     for numbered in workers.join_all().await {
         numbers.extend(numbered?);
     }
+
     assert_eq!(numbers.len(), 8 * 20);
     println!("all {} order numbers differ", numbers.len());
     Ok(())
