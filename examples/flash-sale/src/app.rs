@@ -95,6 +95,7 @@ pub fn print_description() -> ExitCode {
 pub(crate) fn router(state: State, hosts: Hosts, request_timeout: Duration) -> Router {
     let (api, _) = api().split_for_parts();
     let described = get(async || ([("content-type", "application/json")], description()));
+
     api.route("/", get(page::page))
         .route("/assets/{name}", get(page::asset))
         .route("/openapi.json", described)

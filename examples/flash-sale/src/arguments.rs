@@ -103,8 +103,9 @@ impl StoreArguments {
     /// The URL of the lock server, or `None` for the embedded engine.
     #[must_use]
     pub fn lock_url(&self) -> Option<&str> {
-        let is_postgres = |url: &&str| Deployment::of_url(Some(url)) == Deployment::Postgres;
-        self.locks.as_deref().or(self.database.as_deref().filter(is_postgres))
+        let database = self.database.as_deref();
+        let postgres = database.filter(|url| Deployment::of_url(Some(url)) == Deployment::Postgres);
+        self.locks.as_deref().or(postgres)
     }
 }
 

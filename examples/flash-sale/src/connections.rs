@@ -32,16 +32,20 @@ pub(crate) async fn serve(
     http.timer(TokioTimer::new())
         .header_read_timeout(IDLE_TIMEOUT)
         .max_buf_size(MAX_HEAD_BYTES);
-    let (slots, open) = (Arc::new(Semaphore::new(max)), GracefulShutdown::new());
+
+    let slots = Arc::new(Semaphore::new(max));
+    let open = GracefulShutdown::new();
     let accepting = async {
         // The slot comes first, so that further clients wait in the kernel's backlog.
         while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
             // axum's `accept` pauses and retries after an error, such as a lack of file descriptors.
             let (stream, _) = axum::serve::Listener::accept(&mut listener).await;
+
             // Responses are small, so Nagle's algorithm would only delay them.
             let _ = stream.set_nodelay(true);
             let mut stream = TimeoutWriter::new(stream);
             stream.set_timeout(Some(WRITE_TIMEOUT));
+
             let service = TowerToHyperService::new(router.clone());
             let connection = open.watch(http.serve_connection(TokioIo::new(Box::pin(stream)), service));
             tokio::spawn(async move {
@@ -52,6 +56,7 @@ pub(crate) async fn serve(
             });
         }
     };
+
     stop.run_until_cancelled(accepting).await;
     open
 }

@@ -69,6 +69,7 @@ impl Deployment {
         if names.is_empty() {
             return None;
         }
+
         Some(format!(
             "a quorum supports only mutexes, since independent servers can disagree on queues, readers and permits: \
              instead of {}, use mutex or fenced, or keep the locks on one server",

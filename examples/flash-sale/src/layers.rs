@@ -28,8 +28,10 @@ pub(crate) async fn observe(request: Request, next: Next) -> Response {
         _ => "other",
     };
     let route = request.extensions().get::<MatchedPath>().cloned();
+
     let begun = Instant::now();
     let response = next.run(request).await;
+
     let route = route.as_ref().map_or("none", MatchedPath::as_str);
     meters::request(method, route, response.status().as_u16(), begun.elapsed());
     response
@@ -45,22 +47,24 @@ pub(crate) async fn enforce_timeout(State(timeout): State<Duration>, request: Re
 
 /// Rejects unknown host names to prevent DNS rebinding, by which another site's page could pass as this service's.
 pub(crate) async fn check_host(State(hosts): State<Hosts>, request: Request, next: Next) -> Response {
-    let is_allowed = |host: &str| {
-        // An IP address cannot be rebound.
-        host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
-            || host.eq_ignore_ascii_case("localhost")
-            || hosts.iter().any(|name| name.eq_ignore_ascii_case(host))
-    };
     let host = request.headers().get(header::HOST);
     let authority = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
-    if authority.is_some_and(|authority| is_allowed(authority.host())) {
+    if authority.is_some_and(|authority| is_allowed(authority.host(), &hosts)) {
         return next.run(request).await;
     }
+
     Problem::new(
         Kind::Misdirected,
         "use the service's IP address, or allow the name with --host",
     )
     .into_response()
+}
+
+fn is_allowed(host: &str, hosts: &[String]) -> bool {
+    // An IP address cannot be rebound.
+    host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+        || host.eq_ignore_ascii_case("localhost")
+        || hosts.iter().any(|name| name.eq_ignore_ascii_case(host))
 }
 
 /// Rejects API requests from other sites' pages. Only browsers send `Sec-Fetch-Site`, so other clients are unaffected.
@@ -77,6 +81,7 @@ pub(crate) async fn reject_cross_site(request: Request, next: Next) -> Response 
 /// Adds security headers for browsers.
 pub(crate) async fn protect(request: Request, next: Next) -> Response {
     let mut response = next.run(request).await;
+
     let headers = response.headers_mut();
     for (name, value) in [
         (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY),
@@ -87,6 +92,7 @@ pub(crate) async fn protect(request: Request, next: Next) -> Response {
     ] {
         headers.insert(name, HeaderValue::from_static(value));
     }
+
     response
         .headers_mut()
         .entry(header::CACHE_CONTROL)

@@ -17,12 +17,15 @@ pub(crate) fn recorder() -> Result<PrometheusHandle, BuildError> {
     if let Some(handle) = RECORDER.get() {
         return Ok(handle.clone());
     }
+
     let recorder = PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &BUCKETS)?
         .build_recorder();
     let handle = RECORDER.get_or_init(|| recorder.handle());
+
     // This fails if a concurrent call has already installed its recorder, which then stays.
     let _ = metrics::set_global_recorder(recorder);
+
     metrics::describe_counter!("flash_sale_purchases_total", "Purchases by strategy and result");
     metrics::describe_gauge!("flash_sale_waiting", "Buyers waiting in this process");
     metrics::describe_gauge!("flash_sale_served", "Buyers being served in this process");

@@ -155,6 +155,7 @@ impl IntoResponse for Problem {
             status: status.as_u16(),
             detail: self.detail,
         };
+
         let mut response = (status, axum::Json(body)).into_response();
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));

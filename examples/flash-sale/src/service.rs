@@ -82,12 +82,15 @@ impl Service {
     /// If a port, the database or the lock server is unavailable.
     pub async fn start(arguments: ServeArguments) -> Result<Self, StartError> {
         check_lease(arguments.lease).await?;
+
         // Install the recorder first, so that the keeper's metrics appear before the first sale.
         let recorder = meters::recorder().map_err(StartError::Metrics)?;
+
         let listener = listen(arguments.listen, "--listen").await?;
         let metrics_listener = listen(arguments.metrics_listen, "--metrics-listen").await?;
         let address = local_address(&listener, arguments.listen);
         let metrics_address = local_address(&metrics_listener, arguments.metrics_listen);
+
         let stock = Stock::open(arguments.stores.database.as_deref()).await?;
         let deployment = Deployment::of_url(arguments.stores.lock_url());
         let keeper = connect(arguments.stores.lock_url()).await?;
@@ -100,6 +103,7 @@ impl Service {
         };
         let shop = Shop::new(keeper, deployment, stock, rules);
         shop.open(arguments.stock).await?;
+
         let stop = CancellationToken::new();
         let kept = shop.clone();
         let runs = Runs::new(shop.clone(), address, arguments.allows_runs(), stop.clone());
@@ -109,12 +113,14 @@ impl Service {
             hosts.clone(),
             arguments.request_timeout,
         );
+
         let metrics = connections::serve(
             metrics_listener,
             app::metrics_router(recorder.clone(), hosts),
             MAX_METRICS_CONNECTIONS,
             stop.clone(),
         );
+
         let upkeep = stop.clone();
         tokio::spawn(async move {
             let mut ticks = tokio::time::interval(UPKEEP_EVERY);
@@ -122,11 +128,13 @@ impl Service {
                 recorder.run_upkeep();
             }
         });
+
         let serving = connections::serve(listener, router, arguments.max_connections as usize, stop.clone());
         let serving = tokio::spawn(async move {
             let (connections, _) = tokio::join!(serving, metrics);
             shut_down(connections, &shop, &runs, arguments.grace).await
         });
+
         Ok(Self {
             address,
             metrics_address,
@@ -196,12 +204,14 @@ async fn shut_down(connections: GracefulShutdown, shop: &Shop, runs: &Runs, grac
             "requests were still running at the end of the grace period"
         );
     }
+
     // Sales whose buyers have disconnected get the rest of the grace period.
     let grace_left = grace.saturating_sub(began.elapsed());
     let report = shop.keeper.close_within(grace_left.saturating_add(RELEASE_TIME)).await;
     if !all_are_answered {
         let _ = tokio::time::timeout(SHUTDOWN_STEP_TIMEOUT, answered).await;
     }
+
     // Closing would never finish if the database hangs.
     let _ = tokio::time::timeout(SHUTDOWN_STEP_TIMEOUT, shop.stock.close()).await;
     report
@@ -234,6 +244,7 @@ async fn connect(url: Option<&str>) -> Result<Keeper, lockkeeper::Error> {
     let Some(url) = url else {
         return Ok(Keeper::embedded());
     };
+
     let mut builder = Keeper::builder();
     if let Ok(password) = std::env::var(PASSWORD) {
         builder = builder.password(password);
@@ -252,12 +263,14 @@ pub async fn run(arguments: ServeArguments) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     println!("{LISTENS}http://{}/", service.address());
     println!("  metrics  http://{}/metrics", service.metrics_address());
     println!("  API      http://{}/openapi.json", service.address());
     if runs {
         println!("Open the first address and start a run; Ctrl-C stops the service.");
     }
+
     first_signal.await;
     eprintln!("flash-sale: stopping");
     let second_signal = shutdown_signal();
@@ -268,6 +281,7 @@ pub async fn run(arguments: ServeArguments) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     for name in &report.unconfirmed {
         eprintln!("flash-sale: the release of {name} was not confirmed; it will expire with its lease");
     }
@@ -277,19 +291,24 @@ pub async fn run(arguments: ServeArguments) -> ExitCode {
 /// Completes on SIGINT or SIGTERM.
 fn shutdown_signal() -> impl Future<Output = ()> {
     use tokio::signal::unix::{SignalKind, signal};
+
     // Register the handlers now, before the service starts, and not at the first poll.
     let interrupt = signal(SignalKind::interrupt());
     let terminate = signal(SignalKind::terminate());
+
     async move {
-        let received = async |registered: std::io::Result<tokio::signal::unix::Signal>| match registered {
-            Ok(mut signal) => {
-                signal.recv().await;
-            }
-            Err(_) => std::future::pending().await,
-        };
         tokio::select! {
             () = received(interrupt) => {}
             () = received(terminate) => {}
         }
+    }
+}
+
+async fn received(registered: std::io::Result<tokio::signal::unix::Signal>) {
+    match registered {
+        Ok(mut signal) => {
+            signal.recv().await;
+        }
+        Err(_) => std::future::pending().await,
     }
 }

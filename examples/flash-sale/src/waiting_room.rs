@@ -89,6 +89,7 @@ impl WaitingRoom {
         if people.waiting.len() + people.served.len() >= self.0.limit {
             return Err(Full);
         }
+
         let number = people.next;
         people.next += 1;
         let person = Person {
@@ -99,6 +100,7 @@ impl WaitingRoom {
         };
         people.waiting.insert(number, person);
         self.0.show(&people);
+
         Ok(Place {
             room: Arc::clone(&self.0),
             number,
@@ -115,6 +117,7 @@ impl WaitingRoom {
     pub(crate) fn present(&self, strategy: Strategy) -> Present {
         let people = self.0.people();
         let mut present = Present::default();
+
         for person in people
             .served
             .values()
@@ -129,6 +132,7 @@ impl WaitingRoom {
                 });
             }
         }
+
         for person in people
             .waiting
             .values()
@@ -139,6 +143,7 @@ impl WaitingRoom {
                 present.next.push(person.buyer.to_string());
             }
         }
+
         present
     }
 }
@@ -149,10 +154,13 @@ impl Room {
     }
 
     fn show(&self, people: &People) {
-        let count = |people: &BTreeMap<u64, Person>| f64::from(u32::try_from(people.len()).unwrap_or(u32::MAX));
         self.waiting.set(count(&people.waiting));
         self.served.set(count(&people.served));
     }
+}
+
+fn count(people: &BTreeMap<u64, Person>) -> f64 {
+    f64::from(u32::try_from(people.len()).unwrap_or(u32::MAX))
 }
 
 impl Place {

@@ -61,11 +61,13 @@ pub(crate) async fn add(
             "HEAD would use up a coupon; use GET",
         ));
     }
+
     let Query(Add { coupon_id }) = query?;
     if !(1..=MAX_COUPON_ID).contains(&coupon_id) {
         let detail = format!("coupon_id must be from 1 to {MAX_COUPON_ID}");
         return Err(Problem::new(Kind::BadRequest, detail));
     }
+
     match state.shop.add_coupon(coupon_id, &buyer(&headers)).await? {
         Outcome::Sold(receipt) => Ok(Json(CouponTaken { coupon_id, receipt })),
         Outcome::SoldOut => Err(Problem::sold_out()),

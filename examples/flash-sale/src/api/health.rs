@@ -29,9 +29,11 @@ pub(crate) async fn ready(From(state): From<State>) -> Result<StatusCode, Proble
     if state.stop.is_cancelled() {
         return Err(Problem::new(Kind::NotReady, "the service is shutting down"));
     }
+
     let database = tokio::time::timeout(PROBE_TIMEOUT, state.shop.stock.ping());
     let locks = tokio::time::timeout(PROBE_TIMEOUT, state.shop.keeper.inspect("lock:health"));
     let (database, locks) = tokio::join!(database, locks);
+
     if !matches!(database, Ok(Ok(()))) {
         return Err(Problem::new(Kind::NotReady, "the database is unreachable"));
     }

@@ -84,6 +84,7 @@ pub(crate) async fn stop(From(state): From<State>) -> Result<StatusCode, Problem
 pub(crate) async fn events(From(state): From<State>) -> Result<impl IntoResponse, Problem> {
     let watcher = state.watchers.try_acquire_owned();
     let watcher = watcher.map_err(|_full| Problem::new(Kind::TooManyWaiters, "too many event streams are open"))?;
+
     let mut views = state.runs.watch();
     views.mark_changed();
     let stop = state.stop;
@@ -96,5 +97,6 @@ pub(crate) async fn events(From(state): From<State>) -> Result<impl IntoResponse
             .ok()?;
         Some((Ok::<_, Infallible>(event), (views, stop, watcher)))
     });
+
     Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL)))
 }

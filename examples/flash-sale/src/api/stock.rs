@@ -68,6 +68,7 @@ pub(crate) async fn put(
             "resetting the stock would distort its results; wait for the run to finish, or stop it",
         ));
     }
+
     state.shop.restock(left).await?;
     show(From(state)).await
 }

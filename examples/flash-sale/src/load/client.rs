@@ -28,6 +28,7 @@ impl Client {
     pub fn new() -> Self {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
+
         let mut builder = Connections::builder(TokioExecutor::new());
         builder.pool_timer(TokioTimer::new());
         // Close idle connections before the service does, which is after 30 seconds.
@@ -61,6 +62,7 @@ impl Client {
         let request = request
             .body(Full::new(body))
             .map_err(|error| NoResponse(error.to_string()))?;
+
         let answer = async {
             let response = self
                 .0
@@ -72,6 +74,7 @@ impl Client {
             let body = body.map_err(|error| NoResponse(error.to_string()))?;
             Ok(Response::from_parts(parts, body.to_bytes()))
         };
+
         match tokio::time::timeout(RESPONSE_TIMEOUT, answer).await {
             Ok(answer) => answer,
             Err(_) => Err(NoResponse(format!("timed out after {RESPONSE_TIMEOUT:?}"))),

@@ -38,16 +38,21 @@ pub async fn send(load: Load, tally: &Arc<Tally>, stop: &CancellationToken) {
     let client = Client::new();
     let next = Arc::new(AtomicU64::new(0));
     let load = Arc::new(load);
+
     let mut buyers = JoinSet::new();
     for _ in 0..u64::from(load.concurrency).min(load.requests) {
-        let (client, next, load) = (client.clone(), Arc::clone(&next), Arc::clone(&load));
-        let (tally, stop) = (Arc::clone(tally), stop.clone());
+        let client = client.clone();
+        let next = Arc::clone(&next);
+        let load = Arc::clone(&load);
+        let tally = Arc::clone(tally);
+        let stop = stop.clone();
         buyers.spawn(async move {
             let buying = buy(&client, &load, &next, &tally);
             // It makes no difference whether the buyer finished or was stopped.
             let _ = stop.run_until_cancelled(buying).await;
         });
     }
+
     while buyers.join_next().await.is_some() {}
 }
 
@@ -58,9 +63,11 @@ async fn buy(client: &Client, load: &Load, next: &AtomicU64, tally: &Tally) {
         if number >= load.requests {
             return;
         }
+
         let index = usize::try_from(number).unwrap_or(0) % load.targets.len().max(1);
         let Some(target) = load.targets.get(index) else { return };
         let name = format!("buyer {}", number + 1);
+
         let asked = Instant::now();
         let ending = match client.send("POST", *target, &path, Some(&name), None).await {
             Ok(answer) => match answer.status() {

@@ -70,6 +70,7 @@ impl Tally {
             Ending::SoldOut => counts.sold_out += 1,
             Ending::TurnedAway => counts.turned_away += 1,
         }
+
         counts.last = self.begun.elapsed();
         let waited = u64::try_from(waited.as_micros()).unwrap_or(MAX_WAIT_US);
         counts.waits.saturating_record(waited.clamp(1, MAX_WAIT_US));
@@ -81,9 +82,9 @@ impl Tally {
         let counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         let answered = counts.waits.len();
         let seconds = counts.last.as_secs_f64();
-        let wait = |quantile| counts.waits.value_at_quantile(quantile);
         #[allow(clippy::cast_precision_loss, reason = "far below 2^52")]
         let per_second = if seconds > 0.0 { answered as f64 / seconds } else { 0.0 };
+
         Figures {
             strategy,
             requests,
@@ -96,9 +97,9 @@ impl Tally {
             seconds,
             per_second,
             wait: Waits {
-                p50: wait(0.5),
-                p90: wait(0.9),
-                p99: wait(0.99),
+                p50: counts.waits.value_at_quantile(0.5),
+                p90: counts.waits.value_at_quantile(0.9),
+                p99: counts.waits.value_at_quantile(0.99),
                 max: counts.waits.max(),
             },
         }

@@ -68,6 +68,7 @@ impl Runs {
             laps: Vec::new(),
             counter: None,
         };
+
         Self(Arc::new(Inner {
             shop,
             address,
@@ -100,6 +101,7 @@ impl Runs {
         if let Some(unsupported_reason) = self.0.shop.deployment.unsupported_reason(&order.strategies) {
             return Err(Problem::new(Kind::Unsupported, unsupported_reason));
         }
+
         let guard = match self.0.shop.keeper.mutex(RUN_LOCK).try_lock().await {
             Ok(guard) => guard,
             Err(error) if error.is_busy() => {
@@ -108,12 +110,14 @@ impl Runs {
             }
             Err(error) => return Err(error.into()),
         };
+
         let stop = self.0.stop.child_token();
         let id = format!("{:016x}", fastrand::u64(..));
         *self.0.running() = Some(Running {
             id: id.clone(),
             stop: stop.clone(),
         });
+
         let laps = order.strategies.iter().map(|strategy| Lap::waiting(*strategy, &order));
         let laps = laps.collect();
         self.0.view.send_modify(|view| {
@@ -124,6 +128,7 @@ impl Runs {
             view.order = Some(order.clone());
         });
         let view = self.0.view.borrow().clone();
+
         let inner = Arc::clone(&self.0);
         self.0.tasks.spawn(async move {
             // A run that has finished keeps its result, even if the release finds the lock lost.
@@ -134,6 +139,7 @@ impl Runs {
                     Ok::<_, lockkeeper::Error>(())
                 })
                 .await;
+
             let state = match ran {
                 Some(Ok(state)) => (state, None),
                 Some(Err(error)) => (RunState::Failed, Some(error.to_string())),
@@ -173,6 +179,7 @@ impl Inner {
         if let Some(error) = &error {
             tracing::warn!(error, "a run failed");
         }
+
         self.running().take_if(|running| running.id == id);
         self.view.send_if_modified(|view| {
             if view.id != id {
@@ -208,6 +215,7 @@ impl Inner {
         stop: &CancellationToken,
     ) -> Result<(), SaleError> {
         self.shop.restock(order.stock).await?;
+
         let load = Load {
             targets: vec![self.address],
             strategy,
@@ -217,6 +225,7 @@ impl Inner {
         let tally = Arc::new(Tally::begin());
         let begun = Instant::now();
         let mut sending = std::pin::pin!(crate::load::send(load, &tally, stop));
+
         let mut samples = tokio::time::interval(UPDATE_INTERVAL);
         samples.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut over = false;
@@ -225,10 +234,12 @@ impl Inner {
                 () = &mut sending => over = true,
                 _ = samples.tick() => {}
             }
+
             let books = self.shop.stock.books(TICKET).await?;
             let figures = tally.figures(strategy, order.requests, books);
             let counter = if over { None } else { Some(self.counter(strategy).await) };
             let ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
+
             self.view.send_modify(|view| {
                 view.counter = counter;
                 if let Some(lap) = view.laps.get_mut(number) {
@@ -247,6 +258,7 @@ impl Inner {
             Some(lock) => tokio::time::timeout(UPDATE_INTERVAL, self.shop.keeper.inspect(lock)).await,
             None => return Counter::without_lock(strategy, self.shop.room.present(strategy)),
         };
+
         Counter {
             strategy,
             lock,

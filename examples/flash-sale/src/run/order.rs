@@ -40,6 +40,7 @@ impl RunOrder {
         if !(1..=MAX_CONCURRENCY).contains(&self.concurrency) {
             return reject(format!("concurrency must be from 1 to {MAX_CONCURRENCY}"));
         }
+
         let mut once = self.strategies.clone();
         once.sort_unstable();
         once.dedup();

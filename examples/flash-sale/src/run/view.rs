@@ -145,10 +145,12 @@ impl Lap {
             answered: figures.answered,
         };
         self.figures = figures;
+
         if last || self.samples.is_multiple_of(self.stride) {
             self.curve.push(point);
         }
         self.samples += 1;
+
         if self.curve.len() > MAX_POINTS {
             let mut keep = false;
             self.curve.retain(|_| {

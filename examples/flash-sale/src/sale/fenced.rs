@@ -26,14 +26,17 @@ pub(super) async fn sell(purchase: Purchase, mutex: Mutex) -> Result<Outcome, Sa
 
 /// The whole purchase is one transaction behind `lockkeeper.fence`, so its write needs no condition.
 async fn buy_in_transaction(purchase: &Purchase, token: Token) -> Result<Outcome, SaleError> {
-    let (shop, name) = (&purchase.shop, lock(Strategy::Fenced));
+    let shop = &purchase.shop;
+    let name = lock(Strategy::Fenced);
     let idle_timeout = shop.rules.think.saturating_add(IDLE_MARGIN);
     let mut transaction = shop.stock.begin_fenced(name, token.into(), idle_timeout).await?;
+
     let waited = purchase.asked.elapsed();
     let snapshot = transaction.read(&purchase.event).await?;
     if snapshot.left == 0 {
         return Ok(Outcome::SoldOut);
     }
+
     purchase.think().await;
     transaction.commit(purchase.sale(Some(token)), snapshot).await?;
     Ok(purchase.asked.receipt(snapshot.left - 1, Some(token), waited))
@@ -46,13 +49,16 @@ async fn buy_with_column(purchase: &Purchase, token: Token) -> Result<Outcome, S
     if snapshot.left == 0 {
         return Ok(Outcome::SoldOut);
     }
+
     purchase.think().await;
     if purchase.record(Some(token), Condition::NotFencedOff).await? {
         return Ok(purchase.asked.receipt(snapshot.left - 1, Some(token), waited));
     }
+
     if purchase.shop.stock.highest_token(&purchase.event).await? > i64::from(token) {
         return Err(SaleError::FencedOff);
     }
+
     // No later holder has written, so the write failed because the stock was emptied in the meantime.
     Ok(Outcome::SoldOut)
 }

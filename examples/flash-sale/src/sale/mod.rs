@@ -171,6 +171,7 @@ impl Purchase {
         if snapshot.left == 0 {
             return Ok(Outcome::SoldOut);
         }
+
         self.think().await;
         self.record(token, Condition::Overwrite(snapshot)).await?;
         Ok(self.asked.receipt(snapshot.left - 1, token, waited))

@@ -15,6 +15,7 @@ pub(super) async fn sell(purchase: Purchase) -> Result<Outcome, SaleError> {
         if snapshot.left == 0 {
             return Ok(Outcome::SoldOut);
         }
+
         purchase.think().await;
         if purchase.record(None, Condition::Unchanged(snapshot)).await? {
             return Ok(purchase.asked.receipt(snapshot.left - 1, None, waited));
@@ -22,6 +23,7 @@ pub(super) async fn sell(purchase: Purchase) -> Result<Outcome, SaleError> {
         if purchase.asked.elapsed() >= purchase.wait() {
             return Err(SaleError::Contended { attempts });
         }
+
         // A random pause keeps the same buyers from colliding again.
         let longest = MAX_BACKOFF.min(Duration::from_millis(1) * attempts);
         tokio::time::sleep(longest.mul_f64(fastrand::f64())).await;

@@ -27,6 +27,7 @@ async fn buy(purchase: &Purchase) -> Result<Outcome, SaleError> {
     if snapshot.left == 0 {
         return Ok(Outcome::SoldOut);
     }
+
     purchase.think().await;
     if purchase.record(None, Condition::SomeLeft).await? {
         return Ok(purchase.asked.receipt(snapshot.left - 1, None, waited));

@@ -32,6 +32,7 @@ impl Dialect {
         if self != Self::MySql {
             return statement.to_owned();
         }
+
         let mut adapted = String::with_capacity(statement.len());
         let mut rest = statement.chars().peekable();
         while let Some(letter) = rest.next() {
@@ -56,6 +57,7 @@ impl Dialect {
             Self::Postgres => "",
             Self::MySql | Self::Sqlite => ", fence bigint not null default 0",
         };
+
         [
             format!(
                 "create table if not exists ticket_stock (

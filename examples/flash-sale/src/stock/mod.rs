@@ -83,6 +83,7 @@ impl Stock {
     /// If it cannot be opened. The error never repeats the URL.
     pub async fn open(url: Option<&str>) -> Result<Self, StockError> {
         sqlx::any::install_default_drivers();
+
         let mut folder = None;
         let url = match url {
             Some(url) => url.to_owned(),
@@ -92,6 +93,7 @@ impl Stock {
                 sqlite_url(&folder.path().join("stock.db"))?
             }
         };
+
         let dialect = Dialect::of_url(&url)?;
         let (reading, writing) = match dialect {
             Dialect::Sqlite => {
@@ -108,6 +110,7 @@ impl Stock {
                 (pool.clone(), pool)
             }
         };
+
         Ok(Self(Arc::new(Pools {
             dialect,
             reading,
@@ -129,6 +132,7 @@ impl Stock {
     pub async fn put(&self, event: &str, left: u64) -> Result<(), StockError> {
         let left = stored(left);
         let mut writing = self.0.writing.begin().await?;
+
         sqlx::query(
             &self.adapt("update ticket_stock set stock = $1, remaining = $2, version = version + 1 where event = $3"),
         )
@@ -137,16 +141,19 @@ impl Stock {
         .bind(event.to_owned())
         .execute(&mut *writing)
         .await?;
+
         sqlx::query(self.0.dialect.insert_new())
             .bind(event.to_owned())
             .bind(left)
             .bind(left)
             .execute(&mut *writing)
             .await?;
+
         sqlx::query(&self.adapt("delete from ticket_sale where event = $1"))
             .bind(event.to_owned())
             .execute(&mut *writing)
             .await?;
+
         Ok(writing.commit().await?)
     }
 
@@ -208,6 +215,7 @@ impl Stock {
             .fetch_optional(&self.0.reading)
             .await?
             .ok_or_else(|| StockError::NotForSale(event.to_owned()))?;
+
         Ok(Books::new(
             loaded(row.try_get(0)?),
             loaded(row.try_get(1)?),
@@ -260,6 +268,7 @@ fn for_sqlite(url: &str) -> Result<String, StockError> {
             "connections cannot share an in-memory SQLite database; name a file or omit --database".to_owned(),
         ));
     }
+
     // `mode=rwc` creates a missing file.
     Ok(match url {
         _ if url.contains("mode=") => url.to_owned(),
@@ -302,6 +311,7 @@ async fn make_tables(dialect: Dialect, pool: &AnyPool) -> Result<(), StockError>
     for table in dialect.tables() {
         pool.execute(table.as_str()).await?;
     }
+
     if dialect == Dialect::Postgres {
         // This creates `lockkeeper.fence`, which is also needed if the locks are on another server.
         let schema = lockkeeper::postgres::schema(DEFAULT_SCHEMA).expect("the default name is valid");

@@ -53,6 +53,7 @@ pub(super) async fn record(
             vec![Bind::Number(sale.token), Bind::Event, Bind::Number(sale.token)],
         ),
     };
+
     let statement = dialect.adapt(statement);
     let mut query = sqlx::query(&statement);
     for bind in numbers {
@@ -61,10 +62,12 @@ pub(super) async fn record(
             Bind::Event => query.bind(sale.event.to_owned()),
         };
     }
+
     if query.execute(&mut *writing).await?.rows_affected() == 0 {
         writing.rollback().await?;
         return Ok(false);
     }
+
     sqlx::query(&dialect.adapt("insert into ticket_sale (event, buyer, token) values ($1, $2, $3)"))
         .bind(sale.event.to_owned())
         .bind(sale.buyer.to_owned())

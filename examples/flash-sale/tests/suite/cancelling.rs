@@ -24,6 +24,7 @@ async fn nothing_is_left_of_buyers_who_go_away() {
     let redis = RedisServer::start();
     let service = start(|arguments| arguments.stores = on_redis(&redis.url())).await;
     let other = Keeper::connect(&redis.url()).await.expect("a keeper");
+
     for strategy in ["spin", "mutex", "fenced", "fair", "read-write", "semaphore"] {
         let name = format!("lock:ticket:{strategy}");
         if strategy == "semaphore" {
@@ -31,6 +32,7 @@ async fn nothing_is_left_of_buyers_who_go_away() {
             other.semaphore(&name).try_set_permits(8).await.expect("the permits");
         }
         let idle = redis.keys().await;
+
         // Hold the lock from another keeper, so that the buyers must wait.
         let held: Box<dyn Send> = match strategy {
             "read-write" => Box::new(other.rwlock(&name).write().await.expect("the lock")),
@@ -38,6 +40,7 @@ async fn nothing_is_left_of_buyers_who_go_away() {
             "fair" => Box::new(other.fair_mutex(&name).lock().await.expect("the lock")),
             _ => Box::new(other.mutex(&name).lock().await.expect("the lock")),
         };
+
         let mut buyers = Vec::new();
         for _ in 0..3 {
             buyers.push(ask_and_wait(service.address(), strategy).await);
@@ -50,6 +53,7 @@ async fn nothing_is_left_of_buyers_who_go_away() {
             })
             .await;
         }
+
         drop(buyers);
         wait_until("the shop is empty", SOON, async || service.buyers() == 0).await;
         wait_until("nobody listens for the lock", SOON, async || {
@@ -57,6 +61,7 @@ async fn nothing_is_left_of_buyers_who_go_away() {
             if channels.is_empty() { Ok(()) } else { Err(channels) }
         })
         .await;
+
         drop(held);
         wait_until("only long-lived keys remain", SOON, async || {
             let kept: Vec<String> = redis.keys().await;
@@ -64,6 +69,7 @@ async fn nothing_is_left_of_buyers_who_go_away() {
                 .into_iter()
                 .filter(|key| !idle.contains(key) && !key.starts_with("redisson_lock_token"))
                 .collect();
+
             // A semaphore's counter stays, but no permit may be held.
             let found = other.inspect(&name).await.expect("an answer");
             if kept.is_empty() && !found.is_held() && found.waiting.is_empty() {
@@ -74,6 +80,7 @@ async fn nothing_is_left_of_buyers_who_go_away() {
         })
         .await;
     }
+
     let books = service.stock().books(TICKET).await.expect("the books");
     assert_eq!((books.sold, books.left), (0, books.stock), "nothing was sold to them");
     service.stop().await;
@@ -98,6 +105,7 @@ async fn a_sale_that_holds_the_lock_survives_a_disconnect() {
             }
         })
         .await;
+
         drop(buyer);
         wait_until("the sale has finished", SOON, async || service.buyers() == 0).await;
         let books = service.stock().books(TICKET).await.expect("the books");

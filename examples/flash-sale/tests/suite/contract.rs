@@ -13,15 +13,18 @@ async fn responses_report_sales_and_remaining_stock() {
     let service = start(|_| {}).await;
     let at = service.address();
     restock(at, 2).await;
+
     let first = buy(at, "mutex").await;
     assert_eq!((first.status, first.kind.as_str()), (200, "application/json"));
     let ticket = first.json();
     assert_eq!((&ticket["strategy"], &ticket["left"]), (&json!("mutex"), &json!(1)));
+
     let second = buy(at, "fenced").await.json();
     assert!(
         second["token"].as_u64() > Some(0) && second["waited_us"].is_u64(),
         "{second}"
     );
+
     buy(at, "fair").await.is_problem(409, "sold-out");
     let stock = ask(at, "GET", "/api/v1/stock", None).await;
     assert_eq!(
@@ -35,18 +38,22 @@ async fn responses_report_sales_and_remaining_stock() {
 async fn a_coupon_is_taken_under_the_lock_of_its_number() {
     let service = start(|arguments| arguments.wait = Duration::from_millis(500)).await;
     let at = service.address();
+
     let taken = ask(at, "GET", "/api/v1/coupon/add?coupon_id=7", None).await.json();
     assert_eq!((&taken["coupon_id"], &taken["left"]), (&json!(7), &json!(99)));
+
     let guard = service.keeper().mutex("lock:coupon:7").lock().await.expect("the lock");
     let busy = ask(at, "GET", "/api/v1/coupon/add?coupon_id=7", None).await;
     busy.is_problem(409, "lock-timeout");
     assert_eq!(busy.retry_after.as_deref(), Some("1"));
     assert_eq!(ask(at, "GET", "/api/v1/coupon/add?coupon_id=8", None).await.status, 200);
+
     guard.unlock().await.expect("freed");
     assert_eq!(
         ask(at, "GET", "/api/v1/coupon/add?coupon_id=7", None).await.json()["left"],
         98
     );
+
     assert_eq!(
         ask(at, "HEAD", "/api/v1/coupon/add?coupon_id=7", None).await.status,
         405
@@ -56,6 +63,7 @@ async fn a_coupon_is_taken_under_the_lock_of_its_number() {
         97,
         "HEAD uses up no coupon"
     );
+
     for bad in [
         "coupon_id=0",
         "coupon_id=10001",
@@ -73,6 +81,7 @@ async fn a_coupon_is_taken_under_the_lock_of_its_number() {
 async fn invalid_requests_are_rejected_with_a_reason() {
     let service = start(|_| {}).await;
     let at = service.address();
+
     let put = async |body: serde_json::Value| ask(at, "PUT", "/api/v1/stock", Some(&body)).await;
     put(json!({"left": -1})).await.is_problem(400, "bad-request");
     put(json!({"left": 1, "right": 2})).await.is_problem(400, "bad-request");
@@ -83,6 +92,7 @@ async fn invalid_requests_are_rejected_with_a_reason() {
     ask(at, "PUT", "/api/v1/stock", None)
         .await
         .is_problem(415, "wrong-media-type");
+
     ask(at, "PATCH", "/api/v1/stock", None)
         .await
         .is_problem(405, "method-not-allowed");
@@ -92,9 +102,11 @@ async fn invalid_requests_are_rejected_with_a_reason() {
     ask(at, "GET", "/assets/nothing.js", None)
         .await
         .is_problem(404, "not-found");
+
     let bogus = buy(at, "bogus").await;
     bogus.is_problem(400, "bad-request");
     assert!(bogus.text.contains("read-write"), "it names what there is: {bogus:?}");
+
     for order in [
         json!({"stock": 0, "requests": 1, "concurrency": 1, "strategies": ["none"]}),
         json!({"stock": 1, "requests": 1, "concurrency": 1_001, "strategies": ["none"]}),
@@ -106,6 +118,7 @@ async fn invalid_requests_are_rejected_with_a_reason() {
             .await
             .is_problem(400, "bad-request");
     }
+
     ask(at, "DELETE", "/api/v1/runs/current", None)
         .await
         .is_problem(404, "no-run");
@@ -124,9 +137,11 @@ async fn a_full_shop_turns_buyers_away_at_once() {
         .expect("the lock");
     let waiting = tokio::spawn(buy(at, "mutex"));
     wait_until("a buyer waits", SOON, async || service.buyers() == 1).await;
+
     let away = buy(at, "mutex").await;
     away.is_problem(429, "too-many-waiters");
     assert_eq!(away.retry_after.as_deref(), Some("1"));
+
     guard.unlock().await.expect("freed");
     assert_eq!(waiting.await.expect("no panic").status, 200);
     assert_eq!(buy(at, "mutex").await.status, 200);
@@ -145,12 +160,14 @@ async fn a_timed_out_request_leaves_the_queue() {
     let late = buy(service.address(), "fair").await;
     late.is_problem(503, "timed-out");
     assert_eq!(late.retry_after.as_deref(), Some("5"));
+
     wait_until("nobody is left", SOON, async || service.buyers() == 0).await;
     wait_until("the queue is empty", SOON, async || {
         let found = service.keeper().inspect("lock:ticket:fair").await.expect("an answer");
         if found.waiting.is_empty() { Ok(()) } else { Err(found) }
     })
     .await;
+
     guard.unlock().await.expect("freed");
     service.stop().await;
 }
@@ -214,6 +231,7 @@ async fn liveness_is_independent_of_readiness() {
     let at = service.address();
     assert_eq!(ask(at, "GET", "/health/live", None).await.status, 204);
     assert_eq!(ask(at, "GET", "/health/ready", None).await.status, 204);
+
     redis.kill();
     let ill = ask(at, "GET", "/health/ready", None).await;
     ill.is_problem(503, "not-ready");
@@ -228,10 +246,12 @@ async fn metrics_have_a_port_of_their_own() {
     let (mut process, at) = start_process(&[]).await;
     let metrics = metrics_of(&mut process).await;
     assert_eq!(buy(at, "mutex").await.status, 200);
+
     ask(at, "GET", "/metrics", None).await.is_problem(404, "not-found");
     ask(metrics, "GET", "/api/v1/stock", None)
         .await
         .is_problem(404, "not-found");
+
     let text = ask(metrics, "GET", "/metrics", None).await.text;
     for part in [
         "flash_sale_purchases_total{strategy=\"mutex\",result=\"sold\"}",
@@ -252,6 +272,7 @@ async fn metrics_have_a_port_of_their_own() {
 async fn the_page_is_strict_and_asks_nothing_of_other_hosts() {
     let service = start(|_| {}).await;
     let at = service.address();
+
     let page = ask(at, "GET", "/", None).await;
     assert_eq!((page.status, page.kind.as_str()), (200, "text/html; charset=utf-8"));
     let policy = page.headers["content-security-policy"].to_str().expect("text");
@@ -260,6 +281,7 @@ async fn the_page_is_strict_and_asks_nothing_of_other_hosts() {
         "{policy}"
     );
     assert_eq!(page.headers["x-content-type-options"], "nosniff");
+
     for name in ["style.css", "chart.js", "sale.js", "icon.svg", "page.html"] {
         let file = ask(at, "GET", &format!("/assets/{name}"), None).await;
         assert_eq!(file.status, 200, "{name}");
@@ -285,12 +307,14 @@ async fn the_description_in_the_tree_is_that_of_the_service() {
         kept.trim_end() == made.trim_end(),
         "renew it by: cargo run -p flash-sale -- openapi > {file}"
     );
+
     let service = start(|_| {}).await;
     let served = ask(service.address(), "GET", "/openapi.json", None).await;
     assert_eq!(
         served.json(),
         serde_json::from_str::<serde_json::Value>(&kept).expect("JSON")
     );
+
     // Each path that is described exists.
     for path in served.json()["paths"]
         .as_object()

@@ -18,6 +18,7 @@ async fn clients_that_never_read_shut_nobody_out() {
     let service = start(|arguments| arguments.max_connections = 16).await;
     let at = service.address();
     assert_eq!(ask(at, "GET", "/health/live", None).await.status, 204);
+
     let mut crowd = Vec::new();
     for _ in 0..20 {
         let mut stream = TcpStream::connect(at).await.expect("the service listens");
@@ -26,10 +27,12 @@ async fn clients_that_never_read_shut_nobody_out() {
         let _ = tokio::time::timeout(Duration::from_millis(100), stream.write_all(requests.as_bytes())).await;
         crowd.push(stream);
     }
+
     lockkeeper_testkit::wait_until("an answer for somebody else", SOON, async || {
         is_answered(&service).await
     })
     .await;
+
     drop(crowd);
     service.stop().await;
 }

@@ -54,12 +54,14 @@ async fn sells(stock: Stock, dialect: Dialect) {
     let seen = stock.read(TICKET).await.expect("an answer").expect("for sale");
     assert_eq!(seen.left, 5);
     assert_eq!(stock.read("nothing").await.expect("an answer"), None);
+
     let sale = |token| Sale {
         event: TICKET,
         buyer: "Ælfric",
         token,
     };
     let record = async |token, condition| stock.record(sale(token), condition).await.expect("an answer");
+
     let high = 1_796_275_421_548_002;
     if dialect == Dialect::Postgres {
         let begin = async |token| stock.begin_fenced("lock", token, Duration::MAX).await;
@@ -72,6 +74,7 @@ async fn sells(stock: Stock, dialect: Dialect) {
         assert!(!record(high - 1, Condition::NotFencedOff).await);
         assert_eq!(stock.highest_token(TICKET).await.expect("an answer"), high);
     }
+
     assert!(!record(0, Condition::Unchanged(seen)).await);
     let seen = stock.read(TICKET).await.expect("an answer").expect("for sale");
     assert!(record(0, Condition::Unchanged(seen)).await);
@@ -81,10 +84,12 @@ async fn sells(stock: Stock, dialect: Dialect) {
     );
     let books = stock.books(TICKET).await.expect("the books");
     assert_eq!((books.stock, books.left, books.sold, books.lost_updates), (5, 3, 3, 1));
+
     stock.put(TICKET, 1).await.expect("for sale");
     assert!(record(0, Condition::SomeLeft).await && !record(0, Condition::SomeLeft).await);
     let books = stock.books(TICKET).await.expect("the books");
     assert!(books.add_up() && books.sold == 1);
+
     // Of many concurrent buyers, only one gets the last ticket.
     stock.put(TICKET, 1).await.expect("for sale");
     let mut buyers = tokio::task::JoinSet::new();
@@ -99,6 +104,7 @@ async fn sells(stock: Stock, dialect: Dialect) {
             stock.record(sale, Condition::SomeLeft).await.expect("an answer")
         });
     }
+
     let sold = buyers.join_all().await.into_iter().filter(|sold| *sold).count();
     assert_eq!(sold, 1);
     stock.close().await;
@@ -109,8 +115,10 @@ async fn sqlite() {
     let folder = tempfile::tempdir().expect("a folder");
     let url = flash_sale::stock::sqlite_url(&folder.path().join("a b.db")).expect("text");
     sells(opened(&url).await, Dialect::Sqlite).await;
+
     // Sales survive reopening the file.
     assert_eq!(opened(&url).await.books(TICKET).await.expect("the books").sold, 1);
+
     for bad in ["sqlite::memory:", "sqlite:a?mode=memory", "redis://h", "nonsense"] {
         Stock::open(Some(bad)).await.expect_err(bad);
     }
@@ -140,6 +148,7 @@ async fn mariadb_over_tls() {
     };
     let url = format!("mariadb://root@127.0.0.1:{port}/test");
     let known = "ssl-mode=VERIFY_IDENTITY&ssl-ca=";
+
     sells_over_tls_alone(
         &url,
         &authority,
@@ -158,6 +167,7 @@ async fn postgres_over_tls() {
     let server = builder.access_rules("hostssl all all 127.0.0.1/32 trust").start().await;
     let url = server.url();
     let known = "sslmode=verify-full&sslrootcert=";
+
     sells_over_tls_alone(
         &url,
         &authority,
@@ -175,6 +185,7 @@ async fn sells_over_tls_alone(url: &str, authority: &Authority, known: &str, oth
     let with = |said: &str| format!("{url}?{said}");
     let vouched_by = |authority: &Authority| with(&format!("{known}{}", authority.file().display()));
     let [any, none] = other;
+
     sells(opened(&vouched_by(authority)).await, dialect).await;
     Stock::open(Some(&with(any))).await.expect("over TLS");
     for refused in [with(none), vouched_by(&Authority::new())] {
@@ -188,6 +199,7 @@ fn start_mariadb(certificate: Option<&Identity>) -> Option<(Server, u16)> {
         lockkeeper_testkit::lanes::skip("mariadbd is missing: install the package mariadb-server");
         return None;
     }
+
     let folder = tempfile::tempdir().expect("a folder");
     let data = folder.path().join("data");
     let user = if is_root() {
@@ -195,6 +207,7 @@ fn start_mariadb(certificate: Option<&Identity>) -> Option<(Server, u16)> {
     } else {
         "--skip-name-resolve"
     };
+
     let mariadb = |program| {
         let mut command = Command::new(program);
         command
@@ -205,6 +218,7 @@ fn start_mariadb(certificate: Option<&Identity>) -> Option<(Server, u16)> {
         command
     };
     run(mariadb("mariadb-install-db").arg("--auth-root-authentication-method=normal"));
+
     let port = free_address().port();
     let mut server = mariadb("mariadbd");
     server
@@ -218,6 +232,7 @@ fn start_mariadb(certificate: Option<&Identity>) -> Option<(Server, u16)> {
             .arg(format!("--ssl-cert={}", identity.certificate().display()))
             .arg(format!("--ssl-key={}", identity.key().display()));
     }
+
     let child = quiet(&mut server).spawn().expect("mariadbd starts");
     Some((Server { child, _folder: folder }, port))
 }

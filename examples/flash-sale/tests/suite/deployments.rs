@@ -26,19 +26,23 @@ async fn sells_out(stores: &StoreArguments, deployment: Deployment) {
         instances.push(start(|arguments| arguments.stores = stores.clone()).await);
     }
     let targets: Vec<_> = instances.iter().map(Service::address).collect();
+
     for target in &targets {
         assert_eq!(ask(*target, "GET", "/health/ready", None).await.status, 204);
     }
     let view = ask(targets[0], "GET", "/api/v1/runs/current", None).await.json();
     assert_eq!(view["engine"], deployment.name());
+
     for strategy in Strategy::ALL {
         if strategy.prevents_overselling() && deployment.supports(strategy) {
             let sale = sell(targets.clone(), &instances[0], strategy).await;
             assert_sold_out(&sale);
         }
     }
+
     let coupon = ask(targets[1], "GET", "/api/v1/coupon/add?coupon_id=7", None).await;
     assert_eq!((coupon.status, &coupon.json()["left"]), (200, &json!(99)), "{coupon:?}");
+
     for instance in instances {
         assert_eq!(instance.stop().await.unconfirmed, Vec::<String>::new());
     }
@@ -48,6 +52,7 @@ async fn sells_out(stores: &StoreArguments, deployment: Deployment) {
 async fn one_server() {
     let redis = RedisServer::start();
     sells_each_ticket_once(&redis.url()).await;
+
     // The semaphore's counter and the fenced token stay. A yield record may stay for some minutes.
     let kept = redis.keys().await;
     let may_stay = |key: &String| {
@@ -95,8 +100,10 @@ async fn a_sale_goes_on_after_a_failover() {
     let service = start(|arguments| arguments.stores = on_redis(&group.url())).await;
     restock(service.address(), 1_000).await;
     assert_eq!(buy(service.address(), "fenced").await.status, 200);
+
     group.nodes()[0].kill();
     group.master_other_than(0).await;
+
     wait_until("the sale goes on", SOON, async || {
         let answer = buy(service.address(), "fenced").await;
         match answer.status {
@@ -116,6 +123,7 @@ async fn a_quorum_rejects_unsupported_strategies_with_a_reason() {
     let service = start(|arguments| arguments.stores = on_redis(&url)).await;
     let at = service.address();
     restock(at, 10).await;
+
     let unsupported = ["read-write", "fair", "semaphore"];
     for strategy in unsupported {
         let answer = buy(at, strategy).await;
@@ -123,6 +131,7 @@ async fn a_quorum_rejects_unsupported_strategies_with_a_reason() {
         assert_eq!(answer.retry_after, None, "it will be no different later");
         let detail = answer.json()["detail"].to_string();
         assert!(detail.contains("is not supported on this deployment: "), "{detail}");
+
         let order = json!({"stock": 5, "requests": 5, "concurrency": 2, "strategies": ["mutex", strategy]});
         let answer = ask(at, "POST", "/api/v1/runs", Some(&order)).await;
         answer.is_problem(422, "strategy-unsupported");
@@ -132,6 +141,7 @@ async fn a_quorum_rejects_unsupported_strategies_with_a_reason() {
             "{detail}"
         );
     }
+
     let view = ask(at, "GET", "/api/v1/runs/current", None).await.json();
     assert_eq!(
         (&view["state"], &view["unsupported"]),
@@ -150,6 +160,7 @@ async fn a_quorum_rejects_unsupported_strategies_with_a_reason() {
         if view["state"] == "done" { Ok(view) } else { Err(view) }
     })
     .await;
+
     for lap in view["laps"].as_array().expect("laps") {
         assert_eq!(
             (&lap["figures"]["sold"], &lap["figures"]["failed"]),

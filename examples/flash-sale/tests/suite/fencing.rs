@@ -41,6 +41,7 @@ async fn resume_after_another_sale(lease: &str, unlock_by_force: bool) -> Answer
         text.lines().any(|line| line == "flash_sale_served 1")
     })
     .await;
+
     let held = keeper.inspect("lock:ticket:fenced").await.expect("an answer");
     slow.freeze();
     assert_eq!(
@@ -86,7 +87,8 @@ async fn the_commit_of_a_frozen_holder_fails_with_locks_on_postgres() {
 
 #[test(long)]
 async fn the_commit_of_a_frozen_holder_fails_with_locks_on_redis() {
-    let (server, redis) = (PostgresServer::start().await, RedisServer::start());
+    let server = PostgresServer::start().await;
+    let redis = RedisServer::start();
     let late = resume_in_a_transaction(&server, &redis.url(), true).await;
     late.is_problem(503, "fenced-off");
 }
@@ -127,6 +129,7 @@ async fn a_write_is_taken_under_its_condition_only() {
     let stock = Stock::open(None).await.expect("a stock");
     stock.put(TICKET, 3).await.expect("for sale");
     let seen = stock.read(TICKET).await.expect("an answer").expect("for sale");
+
     let record = async |token, condition| {
         let sale = Sale {
             event: TICKET,
@@ -135,17 +138,20 @@ async fn a_write_is_taken_under_its_condition_only() {
         };
         stock.record(sale, condition).await.expect("an answer")
     };
+
     assert!(record(7, Condition::NotFencedOff).await);
     assert!(!record(6, Condition::NotFencedOff).await, "late");
     assert!(
         record(7, Condition::NotFencedOff).await,
         "the same holder may write again"
     );
+
     assert!(!record(0, Condition::Unchanged(seen)).await, "somebody wrote since");
     assert!(record(0, Condition::SomeLeft).await);
     assert!(!record(0, Condition::SomeLeft).await, "none is left");
     assert!(!record(9, Condition::NotFencedOff).await, "none is left");
     assert!(stock.books(TICKET).await.expect("the books").add_up());
+
     // Resetting the stock keeps the fence.
     stock.put(TICKET, 3).await.expect("for sale");
     assert!(!record(6, Condition::NotFencedOff).await);

@@ -30,10 +30,12 @@ async fn a_hung_sale_releases_the_lock() {
         arguments.max_hold = Duration::from_millis(300);
     })
     .await;
+
     for strategy in ["mutex", "fenced", "read-write", "semaphore"] {
         let writer = writer(&database).await;
         buy(service.address(), strategy).await.is_problem(503, "lock-lost");
         wait_until("the lock is free", SOON, async || !is_held(&service, strategy).await).await;
+
         writer.close().await.expect("closed");
         wait_until("the sale goes on", SOON, async || {
             let answer = buy(service.address(), strategy).await;
@@ -41,6 +43,7 @@ async fn a_hung_sale_releases_the_lock() {
         })
         .await;
     }
+
     let stock = ask(service.address(), "GET", "/api/v1/stock", None).await.json();
     assert_eq!(
         (&stock["oversold"], &stock["lost_updates"]),
@@ -60,6 +63,7 @@ async fn a_hung_sale_does_not_block_shutdown() {
     })
     .await;
     let _writer = writer(&database).await;
+
     // The client disconnects, so only the task that holds the lock remains.
     let at = service.address();
     let buyer = tokio::spawn(async move { buy(at, "mutex").await });
@@ -69,6 +73,7 @@ async fn a_hung_sale_does_not_block_shutdown() {
     .await;
     buyer.abort();
     assert!(buyer.await.expect_err("it was aborted").is_cancelled());
+
     let report = tokio::time::timeout(SOON, service.stop()).await.expect("it stops");
     assert_eq!(report.unconfirmed, Vec::<String>::new());
 }

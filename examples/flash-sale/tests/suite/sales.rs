@@ -66,6 +66,7 @@ async fn every_other_strategy_sells_each_ticket_once() {
 async fn a_finished_run_reports_the_database_totals() {
     let service = start(|_| {}).await;
     let at = service.address();
+
     let order = json!({"stock": 30, "requests": 60, "concurrency": 8, "strategies": ["mutex", "fenced"]});
     let started = ask(at, "POST", "/api/v1/runs", Some(&order)).await;
     assert_eq!(
@@ -74,6 +75,7 @@ async fn a_finished_run_reports_the_database_totals() {
         "{started:?}"
     );
     assert_eq!(started.headers["location"], "/api/v1/runs/current");
+
     let view = wait_until("the run ends", SOON, async || {
         let view = ask(at, "GET", "/api/v1/runs/current", None).await.json();
         if view["state"] == "done" { Ok(view) } else { Err(view) }
@@ -95,6 +97,7 @@ async fn a_finished_run_reports_the_database_totals() {
             30
         );
     }
+
     let books = service.stock().books(TICKET).await.expect("the books");
     assert_eq!((books.sold, books.left), (30, 0));
     service.stop().await;
@@ -105,11 +108,13 @@ async fn one_run_at_a_time_over_all_instances_and_it_can_be_stopped() {
     let redis = RedisServer::start();
     let first = start(|arguments| arguments.stores = on_redis(&redis.url())).await;
     let second = start(|arguments| arguments.stores = on_redis(&redis.url())).await;
+
     let order = json!({"stock": 100_000, "requests": 200_000, "concurrency": 8, "strategies": ["mutex"]});
     assert_eq!(
         ask(first.address(), "POST", "/api/v1/runs", Some(&order)).await.status,
         202
     );
+
     for at in [first.address(), second.address()] {
         ask(at, "POST", "/api/v1/runs", Some(&order))
             .await
@@ -117,6 +122,7 @@ async fn one_run_at_a_time_over_all_instances_and_it_can_be_stopped() {
     }
     let put = ask(first.address(), "PUT", "/api/v1/stock", Some(&json!({"left": 1}))).await;
     put.is_problem(409, "run-in-progress");
+
     assert_eq!(
         ask(first.address(), "DELETE", "/api/v1/runs/current", None)
             .await
@@ -132,11 +138,13 @@ async fn one_run_at_a_time_over_all_instances_and_it_can_be_stopped() {
         }
     })
     .await;
+
     let small = json!({"stock": 1, "requests": 1, "concurrency": 1, "strategies": ["mutex"]});
     wait_until("another may begin", SOON, async || {
         ask(second.address(), "POST", "/api/v1/runs", Some(&small)).await.status == 202
     })
     .await;
+
     first.stop().await;
     second.stop().await;
 }

@@ -64,6 +64,7 @@ pub(crate) fn on_redis(url: &str) -> StoreArguments {
 pub(crate) async fn ask(address: SocketAddr, method: &str, path: &str, body: Option<&Value>) -> Answer {
     let answer = Client::new().send(method, address, path, None, body).await;
     let (parts, body) = answer.expect("an answer").into_parts();
+
     let header = |name: &str| {
         parts
             .headers

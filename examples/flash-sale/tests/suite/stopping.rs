@@ -10,11 +10,13 @@ async fn shutdown_completes_a_running_sale_and_releases_its_lock() {
     let keeper = Keeper::connect(&redis.url()).await.expect("a keeper");
     let url = redis.url();
     let (mut process, at) = start_process(&["--locks", &url, "--think", "700ms"]).await;
+
     let buying = tokio::spawn(async move { buy(at, "mutex").await });
     wait_until("the buyer holds the lock", SOON, async || {
         keeper.inspect("lock:ticket:mutex").await.expect("an answer").is_held()
     })
     .await;
+
     process.terminate();
     let answer = buying.await.expect("no panic");
     assert_eq!(answer.status, 200, "{answer:?}");
@@ -31,6 +33,7 @@ async fn waiters_get_503_after_the_grace_period() {
     let keeper = Keeper::connect(&redis.url()).await.expect("a keeper");
     let url = redis.url();
     let (mut process, at) = start_process(&["--locks", &url, "--grace", "200ms"]).await;
+
     let held = keeper.fair_mutex("lock:ticket:fair").lock().await.expect("the lock");
     let waiting = tokio::spawn(async move { buy(at, "fair").await });
     wait_until("a buyer is queued", SOON, async || {
@@ -43,6 +46,7 @@ async fn waiters_get_503_after_the_grace_period() {
             == 1
     })
     .await;
+
     process.terminate();
     waiting.await.expect("no panic").is_problem(503, "stopping");
     assert!(process.wait(SOON).await.expect("it ends").success());
@@ -57,6 +61,7 @@ async fn a_second_signal_ends_the_grace() {
     let keeper = Keeper::connect(&redis.url()).await.expect("a keeper");
     let url = redis.url();
     let (mut process, at) = start_process(&["--locks", &url, "--grace", "1h"]).await;
+
     let _held = keeper.fair_mutex("lock:ticket:fair").lock().await.expect("the lock");
     let waiting = tokio::spawn(async move { buy(at, "fair").await });
     wait_until("a buyer is queued", SOON, async || {
@@ -64,11 +69,13 @@ async fn a_second_signal_ends_the_grace() {
         found.waiting.len() == 1
     })
     .await;
+
     process.terminate();
     wait_until("nobody is let in any more", SOON, async || {
         tokio::net::TcpStream::connect(at).await.is_err()
     })
     .await;
+
     process.terminate();
     assert!(!process.wait(SOON).await.expect("it ends").success());
     waiting.abort();
@@ -94,6 +101,7 @@ fn invalid_settings_fail_at_startup() {
             ])
             .output()
             .expect("it runs");
+
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(
             !output.status.success() && stderr.contains(reason),
@@ -106,10 +114,12 @@ fn invalid_settings_fail_at_startup() {
 async fn the_error_for_a_busy_port_names_the_option() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = taken.local_addr().expect("an address").to_string();
+
     let output = std::process::Command::new(crate::stage::PROGRAM)
         .args(["--listen", &address])
         .output()
         .expect("it runs");
+
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(
         !output.status.success() && stderr.contains("--listen") && stderr.contains(&address),

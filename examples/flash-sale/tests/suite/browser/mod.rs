@@ -41,6 +41,7 @@ impl Pictures {
                 _away: None,
             };
         }
+
         let away = tempfile::tempdir().expect("a folder");
         Self {
             folder: away.path().to_owned(),
@@ -100,6 +101,7 @@ async fn the_page_starts_a_run_and_matches_the_api() {
         return;
     };
     let pictures = Pictures::new();
+
     browser.fill("#stock", "120").await;
     browser.fill("#requests", "170").await;
     browser.fill("#concurrency", "30").await;
@@ -113,6 +115,7 @@ async fn the_page_starts_a_run_and_matches_the_api() {
              document.querySelectorAll('#served li').length]",
             );
             let seen = seen.await;
+
             // One sale alone is so short that a slow browser can miss it.
             let locks = ["lock:ticket:mutex", "lock:ticket:fenced", "lock:ticket:fair"];
             if locks.iter().any(|lock| seen[0] == *lock) && seen[1].as_u64() > Some(3) && seen[2] == 1 {
@@ -124,6 +127,7 @@ async fn the_page_starts_a_run_and_matches_the_api() {
     )
     .await;
     pictures.take(&browser, "running.png").await;
+
     run_ended(&browser).await;
     let view = ask(service.address(), "GET", "/api/v1/runs/current", None).await.json();
     let laps = view["laps"].as_array().expect("laps");
@@ -148,14 +152,17 @@ async fn the_page_starts_a_run_and_matches_the_api() {
             );
         }
     }
+
     assert!(cell(&browser, "none", "oversold").await > 0, "without protection");
     let red = browser
         .run("return getComputedStyle(document.querySelector('.ticket.colour-none .big b')).color")
         .await;
     assert_eq!(red, "rgb(207, 34, 46)", "what was oversold is red");
+
     let last = laps.last().expect("one")["figures"]["sold"].clone();
     let books = service.stock().books(TICKET).await.expect("the books");
     assert_eq!(last, books.sold);
+
     browser.assert_fits().await;
     assert_eq!(browser.complaints().await, Vec::<String>::new());
     service.stop().await;
@@ -170,6 +177,7 @@ async fn it_is_readable_at_night_and_on_a_phone() {
     let Some(night) = opened(NIGHT, &service).await else {
         return;
     };
+
     let order = json!({"stock": 80, "requests": 120, "concurrency": 24, "strategies": ["none", "optimistic", "mutex", "fenced", "fair"]});
     assert_eq!(
         ask(service.address(), "POST", "/api/v1/runs", Some(&order))
@@ -177,15 +185,18 @@ async fn it_is_readable_at_night_and_on_a_phone() {
             .status,
         202
     );
+
     // Both windows show a run that neither of them started.
     run_ended(&phone).await;
     run_ended(&night).await;
+
     phone.assert_fits().await;
     night.assert_fits().await;
     let paper = night
         .run("return getComputedStyle(document.body).backgroundColor")
         .await;
     assert_eq!(paper, "rgb(19, 22, 26)");
+
     let pictures = Pictures::new();
     pictures.take(&phone, "phone.png").await;
     pictures.take(&night, "night.png").await;
@@ -199,6 +210,7 @@ async fn a_refusal_is_shown_and_a_run_can_be_stopped() {
     let Some(browser) = opened(DESK, &service).await else {
         return;
     };
+
     choose(&browser, &["mutex"]).await;
     browser.run("document.querySelector('#order').noValidate = true").await;
     browser.fill("#stock", "0").await;
@@ -207,6 +219,7 @@ async fn a_refusal_is_shown_and_a_run_can_be_stopped() {
         browser.text("#error").await.contains("stock must be from 1")
     })
     .await;
+
     browser.fill("#stock", "90000").await;
     browser.fill("#requests", "90000").await;
     browser.click("#start").await;
@@ -215,6 +228,7 @@ async fn a_refusal_is_shown_and_a_run_can_be_stopped() {
     })
     .await;
     assert_eq!(browser.text("#error").await, "");
+
     browser.click("#stop").await;
     wait_until("it stops", SOON, async || {
         browser.text("#state").await == "Stopped before the end."
@@ -230,6 +244,7 @@ async fn unsupported_strategies_are_disabled_and_rejected() {
     let Some(browser) = opened(DESK, &service).await else {
         return;
     };
+
     let fair = "input[name=strategy][value=fair]";
     wait_until("it cannot be chosen", SOON, async || {
         let box_state = browser
@@ -251,6 +266,7 @@ async fn unsupported_strategies_are_disabled_and_rejected() {
             .await,
         3
     );
+
     // Simulate a stale page on which the strategy is still enabled.
     browser
         .run(&format!(
@@ -267,12 +283,14 @@ async fn unsupported_strategies_are_disabled_and_rejected() {
         }
     })
     .await;
+
     choose(&browser, &["none", "optimistic", "spin", "mutex", "fenced"]).await;
     browser.fill("#stock", "20").await;
     browser.fill("#requests", "30").await;
     browser.fill("#concurrency", "6").await;
     browser.click("#start").await;
     run_ended(&browser).await;
+
     assert_eq!(browser.text("#error").await, "");
     for strategy in ["optimistic", "spin", "mutex", "fenced"] {
         assert_eq!(
@@ -295,6 +313,7 @@ async fn names_with_markup_are_shown_as_they_are() {
     let Some(browser) = opened(DESK, &service).await else {
         return;
     };
+
     let order = json!({"stock": 500, "requests": 500, "concurrency": 2, "strategies": ["fair"]});
     assert_eq!(
         ask(service.address(), "POST", "/api/v1/runs", Some(&order))
@@ -303,6 +322,7 @@ async fn names_with_markup_are_shown_as_they_are() {
         202
     );
     let at = service.address();
+
     // One more buyer beside the run's own.
     let buying = tokio::spawn(async move {
         for _ in 0..200 {
@@ -312,6 +332,7 @@ async fn names_with_markup_are_shown_as_they_are() {
                 .await;
         }
     });
+
     wait_until("the name is on the page, as text", SOON, async || {
         let names = browser
             .run("return [...document.querySelectorAll('#queue li, #served li')].map((one) => one.textContent)")
@@ -331,6 +352,7 @@ async fn names_with_markup_are_shown_as_they_are() {
         0
     );
     assert_eq!(browser.run("return document.title").await, "Flash sale");
+
     buying.abort();
     service.stop().await;
 }
@@ -342,6 +364,7 @@ async fn an_open_page_does_not_keep_the_service_from_stopping() {
         return;
     };
     assert_eq!(buy(service.address(), "mutex").await.status, 200);
+
     tokio::time::timeout(SOON, service.stop())
         .await
         .expect("it stops before its grace is over");
@@ -349,6 +372,7 @@ async fn an_open_page_does_not_keep_the_service_from_stopping() {
         browser.text("#link").await == "not connected"
     })
     .await;
+
     browser.click("#start").await;
     wait_until("starting a sale shows an error", SOON, async || {
         browser.text("#error").await.contains("does not answer")
