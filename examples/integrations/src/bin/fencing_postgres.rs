@@ -23,6 +23,7 @@ enum Sale {
 
 async fn sell(database: PgPool, token: Token) -> Result<Sale, Error> {
     let mut transaction = database.begin().await?;
+
     // The fence comes before any read. Until the commit, no other holder's transaction gets past it.
     let fence = sqlx::query(FENCE).bind(LOCK).bind(i64::from(token));
     match transaction.execute(fence).await {
@@ -31,11 +32,13 @@ async fn sell(database: PgPool, token: Token) -> Result<Sale, Error> {
         }
         outcome => outcome?,
     };
+
     let read = sqlx::query_scalar("SELECT remaining FROM stock");
     let left: i64 = read.fetch_one(&mut *transaction).await?;
     if left == 0 {
         return Ok(Sale::SoldOut);
     }
+
     let update = sqlx::query("UPDATE stock SET remaining = $1").bind(left - 1);
     transaction.execute(update).await?;
     transaction.commit().await?;
@@ -47,6 +50,7 @@ async fn run(database_url: &str, lock_url: &str) -> Result<(), Error> {
     let database = PgPoolOptions::new().max_connections(1).connect(database_url).await?;
     let table = "CREATE TEMPORARY TABLE stock AS SELECT 2::bigint AS remaining";
     database.execute(table).await?;
+
     // This creates the function `fence`. A keeper on this database would do so by itself.
     database.execute(&*schema(DEFAULT_SCHEMA)?).await?;
 
@@ -60,10 +64,12 @@ async fn run(database_url: &str, lock_url: &str) -> Result<(), Error> {
     drop(paused);
 
     assert_eq!(buy().await?, Sale::Sold);
+
     // The first holder resumes. Its transaction is rejected, although a ticket is left.
     assert_eq!(sell(database.clone(), stale_token).await?, Sale::Superseded);
     assert_eq!(buy().await?, Sale::Sold);
     assert_eq!(buy().await?, Sale::SoldOut);
+
     println!("sold 2 of 2 tickets, and rejected the token {stale_token}");
     keeper.close().await;
     Ok(())

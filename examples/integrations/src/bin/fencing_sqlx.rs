@@ -19,12 +19,14 @@ enum Sale {
 
 async fn sell(database: SqlitePool, token: Token) -> Result<Sale, Error> {
     let mut transaction = database.begin().await?;
+
     // The token has a statement of its own, so that a stale token is not mistaken for an empty stock.
     // The update also locks the row until the commit.
     let left = sqlx::query_scalar("UPDATE stock SET fence = $1 WHERE id = 1 AND fence <= $1 RETURNING remaining")
         .bind(i64::from(token))
         .fetch_optional(&mut *transaction)
         .await?;
+
     let sale = match left {
         None => Sale::Superseded,
         Some(0_i64) => Sale::SoldOut,
@@ -34,6 +36,7 @@ async fn sell(database: SqlitePool, token: Token) -> Result<Sale, Error> {
             Sale::Sold
         }
     };
+
     transaction.commit().await?;
     println!("token {token}: {sale:?}");
     Ok(sale)
@@ -59,6 +62,7 @@ async fn main() -> Result<(), Error> {
     drop(paused);
 
     assert_eq!(buy().await?, Sale::Sold);
+
     // The first holder resumes. Its write is rejected, although a ticket is left.
     assert_eq!(sell(database.clone(), stale_token).await?, Sale::Superseded);
     assert_eq!(buy().await?, Sale::Sold);

@@ -48,11 +48,13 @@ async fn main() -> Result<(), Error> {
         Err(_) => Keeper::embedded(),
     };
     let database = SqlitePool::connect("sqlite::memory:").await?;
+
     tokio::try_join!(
         start(&keeper, database.clone(), "web-1"),
         start(&keeper, database.clone(), "web-2"),
         start(&keeper, database.clone(), "web-3"),
     )?;
+
     database
         .execute("INSERT INTO orders (id, paid) VALUES (1, TRUE)")
         .await?;

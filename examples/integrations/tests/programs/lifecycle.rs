@@ -102,14 +102,17 @@ impl Trial<'_> {
         let mut replicas = self.start_three().await;
         self.logs(1, "event: start").await;
         let start = self.starts_and_finishes().remove(0);
-        let is_working = |replica: &Process| start == format!("start {}", replica.pid());
-        let working = replicas.remove(replicas.iter().position(is_working).unwrap());
+        let position = replicas
+            .iter()
+            .position(|replica| start == format!("start {}", replica.pid()));
+        let working = replicas.remove(position.unwrap());
         let expected = [start, format!("finish {}", working.pid())];
 
         working.terminate();
         self.logs(1, "event: closing").await;
         tokio::time::sleep(time_left).await;
         std::fs::write(self.folder.path().join("gate"), "").unwrap();
+
         self.assert_exits_cleanly(working).await;
         self.stop(replicas).await;
         assert!(self.starts_and_finishes().starts_with(&expected), "{}", self.log.read());

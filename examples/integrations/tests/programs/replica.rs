@@ -91,7 +91,8 @@ async fn serve(keeper: &Keeper, name: &str, work: Work) -> Result<()> {
         Work::BlockingJob | Work::JobWithinMargin => job(keeper, name).repeat(blocking).await,
         Work::AtMostOnceJob => job(keeper, name).at_most_once().repeat(cancellable).await,
         Work::AbandonedCarry => {
-            let (mutex, (leave, client_leaves)) = (keeper.mutex(name).margin(MARGIN), oneshot::channel());
+            let mutex = keeper.mutex(name).margin(MARGIN);
+            let (leave, client_leaves) = oneshot::channel();
             let payment = mutex.carry(|hold| {
                 leave.send(()).unwrap();
                 cancellable(hold)
@@ -108,13 +109,16 @@ async fn serve(keeper: &Keeper, name: &str, work: Work) -> Result<()> {
 async fn main() {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let keeper = Keeper::connect_lazy(&var("LOCKKEEPER_URL").unwrap()).unwrap();
-    let (name, work) = (var("NAME").unwrap(), var("WORK").unwrap());
+    let name = var("NAME").unwrap();
+    let work = var("WORK").unwrap();
     let work = Work::ALL
         .into_iter()
         .find(|known| format!("{known:?}") == work)
         .unwrap();
+
     let mut terminate = signal(SignalKind::terminate()).unwrap();
     report("ready");
+
     let shutdown = async {
         terminate.recv().await;
         report("closing");

@@ -103,6 +103,7 @@ impl Deployment {
                 format_rfc3339(due)
             )
         };
+
         wait_until(&format!("a run on {}", self.url), TIMEOUT, async || {
             let log = self.log.read();
             replicas
@@ -120,8 +121,10 @@ impl Deployment {
             other => Err(other),
         };
         let mark = wait_until(&format!("a mark on {}", self.url), TIMEOUT, read).await;
+
         let line = format!("marked {}\n", format_rfc3339(mark));
         self.log.writer().write_all(line.as_bytes()).unwrap();
+
         assert_in_time!(
             last.is_none_or(|last| mark == last + GAP),
             "a time was missed on {}:\n{}",
@@ -160,6 +163,7 @@ impl Deployment {
         let mut cut_off = replicas[0].pay(1).await;
         tokio::time::sleep(LEASE).await;
         assert_eq!(status_of(&mut cut_off).await, 503);
+
         self.relay.release();
         let outage_end = self.log.read().len();
         self.next_mark(Some(mark)).await;
@@ -195,12 +199,16 @@ impl Deployment {
 fn check_order(log: &str) {
     for work in ["a batch", "the report"] {
         let lines = log.lines().filter(|line| line.contains(work));
-        let tokens = Vec::from_iter(lines.filter_map(|line| line.split_once("with token ")?.1.parse::<u64>().ok()));
+        let tokens: Vec<u64> = lines
+            .filter_map(|line| line.split_once("with token ")?.1.parse().ok())
+            .collect();
         assert!(tokens.is_sorted(), "two holders for {work}:\n{log}");
         assert!(tokens.first() < tokens.last(), "no takeover for {work}:\n{log}");
     }
+
     for (position, prefix) in log.match_indices("marked ") {
         let (due, later) = log[position + prefix.len()..].split_once('\n').unwrap();
+
         // The outage can delay a mark until its writer has lost the lock, and has warned that the job may run again.
         // The mark may then arrive just after the next holder has looked for it.
         let is_unconfirmed = |line: &str| line.contains("may run again") && line.contains(due);
@@ -209,6 +217,7 @@ fn check_order(log: &str) {
             assert!(runs <= 2, "{due} ran {runs} times:\n{log}");
             continue;
         }
+
         assert!(
             !later.contains(&format!("the report {due}")),
             "{due} ran after its mark:\n{log}"
@@ -229,6 +238,7 @@ async fn with_stalled_client(deployment: &Deployment) -> (Replica, TcpStream) {
         .write_all(b"POST /orders/1/pay HTTP/1.1\r\nHost:")
         .await
         .unwrap();
+
     // The server accepts in order, so it has the stalled connection once it has served this one.
     status_of(&mut replica.pay(2).await).await;
     (replica, stalled)
@@ -257,6 +267,7 @@ async fn another_ctrl_c_ends_the_shutdown() {
         !replica.process.is_running()
     })
     .await;
+
     let ended = replica.process.wait(TIMEOUT).await.unwrap();
     assert_in_time!(ended.code() == Some(130), "{ended}");
 }
