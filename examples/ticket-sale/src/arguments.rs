@@ -94,6 +94,7 @@ impl Arguments {
             strategies: Vec::new(),
             json: false,
         };
+
         let mut parser = lexopt::Parser::from_args(words);
         while let Some(option) = parser.next()? {
             match option {
@@ -110,6 +111,7 @@ impl Arguments {
                 _ => return Err(option.unexpected()),
             }
         }
+
         if arguments.redis.is_none() && arguments.processes > 1 {
             return Err("--processes above 1 needs --redis: processes cannot share the embedded engine".into());
         }
@@ -121,8 +123,10 @@ impl Arguments {
 
     /// The strategies to run, each once, in the order of the table.
     pub(crate) fn chosen(&self) -> Vec<Strategy> {
-        let wanted = |strategy: &Strategy| self.strategies.is_empty() || self.strategies.contains(strategy);
-        Strategy::ALL.into_iter().filter(wanted).collect()
+        Strategy::ALL
+            .into_iter()
+            .filter(|strategy| self.strategies.is_empty() || self.strategies.contains(strategy))
+            .collect()
     }
 }
 

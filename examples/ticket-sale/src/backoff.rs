@@ -42,14 +42,17 @@ impl Backoff {
         if !error.is_transient() {
             return Err(error);
         }
+
         let now = Instant::now();
         let ends = *self.ends.get_or_insert(now + RETRY_TIMEOUT);
         let ends = self.never_after.map_or(ends, |moment| moment.min(ends));
+
         // Jitter keeps the buyers from retrying at the same time.
         let pause = self.pause.mul_f64(0.5 + fastrand::f64() / 2.0);
         if now + pause >= ends {
             return Err(error);
         }
+
         self.pause = (self.pause * 2).min(MAX_PAUSE);
         tokio::time::sleep(pause).await;
         Ok(())

@@ -53,6 +53,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     let code = runtime.block_on(Box::pin(run()));
     // Dropping the runtime would wait for a name lookup that hangs.
     runtime.shutdown_background();
@@ -63,6 +64,7 @@ async fn run() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|word| word == WORKER_SUBCOMMAND) {
         return worker::run().await;
     }
+
     let arguments = match Arguments::parse(std::env::args_os().skip(1)) {
         Ok(Some(arguments)) => arguments,
         Ok(None) => return writeln!(io::stdout(), "{HELP}").map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS),
@@ -71,6 +73,7 @@ async fn run() -> ExitCode {
             return USAGE_EXIT_CODE.into();
         }
     };
+
     match Server::of(&arguments) {
         Ok(server) => sell_all(&arguments, server.as_ref()).await,
         Err(error) => {
@@ -96,6 +99,7 @@ async fn sell_all(arguments: &Arguments, server: Option<&Server>) -> ExitCode {
                     print_error(format_args!("{} oversold tickets or lost updates", strategy.name()));
                     code = ExitCode::FAILURE;
                 }
+
                 if arguments.json && write_json(&mut io::stdout(), &sold.report).is_err() {
                     return ExitCode::FAILURE;
                 }
@@ -108,6 +112,7 @@ async fn sell_all(arguments: &Arguments, server: Option<&Server>) -> ExitCode {
             }
         }
     }
+
     if !arguments.json && !reports.is_empty() && write_table(&mut io::stdout(), &reports, colour_wanted()).is_err() {
         return ExitCode::FAILURE;
     }

@@ -64,7 +64,8 @@ impl Plan {
 
 impl Display for Plan {
     fn fmt(&self, formatter: &mut Formatter<'_>) -> fmt::Result {
-        let (strategy, work) = (self.strategy.name(), self.work.as_micros());
+        let strategy = self.strategy.name();
+        let work = self.work.as_micros();
         write!(
             formatter,
             "{} {strategy} {} {} {} {work}",

@@ -38,6 +38,7 @@ impl WorkerPool {
             worker.send(&plan.to_string()).await?;
             workers.push(worker);
         }
+
         let deadline = Instant::now() + READY_TIMEOUT;
         for worker in &mut workers {
             match timeout_at(deadline, worker.receive()).await {
@@ -56,6 +57,7 @@ impl WorkerPool {
         for worker in self.0 {
             working.push(worker.work(Arc::clone(&done)));
         }
+
         let mut whole = Tally::default();
         while let Some(tally) = working.next().await {
             whole.add(&tally?);
@@ -74,10 +76,12 @@ impl Worker {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .kill_on_drop(true);
+
         let mut child = command.spawn().map_err(failed)?;
         let (Some(stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
             return Err(SaleError::Process("its standard input or output is missing".to_owned()));
         };
+
         Ok(Self {
             child,
             stdin,
@@ -103,6 +107,7 @@ impl Worker {
 
     async fn work(mut self, done: Arc<AtomicU64>) -> Result<Tally, SaleError> {
         self.send(BEGIN).await?;
+
         let mut counted = 0;
         loop {
             match self.receive().await {

@@ -42,12 +42,14 @@ pub(crate) async fn sell(
         arguments.requests,
     );
     plan.work = arguments.work;
+
     let progress = Progress::new(strategy.name(), arguments.requests);
     let sale = SaleRunner {
         arguments,
         strategy,
         progress,
     };
+
     match server {
         None => sale.embedded(plan).await,
         Some(server) => sale.on_server(plan, server).await,
@@ -73,9 +75,11 @@ impl SaleRunner<'_> {
         let stock = RedisStock::new(server, &plan.prefix)?;
         // Fail at once if the server is down at the start. Only later outages are retried.
         stock.check_connection().await?;
+
         // A contended mutex can leave this key for some time.
         let records = [format!("lockkeeper_yield:{{{}}}", mutex_name(&plan.prefix))];
         let sold = self.on_stock(plan, server, &stock).await;
+
         let removed = tokio::time::timeout(CLEANUP_TIMEOUT, stock.remove(&records)).await;
         if !matches!(removed, Ok(Ok(()))) {
             print_error("the keys of the sale could not be removed; they expire within 15 minutes");
@@ -85,6 +89,7 @@ impl SaleRunner<'_> {
 
     async fn on_stock(&self, plan: Plan, server: &Server, stock: &RedisStock) -> Result<SaleResult, SaleError> {
         stock.fill(self.arguments.stock).await?;
+
         let done = Arc::new(AtomicU64::new(0));
         let (tally, time) = if self.arguments.processes > 1 {
             let pool = WorkerPool::start(plan.share(self.arguments.processes), server).await?;
@@ -95,6 +100,7 @@ impl SaleRunner<'_> {
             self.watch(Box::pin(shop.serve(Arc::clone(&done))), &done, Some(stock))
                 .await?
         };
+
         Ok(self.result(&tally, stock.left().await?, time))
     }
 
@@ -108,6 +114,7 @@ impl SaleRunner<'_> {
         let start = Instant::now();
         let mut show = tokio::time::interval(PROGRESS_INTERVAL);
         let mut kept = Instant::now();
+
         // One listener for the whole sale. A new one in each round would miss a signal that arrives with a tick.
         let mut interrupted = pin!(tokio::signal::ctrl_c());
         loop {
@@ -116,6 +123,7 @@ impl SaleRunner<'_> {
                 _ = &mut interrupted => return Err(SaleError::Interrupted),
                 _ = show.tick() => self.progress.show(done.load(Ordering::Relaxed)),
             }
+
             if let Some(stock) = stock
                 && kept.elapsed() > EXTEND_EXPIRY_INTERVAL
             {
@@ -130,17 +138,20 @@ impl SaleRunner<'_> {
     fn result(&self, tally: &Tally, left: u64, time: Duration) -> SaleResult {
         let name = self.strategy.name();
         let report = tally.report(self.strategy, self.arguments.stock, self.arguments.requests, left, time);
+
         let mut notes = Vec::new();
         if tally.gave_up > 0 {
             let count = tally.gave_up;
             notes.push(format!("{name}: {count} requests gave up because of contention"));
         }
+
         let missing = self.arguments.stock.saturating_sub(left).saturating_sub(tally.sold);
         if missing > 0 {
             notes.push(format!(
                 "{name}: {missing} tickets were deducted from the stock but not confirmed to a buyer"
             ));
         }
+
         SaleResult { report, notes }
     }
 }

@@ -33,6 +33,7 @@ impl Server {
                 },
             ));
         }
+
         let password = match &arguments.password_file {
             Some(path) => Some(read_password(path)?),
             None => variable(PASSWORD_VARIABLE),

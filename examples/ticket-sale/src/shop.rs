@@ -44,6 +44,7 @@ impl Shop<RedisStock> {
         if plan.strategy == Strategy::Optimistic {
             stock.open_watch_connections(plan.buyers).await?;
         }
+
         let keeper = match plan.strategy {
             Strategy::Mutex => Some(server.connect().await?),
             _ => None,
@@ -64,9 +65,11 @@ impl<S: Stock> Shop<S> {
             .as_ref()
             .map(|keeper| keeper.mutex(mutex_name(&self.plan.prefix)));
         let requests = Arc::new(AtomicU64::new(self.plan.requests));
+
         // The buyers share one tally, because a histogram per buyer would take too much memory.
         let tally = Arc::new(Shared::new(Tally::default()));
         let first_error = Arc::new(OnceLock::new());
+
         let mut buyers = JoinSet::new();
         for number in 0..self.plan.buyers {
             let buyer = run_buyer(
@@ -85,12 +88,14 @@ impl<S: Stock> Shop<S> {
                 }
             }));
         }
+
         while let Some(buyer) = buyers.join_next().await {
             buyer.map_err(|error| SaleError::Process(error.to_string()))?;
             if let Some(error) = first_error.get() {
                 return Err(error.clone());
             }
         }
+
         let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(keeper) = &self.keeper {
             keeper.close().await;
@@ -111,12 +116,12 @@ async fn run_buyer<S: Stock>(
     tally: Arc<Shared<Tally>>,
     done: Arc<AtomicU64>,
 ) -> Result<(), SaleError> {
-    let one_less = |left: u64| left.checked_sub(1);
     while requests
-        .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less)
+        .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
         .is_ok()
     {
         think().await;
+
         let started = Instant::now();
         let outcome = match (strategy, &mutex) {
             (Strategy::None, _) => none::buy(&stock, &mut buyer).await?,
@@ -126,6 +131,7 @@ async fn run_buyer<S: Stock>(
             (Strategy::Mutex, None) => return Err(SaleError::Process("the mutex is missing".to_owned())),
         };
         let waited = started.elapsed();
+
         let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
         tally.count(outcome, waited);
         done.fetch_add(1, Ordering::Relaxed);

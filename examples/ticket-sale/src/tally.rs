@@ -47,8 +47,10 @@ impl Display for Tally {
     /// Writes the three counters, and then each wait with its count.
     fn fmt(&self, formatter: &mut Formatter<'_>) -> fmt::Result {
         write!(formatter, "{} {} {}", self.sold, self.gave_up, self.round_trips)?;
-        let mut steps = self.waits.0.iter_recorded();
-        steps.try_for_each(|step| write!(formatter, " {} {}", step.value_iterated_to(), step.count_at_value()))
+        for step in self.waits.0.iter_recorded() {
+            write!(formatter, " {} {}", step.value_iterated_to(), step.count_at_value())?;
+        }
+        Ok(())
     }
 }
 
@@ -62,6 +64,7 @@ impl Tally {
             round_trips: numbers.next()??,
             waits: Waits::default(),
         };
+
         while let Some(wait) = numbers.next() {
             tally.waits.0.saturating_record_n(wait?, numbers.next()??);
         }

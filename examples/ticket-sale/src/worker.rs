@@ -30,12 +30,14 @@ async fn work() -> Result<Tally, SaleError> {
     let (Some(plan), Some(server)) = (Plan::parse(&receive().map_err(failed)?), Server::from_environment()) else {
         return Err(SaleError::Process("it received no plan or no server".to_owned()));
     };
+
     let shop = Shop::connect(plan, &server).await?;
     send(&FromWorker::Ready).map_err(failed)?;
     if receive().map_err(failed)? != BEGIN {
         return Err(SaleError::Process("it was not told to begin".to_owned()));
     }
     std::thread::spawn(end_with_the_parent);
+
     let done = Arc::new(AtomicU64::new(0));
     let mut serving = std::pin::pin!(shop.serve(Arc::clone(&done)));
     let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);

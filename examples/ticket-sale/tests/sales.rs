@@ -91,11 +91,13 @@ fn without_a_server_only_the_unguarded_sale_oversells() {
     let output = sell(&["--json"]);
     let reports = reports(&output);
     assert_all_strategies(&reports);
+
     for line in text(&output.stdout).lines() {
         let places: Vec<_> = FIELDS.iter().map(|field| line.find(&format!("\"{field}\":"))).collect();
         assert!(places.is_sorted() && places.iter().all(Option::is_some), "{line}");
         assert_eq!(report(line).as_object().map(serde_json::Map::len), Some(FIELDS.len()));
     }
+
     for report in &reports {
         assert!(count(report, "requests") > count(report, "stock"), "{report}");
         assert!(report["round_trips_per_sale"].as_f64() >= Some(2.0), "{report}");
@@ -116,6 +118,7 @@ fn the_unguarded_sale_oversells_every_time() {
 fn people_get_a_table_without_control_characters() {
     let output = sell(&["--strategy", "mutex", "--strategy", "none"]);
     assert_eq!(output.status.code(), Some(0));
+
     let table = text(&output.stdout);
     for part in [
         "strategy",
@@ -128,6 +131,7 @@ fn people_get_a_table_without_control_characters() {
         assert!(table.contains(part), "{part} in\n{table}");
     }
     assert!(!table.contains("spin") && !table.contains('\u{1b}'), "{table}");
+
     let sentence = table.lines().last().expect("a last line");
     assert!(
         sentence.contains("sales were of a ticket already sold; with Lockkeeper's mutex, no ticket"),
@@ -198,6 +202,7 @@ async fn processes_share_one_stock_and_the_password_is_passed_on_unseen() {
     command
         .args(["--stock", "100", "--requests", "180"])
         .env("LOCKKEEPER_PASSWORD", "canary");
+
     let output = command.output().expect("the program");
     assert!(!text(&output.stderr).contains("canary"));
     assert_all_strategies(&reports(&output));
@@ -265,6 +270,7 @@ async fn the_mutex_oversells_nothing_while_its_server_is_killed_and_restarted_wi
         .config("appendfsync", "always")
         .start();
     let mut sale = start_sale(&server, "mutex", tickets);
+
     for part in [2, 1] {
         let before = until_left_below(&server, tickets * part / 3).await;
         assert!(before > 0, "the sale was over before the server was killed");
@@ -274,6 +280,7 @@ async fn the_mutex_oversells_nothing_while_its_server_is_killed_and_restarted_wi
         let after = left(&server).await.expect("the stock came back with the data");
         assert!(after > 0 && after <= before, "{before} before, {after} after");
     }
+
     let line = sale.next_line(Duration::from_secs(300)).await.expect("a report");
     let status = sale.wait(Duration::from_secs(30)).await.expect("the end");
     assert!(status.success(), "{status} after {line}");
@@ -291,6 +298,7 @@ async fn the_spin_and_optimistic_strategies_survive_a_restart() {
             .start();
         let mut sale = start_sale(&server, strategy, 150);
         until_left_below(&server, 100).await;
+
         server.restart();
         let line = sale.next_line(Duration::from_secs(120)).await.expect("a report");
         let status = sale.wait(Duration::from_secs(30)).await.expect("the end");
@@ -304,6 +312,7 @@ async fn every_key_expires_and_a_lost_stock_is_an_error() {
     let server = RedisServer::builder().append_only().start();
     let mut sale = start_sale(&server, "mutex", 100_000);
     until_left_below(&server, 99_950).await;
+
     let keys = server.keys().await;
     assert!(keys.len() >= 2, "{keys:?}");
     for key in keys {
@@ -312,6 +321,7 @@ async fn every_key_expires_and_a_lost_stock_is_an_error() {
         // -2 means that the lock was released meanwhile. -1 would be a key without an expiry.
         assert!(life == -2 || (1..=900_000).contains(&life), "{key}: {life}");
     }
+
     server.restart_empty();
     let silence = sale.next_line(Duration::from_secs(60)).await.expect_err("no report");
     assert_eq!(silence.kind(), std::io::ErrorKind::UnexpectedEof);
@@ -324,12 +334,14 @@ async fn children_show_no_address_and_end_with_their_parent_however_it_ends() {
     let server = RedisServer::builder().password("canary").start();
     let mut sale = start_sale(&server, "mutex", 100_000);
     until_left_below(&server, 99_950).await;
+
     let children = children(sale.pid());
     assert_eq!(children.len(), 4, "{children:?}");
     for child in &children {
         let line = fs::read(format!("/proc/{child}/cmdline")).expect("a living child");
         assert!(text(&line).ends_with("__buyers\0"), "{}", text(&line));
     }
+
     sale.kill().expect("killed");
     for child in children {
         let folder = format!("/proc/{child}");
@@ -349,6 +361,7 @@ async fn a_signal_ends_a_sale_although_the_server_is_frozen() {
     command.args(["--stock", "900000", "--requests", "1000000"]);
     let mut sale = Process::from_command(command).expect("the program");
     until_left_below(&server, 899_950).await;
+
     server.freeze();
     kill(Pid::from_raw(sale.pid().cast_signed()), Signal::SIGINT).expect("a living process");
     let status = sale.wait(Duration::from_secs(20)).await.expect("the end");

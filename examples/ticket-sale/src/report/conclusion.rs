@@ -17,6 +17,7 @@ pub(super) fn conclusion(sales: &[SaleReport]) -> String {
             )
         })
         .collect();
+
     let mutex = safe.iter().find(|sale| sale.strategy == Strategy::Mutex.name());
     let others = safe.iter().filter(|sale| sale.strategy != Strategy::Mutex.name());
     let fastest = others.max_by(|one, other| one.requests_per_second.total_cmp(&other.requests_per_second));
@@ -37,6 +38,7 @@ pub(super) fn conclusion(sales: &[SaleReport]) -> String {
         )),
         (None, None) => {}
     }
+
     format!("In this run, {}.", clauses.join("; "))
 }
 

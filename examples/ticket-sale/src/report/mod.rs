@@ -73,6 +73,7 @@ pub(crate) fn write_json(out: &mut dyn Write, sale: &SaleReport) -> io::Result<(
         ("wait_max_us", sale.wait_max_us.to_string()),
         ("round_trips_per_sale", format!("{:?}", sale.round_trips_per_sale)),
     ];
+
     let members = fields.map(|(name, value)| format!("\"{name}\":{value}"));
     writeln!(out, "{{{}}}", members.join(","))?;
     out.flush()
@@ -89,6 +90,7 @@ pub(crate) fn colour_wanted() -> bool {
 pub(crate) fn write_table(out: &mut dyn Write, sales: &[SaleReport], coloured: bool) -> io::Result<()> {
     let mut rows = vec![HEADINGS.map(|heading| (heading.to_owned(), Some(BOLD)))];
     rows.extend(sales.iter().map(cells));
+
     for row in &rows {
         for (column, (text, style)) in row.iter().enumerate() {
             let width = rows.iter().map(|row| row[column].0.len()).max().unwrap_or(0);
@@ -103,6 +105,7 @@ pub(crate) fn write_table(out: &mut dyn Write, sales: &[SaleReport], coloured: b
         }
         writeln!(out)?;
     }
+
     writeln!(out, "\n{}", conclusion(sales))
 }
 

@@ -53,8 +53,10 @@ impl ReconnectingConnection {
         // The driver encrypts with the process's provider, and would panic in a build that has two.
         #[cfg(feature = "tls")]
         drop(rustls::crypto::ring::default_provider().install_default());
+
         let misread = |_| SaleError::Refused("invalid server URL".to_owned());
         let info = server.url.as_str().into_connection_info().map_err(misread)?;
+
         // With RESP2, the driver does not show the reply to a login, which may quote the password.
         let mut settings = info
             .redis_settings()
@@ -63,6 +65,7 @@ impl ReconnectingConnection {
         if let Some(password) = &server.password {
             settings = settings.set_password(password);
         }
+
         let info = info
             .set_redis_settings(settings)
             .set_tcp_settings(TcpSettings::default().set_nodelay(true));
@@ -85,6 +88,7 @@ impl ReconnectingConnection {
             let config = AsyncConnectionConfig::new()
                 .set_connection_timeout(Some(REPLY_TIMEOUT))
                 .set_response_timeout(Some(REPLY_TIMEOUT));
+
             // The driver has no timeout for the handshake that follows the TCP connect.
             let connecting = self.client.get_multiplexed_async_connection_with_config(&config);
             match tokio::time::timeout(REPLY_TIMEOUT, connecting).await {
@@ -122,6 +126,7 @@ impl ReconnectingConnection {
         request: &StockRequest<'_>,
     ) -> Result<Value, SaleError> {
         self.trips.fetch_add(1, Ordering::Relaxed);
+
         let answer = match request {
             StockRequest::Commands(commands) => commands.query_async(connection).await,
             StockRequest::Script(script, key, arguments) => {
@@ -147,6 +152,7 @@ impl ReconnectingConnection {
         if let Some((number, connection)) = &*current {
             return Ok((*number, connection.clone()));
         }
+
         static NUMBERS: AtomicU64 = AtomicU64::new(0);
         let connection = self.connect().await?;
         let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
@@ -175,6 +181,7 @@ fn sale_error(error: &RedisError) -> SaleError {
                     | ServerErrorKind::ClusterDown
             )
         );
+
     if is_transient {
         SaleError::Unreachable(text)
     } else if text.contains("NOAUTH") {

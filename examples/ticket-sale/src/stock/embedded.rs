@@ -100,6 +100,7 @@ impl Stock for EmbeddedStock {
 
     async fn record(&self, sale: &Sale<'_>, _until: Option<Instant>) -> Result<bool, SaleError> {
         self.query().await;
+
         let mut state = self.state();
         let last = state.reading(sale.buyer).last;
         if last == sale.number {
@@ -108,6 +109,7 @@ impl Stock for EmbeddedStock {
         if last != sale.previous || sale.token < state.fence {
             return Ok(false);
         }
+
         state.write(sale);
         Ok(true)
     }

@@ -150,6 +150,7 @@ impl Stock for RedisStock {
             )?;
             return reading(values).map(Some);
         }
+
         let arguments = vec![token.to_string(), buyer.to_owned()];
         let request = StockRequest::Script(&READ, &self.0.stock, arguments);
         let values: Option<Vec<u64>> = decode(self.0.connection.query(&request, until).await?)?;
@@ -184,11 +185,13 @@ impl Stock for RedisStock {
         let permits = Arc::clone(&self.0.permits);
         let permit = permits.acquire_owned().await;
         let permit = permit.map_err(|closed| SaleError::Refused(closed.to_string()))?;
+
         let idle = self.0.idle().pop();
         let mut connection = match idle {
             Some(connection) => connection,
             None => self.0.connection.connect().await?,
         };
+
         let mut commands = Pipeline::new();
         // An abandoned `WATCH` on this connection must not fail the new transaction.
         commands.cmd("UNWATCH").ignore();
@@ -196,6 +199,7 @@ impl Stock for RedisStock {
         self.reading(buyer, &mut commands);
         let request = StockRequest::Commands(commands);
         let (values,) = decode(self.0.connection.send_over(&mut connection, &request).await?)?;
+
         let watch = ConnectionWatch {
             connection: Some(connection),
             shared: Arc::clone(&self.0),
@@ -216,6 +220,7 @@ impl Stock for RedisStock {
             .arg(sale.number)
             .ignore();
         let request = StockRequest::Commands(commands);
+
         // After an error the connection's state is unknown, so it does not return to the pool.
         let Some(mut connection) = watch.connection.take() else {
             return Ok(false);
@@ -234,6 +239,7 @@ impl Stock for RedisStock {
             .arg("NX")
             .arg("PX")
             .arg(ttl.as_millis().to_string());
+
         // An earlier attempt whose reply was lost may have acquired the lock already.
         commands.cmd("GET").arg(&self.0.lock);
         let (_, holder): (redis::Value, Option<String>) = decode(self.query(commands).await?)?;

@@ -33,6 +33,7 @@ pub(crate) async fn buy<S: Stock>(stock: &S, mutex: &Mutex, buyer: &mut Buyer) -
 
         acquisitions += 1;
         let work = with_token(stock, buyer, guard.token().get()).await;
+
         // The result can be ignored, because the stock has checked the fencing token. An unanswered release is retried
         // in the background.
         let _ = guard.unlock().await;
@@ -54,6 +55,7 @@ async fn with_token<S: Stock>(stock: &S, buyer: &mut Buyer, token: u64) -> Resul
     if reading.left == 0 {
         return Ok(Some(PurchaseOutcome::SoldOut));
     }
+
     buyer.work().await;
     let recorded = stock.record(&buyer.prepare_sale(reading, token), None).await?;
     buyer.confirm(recorded);

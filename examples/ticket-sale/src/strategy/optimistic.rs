@@ -16,6 +16,7 @@ pub(crate) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<Purcha
     let mut backoff = Backoff::new();
     let mut pause = FIRST_PAUSE;
     let mut attempts = 0;
+
     loop {
         let (reading, watch) = match stock.watch(buyer.name()).await {
             Ok(seen) => seen,
@@ -24,9 +25,11 @@ pub(crate) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<Purcha
                 continue;
             }
         };
+
         if buyer.recognises(reading) {
             return Ok(PurchaseOutcome::Sold);
         }
+
         // An unanswered attempt read a positive number. The stock has changed since, so that attempt can no longer
         // commit.
         if reading.left == 0 {
@@ -35,6 +38,7 @@ pub(crate) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<Purcha
         if attempts >= MAX_ATTEMPTS && !buyer.is_outcome_unknown() {
             return Ok(PurchaseOutcome::GaveUp);
         }
+
         buyer.work().await;
         match stock.commit(watch, &buyer.prepare_sale(reading, 0)).await {
             Ok(written) => {
@@ -46,6 +50,7 @@ pub(crate) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<Purcha
             Err(error) => backoff.wait_after(error).await?,
         }
         attempts += 1;
+
         // Full jitter, because equal pauses would make the same buyers collide again.
         tokio::time::sleep(pause.mul_f64(fastrand::f64())).await;
         pause = (pause * 2).min(MAX_PAUSE);

@@ -23,11 +23,13 @@ const MAX_ACQUISITIONS: u32 = 10;
 pub(crate) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<PurchaseOutcome, SaleError> {
     let started = Instant::now();
     let mut backoff = Backoff::new();
+
     for _ in 0..MAX_ACQUISITIONS {
         let value = buyer.fresh_value();
         let Some(until) = lock(stock, &value, started + MAX_WAIT).await? else {
             break;
         };
+
         let work = under_lock(stock, buyer, until).await;
         let freed = stock.unlock(&value, Some(until)).await;
         match work {
@@ -42,6 +44,7 @@ pub(crate) async fn buy<S: Stock>(stock: &S, buyer: &mut Buyer) -> Result<Purcha
             Err(error) => backoff.wait_after(error).await?,
         }
     }
+
     if buyer.is_outcome_unknown() {
         let text = "the outcome of a sale is not known".to_owned();
         return Err(SaleError::Unreachable(text));
@@ -78,6 +81,7 @@ async fn under_lock<S: Stock>(
     if reading.left == 0 {
         return Ok(Some(PurchaseOutcome::SoldOut));
     }
+
     buyer.work().await;
     let recorded = stock.record(&buyer.prepare_sale(reading, 0), Some(until)).await?;
     buyer.confirm(recorded);
