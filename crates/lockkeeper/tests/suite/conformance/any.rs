@@ -43,7 +43,8 @@ async fn falls_quiet(keeper: &Keeper, least: u64) {
 
 /// Starts a waiter for `names`, and returns when its keeper has fallen quiet.
 async fn quiet_waiter(keeper: &Keeper, names: &[impl AsRef<str>]) -> JoinHandle<Result<MutexGuard, Error>> {
-    let (ids, before) = (keeper.any_mutex(names), keeper.round_trips());
+    let ids = keeper.any_mutex(names);
+    let before = keeper.round_trips();
     let waiting = spawn(async move { ids.lock().await });
     falls_quiet(keeper, before).await;
     waiting
@@ -60,13 +61,16 @@ async fn no_waiter_is_left(keeper: &Keeper) {
 
 #[test(on = STAGES.load())]
 async fn a_hundred_callers_get_one_name_each(stage: Stage) {
-    let (keepers, names) = (join_all((0..4).map(|_| stage.keeper())).await, numbered(100));
+    let keepers = join_all((0..4).map(|_| stage.keeper())).await;
+    let names = numbered(100);
+
     let mut callers = JoinSet::new();
     for keeper in keepers.iter().cycle().take(names.len()) {
         let ids = keeper.any_mutex(&names);
         callers.spawn(async move { ids.lock().await.unwrap() });
     }
     let guards = timeout(ALL_ROUNDS, callers.join_all()).await.unwrap();
+
     assert_eq!(BTreeSet::from_iter(guards.iter().map(|guard| guard.name())).len(), 100);
     let found = keepers[0].inspect(guards[0].name()).await.unwrap();
     assert_eq!(found.holders[0].owner, guards[0].owner());
@@ -74,12 +78,22 @@ async fn a_hundred_callers_get_one_name_each(stage: Stage) {
 
 #[test(on = STAGES.needing(&[Capability::PlainLayout]))]
 async fn a_waiter_in_the_plain_layout_gets_the_name_that_is_released(stage: Stage) {
-    let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(8));
-    let plain = async |name| other.mutex(name).layout(Layout::Plain).lock().await;
-    let mut held = try_join_all(names.iter().map(plain)).await.unwrap();
-    let (ids, before) = (keeper.any_mutex(&names).layout(Layout::Plain), keeper.round_trips());
+    let keeper = stage.keeper().await;
+    let other = stage.keeper().await;
+    let names = numbered(8);
+    let mut held = try_join_all(
+        names
+            .iter()
+            .map(async |name| other.mutex(name).layout(Layout::Plain).lock().await),
+    )
+    .await
+    .unwrap();
+
+    let ids = keeper.any_mutex(&names).layout(Layout::Plain);
+    let before = keeper.round_trips();
     let waiting = spawn(async move { ids.lock().await });
     until("a search", async || keeper.round_trips() > before + 8).await;
+
     held.remove(5).unlock().await.unwrap();
     let guard = soon("the free name", waiting).await.unwrap().unwrap();
     assert_eq!(guard.name(), "id:5", "two holders");
@@ -88,7 +102,8 @@ async fn a_waiter_in_the_plain_layout_gets_the_name_that_is_released(stage: Stag
 
 #[test(on = STAGES.shared_layer())]
 async fn callers_start_at_different_names(stage: Stage) {
-    let (keeper, mut chosen) = (stage.keeper().await, BTreeSet::new());
+    let keeper = stage.keeper().await;
+    let mut chosen = BTreeSet::new();
     for _ in 0..20 {
         let ids = keeper.any_mutex(numbered(100));
         chosen.insert(
@@ -102,14 +117,20 @@ async fn callers_start_at_different_names(stage: Stage) {
 
 #[test(on = STAGES.load())]
 async fn the_only_free_one_of_1024_is_found_at_once(stage: Stage) {
-    let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(1_024));
+    let keeper = stage.keeper().await;
+    let other = stage.keeper().await;
+    let names = numbered(1_024);
     let _held = hold_all(&other, &names[1..]).await;
     let ids = keeper.any_mutex(&names);
+
     for ids in [ids.clone().max_wait(Duration::ZERO), ids] {
-        let (before, started) = (keeper.round_trips(), Instant::now());
+        let before = keeper.round_trips();
+        let started = Instant::now();
         let guard = soon("the free name", ids.lock()).await.unwrap();
-        let (requests, took) = (keeper.round_trips() - before, started.elapsed());
+        let requests = keeper.round_trips() - before;
+        let took = started.elapsed();
         note!("{requests} requests in {took:?}");
+
         assert_eq!(guard.name(), "id:0");
         // The embedded engine runs in virtual time, which passes only if the caller waits for a timer.
         assert!(stage.url().is_some() || took.is_zero(), "{took:?}");
@@ -125,12 +146,16 @@ async fn a_release_of_any_name_wakes_a_waiter(stage: Stage) {
     let mut held = try_join_all(names.iter().map(async |name| other.mutex(name).lock().await))
         .await
         .unwrap();
+
     for _ in 0..3 {
-        let (ids, before) = (keeper.any_mutex(&names), keeper.round_trips());
+        let ids = keeper.any_mutex(&names);
+        let before = keeper.round_trips();
         let waiting = spawn(async move { ids.lock().await });
         falls_quiet(&keeper, before + 3).await;
+
         let released = held.remove(0);
-        let (name, token) = (released.name().to_owned(), released.token());
+        let name = released.name().to_owned();
+        let token = released.token();
         released.unlock().await.unwrap();
         let guard = soon("the released name", waiting).await.unwrap().unwrap();
         assert!(guard.name() == name && guard.token() > token, "{guard:?}");
@@ -140,10 +165,14 @@ async fn a_release_of_any_name_wakes_a_waiter(stage: Stage) {
 
 #[test(on = STAGES.in_virtual_time())]
 async fn a_name_whose_holder_crashed_is_found(stage: Stage) {
-    let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(50));
+    let keeper = stage.keeper().await;
+    let other = stage.keeper().await;
+    let names = numbered(50);
     let _held = hold_all(&other, &names[1..]).await;
     let crashed = other.mutex("id:0").lease(Lease::fixed(ms(500)));
-    let (_crashed, began) = (crashed.lock().await.unwrap(), Instant::now());
+    let _crashed = crashed.lock().await.unwrap();
+    let began = Instant::now();
+
     let guard = soon("the expiry", keeper.any_mutex(&names).lock()).await.unwrap();
     assert_eq!(guard.name(), "id:0");
     assert_just_expired(began, ms(500));
@@ -151,18 +180,24 @@ async fn a_name_whose_holder_crashed_is_found(stage: Stage) {
 
 #[test(on = STAGES.in_virtual_time())]
 async fn waiters_share_their_reads_and_are_quiet(stage: Stage) {
-    let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(1_024));
+    let keeper = stage.keeper().await;
+    let other = stage.keeper().await;
+    let names = numbered(1_024);
     let _held = hold_all(&other, &names[1..]).await;
     let last = other.mutex("id:0").lock().await.unwrap();
-    let (before, mut waiters) = (keeper.round_trips(), JoinSet::new());
+
+    let before = keeper.round_trips();
+    let mut waiters = JoinSet::new();
     for _ in 0..20 {
         let ids = keeper.any_mutex(&names);
         waiters.spawn(async move { ids.lock().await.unwrap() });
     }
+
     // On sessions, one request may read many names.
     falls_quiet(&keeper, before + if stage.has_sessions() { 20 } else { 2_048 }).await;
     let requests = keeper.round_trips() - before;
     assert!(requests < 6 * 1_024, "{requests} requests");
+
     last.unlock().await.unwrap();
     let guard = soon("the released name", waiters.join_next()).await.unwrap().unwrap();
     assert_eq!(guard.name(), "id:0");
@@ -176,6 +211,7 @@ async fn a_waiter_for_many_names_is_woken(stage: Stage) {
     let _held = hold_all(&other, &names[1..]).await;
     let last = other.mutex("id:0").lock().await.unwrap();
     let waiting = quiet_waiter(&keeper, &names).await;
+
     last.unlock().await.unwrap();
     let guard = timeout(ALL_ROUNDS, waiting).await.unwrap().unwrap().unwrap();
     assert_eq!(guard.name(), "id:0");
@@ -185,6 +221,7 @@ async fn a_waiter_for_many_names_is_woken(stage: Stage) {
 async fn more_callers_than_names_take_turns(stage: Stage) {
     let keepers = join_all((0..3).map(|_| stage.keeper())).await;
     let users = NAMES.map(|_| tokio::sync::Mutex::new(0));
+
     let callers = keepers.iter().cycle().take(12).map(async |keeper| {
         for _ in 0..8 {
             let guard = keeper.any_mutex(NAMES).lock().await.unwrap();
@@ -195,6 +232,7 @@ async fn more_callers_than_names_take_turns(stage: Stage) {
         }
     });
     timeout(ALL_ROUNDS, join_all(callers)).await.unwrap();
+
     for name in NAMES {
         until("no caller to keep a second name", async || {
             is_free(&keepers[0], name).await
@@ -205,10 +243,13 @@ async fn more_callers_than_names_take_turns(stage: Stage) {
 
 #[test(on = STAGES.in_virtual_time())]
 async fn a_holder_that_locks_again_at_once_starves_no_waiter(stage: Stage) {
-    let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(50));
+    let keeper = stage.keeper().await;
+    let other = stage.keeper().await;
+    let names = numbered(50);
     let _held = hold_all(&other, &names[1..]).await;
     let mutex = other.mutex("id:0");
     let mut guard = mutex.lock().await.unwrap();
+
     let ids = keeper.any_mutex(&names);
     let rival = spawn(async move {
         loop {
@@ -217,6 +258,7 @@ async fn a_holder_that_locks_again_at_once_starves_no_waiter(stage: Stage) {
             guard = mutex.lock().await.unwrap();
         }
     });
+
     let guard = soon("a turn", ids.lock()).await.unwrap();
     assert_eq!(guard.name(), "id:0");
     rival.abort();
@@ -224,8 +266,11 @@ async fn a_holder_that_locks_again_at_once_starves_no_waiter(stage: Stage) {
 
 #[test(on = STAGES.in_virtual_time())]
 async fn a_standing_queue_starves_no_waiter(stage: Stage) {
-    let (keeper, other, names) = (stage.keeper().await, stage.keeper().await, numbered(50));
+    let keeper = stage.keeper().await;
+    let other = stage.keeper().await;
+    let names = numbered(50);
     let _held = hold_all(&other, &names[1..]).await;
+
     let mut rivals = JoinSet::new();
     for rival in join_all((0..4).map(|_| stage.keeper())).await {
         let mutex = rival.mutex("id:0");
@@ -235,6 +280,7 @@ async fn a_standing_queue_starves_no_waiter(stage: Stage) {
         other.inspect("id:0").await.unwrap().waiting.len() > 1
     })
     .await;
+
     let guard = soon("a turn", keeper.any_mutex(&names).lock()).await.unwrap();
     assert_eq!(guard.name(), "id:0");
 }
@@ -270,6 +316,7 @@ async fn a_wait_that_times_out_leaves_nothing(stage: Stage) {
 async fn names_are_checked_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let before = keeper.round_trips();
+
     for (ids, expected) in [
         (keeper.any_mutex([""; 0]), "at least one name"),
         (keeper.any_mutex(["a", "b", "a"]), "\"a\" is among the names twice"),
@@ -282,5 +329,6 @@ async fn names_are_checked_before_anything_is_sent(stage: Stage) {
         assert_invalid(ids.lock().await, expected);
         assert_invalid(ids.try_lock().await, expected);
     }
+
     assert_eq!(keeper.round_trips(), before);
 }

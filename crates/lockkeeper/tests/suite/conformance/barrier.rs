@@ -59,6 +59,7 @@ async fn during_the_action(stage: &Stage, meanwhile: impl AsyncFnOnce(&Barrier))
     let barriers = seen_by(stage, 3, "full", 2).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
+
     let (begun, begins) = tokio::sync::oneshot::channel();
     let (end, ends) = tokio::sync::oneshot::channel::<()>();
     let barrier = barriers[1].clone();
@@ -71,13 +72,16 @@ async fn during_the_action(stage: &Stage, meanwhile: impl AsyncFnOnce(&Barrier))
         barrier.wait_with(action).await
     });
     soon("the action", begins).await.unwrap();
+
     meanwhile(&barriers[2]).await;
     let early = coming(&barriers[2]);
     let_others_run(&stage.keeper().await).await;
     assert!(!waiting.is_finished());
+
     end.send(()).unwrap();
     let acted = soon("the acting participant", acting).await.unwrap().unwrap();
     assert_eq!(soon("the other", waiting).await.unwrap().unwrap().round, acted.round);
+
     let next = soon("the next round", barriers[0].wait()).await.unwrap();
     assert!(next.round > acted.round);
     assert_eq!(soon("the early one", early).await.unwrap().unwrap().round, next.round);
@@ -86,6 +90,7 @@ async fn during_the_action(stage: &Stage, meanwhile: impl AsyncFnOnce(&Barrier))
 #[test(on = STAGES.core())]
 async fn participants_of_all_processes_meet(stage: Stage) {
     let barriers = seen_by(&stage, 3, "meet", 6).await;
+
     let mut parties = JoinSet::new();
     for number in 0..6 {
         let barrier = barriers[number % 3].clone();
@@ -93,12 +98,14 @@ async fn participants_of_all_processes_meet(stage: Stage) {
     }
     let met = soon("all parties", parties.join_all()).await;
     let met: Vec<BarrierRound> = met.into_iter().map(Result::unwrap).collect();
+
     assert!(met.iter().all(|round| round.round == met[0].round), "{met:?}");
     let mut positions: Vec<u32> = met.iter().map(|round| round.index).collect();
     positions.sort_unstable();
     assert_eq!(positions, [0, 1, 2, 3, 4, 5]);
     let leaders: Vec<_> = met.iter().filter(|round| round.is_leader()).collect();
     assert!(leaders.len() == 1 && leaders[0].index == 5, "{met:?}");
+
     assert_eq!(counts(&stage, "meet").await, [6, 0, 0]);
     let found = stage.keeper().await.inspect("meet").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Barrier));
@@ -112,11 +119,13 @@ async fn inspection_reports_waiters_and_broken_rounds(stage: Stage) {
     let lease = Lease::renewed(Duration::from_secs(60));
     let first = coming(&barriers[0].clone().lease(lease));
     becomes(&barriers[1], 1).await;
+
     let found = keeper.inspect("looked at").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Barrier));
     assert_eq!(found.waiting.len(), 1);
     stage.check_ttl(found.waiting[0].time_left, lease.duration() / 2..=lease.duration());
     assert_eq!((found.parties(), found.is_broken()), (Some(3), false));
+
     let second = coming(&barriers[1]);
     becomes(&barriers[1], 2).await;
     cancel(second).await;
@@ -135,8 +144,10 @@ async fn no_participant_continues_before_all_have_arrived(stage: Stage) {
     becomes(&barriers[1], 1).await;
     let second = coming(&barriers[1]);
     becomes(&barriers[1], 2).await;
+
     assert!(!first.is_finished() && !second.is_finished());
     assert_eq!(barriers[0].waiting().await.unwrap(), 2);
+
     let last = soon("the last", barriers[0].wait()).await.unwrap();
     assert!(last.is_leader());
     for (position, waiting) in [first, second].into_iter().enumerate() {
@@ -154,9 +165,11 @@ async fn rounds_follow_each_other_and_rise(stage: Stage) {
     const ROUNDS: u64 = 25;
     let barriers = seen_by(&stage, 2, "rounds", PARTIES).await;
     let here = Arc::new(AtomicU64::new(0));
+
     let mut parties = JoinSet::new();
     for number in 0..PARTIES {
-        let (barrier, here) = (barriers[number as usize % 2].clone(), Arc::clone(&here));
+        let barrier = barriers[number as usize % 2].clone();
+        let here = Arc::clone(&here);
         parties.spawn(async move {
             let mut last = 0;
             for round in 1..=ROUNDS {
@@ -164,6 +177,7 @@ async fn rounds_follow_each_other_and_rise(stage: Stage) {
                 let met = barrier.wait().await.unwrap();
                 assert!(met.round > last, "{last} then {met:?}");
                 last = met.round;
+
                 // All participants of this round have arrived, and none can be two rounds ahead.
                 let count = here.load(Ordering::SeqCst);
                 let all = round * u64::from(PARTIES);
@@ -174,6 +188,7 @@ async fn rounds_follow_each_other_and_rise(stage: Stage) {
             }
         });
     }
+
     tokio::time::timeout(ALL_ROUNDS, parties.join_all()).await.unwrap();
 }
 
@@ -193,7 +208,8 @@ async fn the_last_arrival_runs_the_action_before_the_barrier_opens(stage: Stage)
         let acted = Arc::new(AtomicU32::new(0));
         let mut parties = JoinSet::new();
         for number in 0..3 {
-            let (barrier, acted) = (barriers[number % 2].clone(), Arc::clone(&acted));
+            let barrier = barriers[number % 2].clone();
+            let acted = Arc::clone(&acted);
             let keeper = keeper.clone();
             parties.spawn(async move {
                 let met = barrier
@@ -207,6 +223,7 @@ async fn the_last_arrival_runs_the_action_before_the_barrier_opens(stage: Stage)
                 (met.unwrap(), acted.load(Ordering::SeqCst))
             });
         }
+
         let met = soon("all parties", parties.join_all()).await;
         assert!(met.iter().all(|(_, acted)| *acted == 1), "{met:?}");
         assert_eq!(met.iter().filter(|(round, _)| round.is_leader()).count(), 1);
@@ -248,11 +265,13 @@ async fn a_zero_timeout_is_one_attempt(stage: Stage) {
     let barriers = seen_by(&stage, 2, "zero", 2).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
+
     let met = soon("the last", barriers[1].clone().max_wait(Duration::ZERO).wait())
         .await
         .unwrap();
     assert!(met.is_leader());
     soon("the first", waiting).await.unwrap().unwrap();
+
     times_out(Duration::ZERO, barriers[1].clone().max_wait(Duration::ZERO).wait()).await;
     assert!(barriers[0].is_broken().await.unwrap());
 }
@@ -264,11 +283,14 @@ async fn another_number_of_participants_is_reported(stage: Stage) {
     let (two, three) = (keepers[0].barrier("parties", 2), keepers[1].barrier("parties", 3));
     let waiting = coming(&two);
     becomes(&two, 1).await;
+
     assert_invalid(soon("a rejection", three.wait()).await, "expects 2 participants, not 3");
     assert_eq!(counts(&stage, "parties").await[0], 2);
     assert!(!waiting.is_finished(), "nobody else is bothered");
+
     soon("the second of two", two.wait()).await.unwrap();
     soon("the first of two", waiting).await.unwrap().unwrap();
+
     three.reset().await.unwrap();
     assert_eq!(counts(&stage, "parties").await[0], 3);
     assert_invalid(soon("a rejection", two.wait()).await, "expects 3 participants, not 2");
@@ -280,6 +302,7 @@ async fn a_name_of_another_kind_is_reported(stage: Stage) {
     let keeper = stage.keeper().await;
     let guard = keeper.mutex("lock").lock().await.unwrap();
     let barrier = keeper.barrier("lock", 2);
+
     for rejected in [
         soon("a rejection", barrier.wait()).await.map(drop),
         barrier.reset().await,
@@ -297,6 +320,7 @@ async fn a_name_of_another_kind_is_reported(stage: Stage) {
             other => panic!("{other:?}"),
         }
     }
+
     guard.unlock().await.unwrap();
 }
 
@@ -306,6 +330,7 @@ async fn other_kinds_reject_the_name_of_a_barrier(stage: Stage) {
     let keeper = stage.keeper().await;
     let barrier = keeper.barrier("taken", 1);
     barrier.wait().await.unwrap();
+
     for rejected in [
         keeper.mutex("taken").try_lock().await.map(drop),
         keeper
@@ -327,6 +352,7 @@ async fn other_kinds_reject_the_name_of_a_barrier(stage: Stage) {
             other => panic!("{other:?}"),
         }
     }
+
     assert!(!barrier.is_broken().await.unwrap(), "nothing was changed");
 }
 
@@ -334,6 +360,7 @@ async fn other_kinds_reject_the_name_of_a_barrier(stage: Stage) {
 async fn bad_arguments_are_rejected_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let before = keeper.round_trips();
+
     assert_invalid(keeper.barrier("x", 0).wait().await, "at least one participant");
     assert_invalid(
         keeper.barrier("x", 10_001).reset().await,
@@ -346,6 +373,7 @@ async fn bad_arguments_are_rejected_before_anything_is_sent(stage: Stage) {
             ..
         })
     ));
+
     // untimed: the lease is rejected
     let zero = Lease::renewed(Duration::ZERO);
     let hasty = keeper.barrier("x", 1).lease(zero).wait().await;
@@ -356,5 +384,6 @@ async fn bad_arguments_are_rejected_before_anything_is_sent(stage: Stage) {
         .wait()
         .await;
     assert_invalid(fixed, "lease: the barrier \"x\" needs Lease::renewed");
+
     assert_eq!(keeper.round_trips(), before);
 }

@@ -19,6 +19,7 @@ async fn an_action_that_fails_breaks_the_barrier(stage: Stage) {
     let barriers = seen_by(&stage, 2, "fails", 2).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
+
     let failed = soon("the action", barriers[1].wait_with(async || Err("no paper".into()))).await;
     let failed: Box<dyn std::error::Error + Send + Sync> = failed.unwrap_err();
     assert_eq!(failed.to_string(), "no paper");
@@ -31,6 +32,7 @@ async fn an_action_that_panics_breaks_the_barrier(stage: Stage) {
     let barriers = seen_by(&stage, 2, "panics", 2).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
+
     let barrier = barriers[1].clone();
     let panicking = spawn(async move {
         let action = async || -> Result<(), Error> { panic!("an action of a test") };
@@ -45,6 +47,7 @@ async fn an_action_is_cancelled_when_its_round_is_broken(stage: Stage) {
     let barriers = seen_by(&stage, 2, "cancelled", 2).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
+
     let (begun, begins) = tokio::sync::oneshot::channel();
     let barrier = barriers[1].clone();
     let acting = spawn(async move {
@@ -56,6 +59,7 @@ async fn an_action_is_cancelled_when_its_round_is_broken(stage: Stage) {
     });
     soon("the action", begins).await.unwrap();
     assert!(!waiting.is_finished());
+
     waiting.abort();
     is_broken(&soon("the cancelled action", acting).await.unwrap(), "cancelled");
 }
@@ -65,6 +69,7 @@ async fn a_wait_that_times_out_breaks_the_barrier_for_all(stage: Stage) {
     let barriers = seen_by(&stage, 2, "timed", 3).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
+
     let timeout = ms(150);
     assert_eq!(
         times_out(timeout, barriers[1].clone().max_wait(timeout).wait()).await,
@@ -98,6 +103,7 @@ async fn a_dropped_participant_leaves_at_once() {
                 tokio::task::yield_now().await;
             }
         }
+
         for _ in 0..10 {
             tokio::task::yield_now().await;
         }
@@ -116,6 +122,7 @@ async fn a_participant_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
     let barrier = keeper.barrier("deaf", 3);
     let waiting = coming(&barrier);
     becomes(&barrier, 1).await;
+
     let gone = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -128,6 +135,7 @@ async fn a_participant_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
     let lease = Duration::from_millis(400);
     gone.spawn(async move { peer.barrier("deaf", 3).lease(Lease::renewed(lease)).wait().await });
     becomes(&barrier, 2).await;
+
     gone.shutdown_background();
     clock.go_on();
     is_broken(&soon("the end of its lease", waiting).await.unwrap(), "deaf");
@@ -136,12 +144,14 @@ async fn a_participant_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
 #[test(on = STAGES)]
 async fn a_broken_barrier_stays_so_until_it_is_reset(stage: Stage) {
     let barriers = seen_by(&stage, 2, "broken", 2).await;
+
     // Only a zero timeout is sure to arrive before it leaves.
     assert!(barriers[0].clone().max_wait(Duration::ZERO).wait().await.is_err());
     until("a broken barrier", async || barriers[1].is_broken().await.unwrap()).await;
     for _ in 0..3 {
         is_broken(&soon("an error", barriers[1].wait()).await, "broken");
     }
+
     barriers[1].reset().await.unwrap();
     assert!(!barriers[0].is_broken().await.unwrap());
     let waiting = coming(&barriers[0]);
@@ -154,11 +164,13 @@ async fn a_reset_breaks_the_round_and_starts_a_new_one(stage: Stage) {
     let barriers = seen_by(&stage, 2, "reset", 3).await;
     let waiting = [coming(&barriers[0]), coming(&barriers[1])];
     becomes(&barriers[0], 2).await;
+
     barriers[1].reset().await.unwrap();
     for waiting in waiting {
         is_broken(&soon("those who waited", waiting).await.unwrap(), "reset");
     }
     assert_eq!(counts(&stage, "reset").await, [3, 0, 0]);
+
     let waiting = [coming(&barriers[0]), coming(&barriers[1])];
     soon("the third", barriers[0].wait()).await.unwrap();
     for waiting in waiting {
@@ -173,6 +185,7 @@ async fn a_reset_of_an_idle_barrier_breaks_nothing(stage: Stage) {
     let waiting = coming(&barriers[0]);
     let first = soon("a round", barriers[1].wait()).await.unwrap();
     soon("a round", waiting).await.unwrap().unwrap();
+
     barriers[0].reset().await.unwrap();
     let waiting = coming(&barriers[0]);
     let second = soon("a round", barriers[1].wait()).await.unwrap();
@@ -187,6 +200,7 @@ async fn closing_the_keeper_breaks_the_round_at_once(stage: Stage) {
     let barrier = first.barrier("closing", 3);
     let goes = coming(&barrier);
     becomes(&barrier, 2).await;
+
     soon("the close", first.close()).await;
     assert!(matches!(
         soon("the one that goes", goes).await.unwrap(),

@@ -61,6 +61,7 @@ fn a_thread_reenters(pair: &Pair) {
     let inner = first.blocking_lock().unwrap();
     let innermost = first.blocking_try_lock().unwrap();
     assert_eq!(outer.token(), innermost.token());
+
     thread::scope(|scope| {
         let elsewhere = scope.spawn(|| first.blocking_try_lock().map(drop));
         assert!(
@@ -68,6 +69,7 @@ fn a_thread_reenters(pair: &Pair) {
             "two holders: another thread is another caller"
         );
     });
+
     assert_eq!(outer.unlock().unwrap(), Unlocked::StillHeld);
     drop(inner);
     assert!(matches!(second.blocking_try_lock(), Err(Error::Busy { .. })));
@@ -94,6 +96,7 @@ fn threads_lose_no_update(pair: &Pair) {
             });
         }
     });
+
     assert_eq!(counter.load(Ordering::Relaxed), 120, "two holders");
 }
 
@@ -105,9 +108,11 @@ fn a_movable_guard_ends_in_another_thread(pair: &Pair) {
         matches!(first.blocking_try_lock(), Err(Error::Busy { .. })),
         "two holders: a movable guard allows no re-entry"
     );
+
     let keeper = pair.first.clone();
     let unlocked = thread::spawn(move || keeper.block_on(guard.unlock()));
     assert_eq!(unlocked.join().unwrap().unwrap(), Unlocked::Freed);
+
     let guard = second.blocking_lock().unwrap().into_async();
     thread::spawn(move || drop(guard)).join().unwrap();
     drop(first.blocking_lock().unwrap());
@@ -130,12 +135,15 @@ fn other_objects_are_used_by_block_on(pair: &Pair) {
     let permits = keeper.semaphore("permits");
     assert!(keeper.block_on(permits.try_set_permits(1)).unwrap());
     let permit = keeper.block_on(permits.acquire()).unwrap();
-    let (other, waits) = (pair.second.clone(), pair.second.semaphore("permits"));
+
+    let other = pair.second.clone();
+    let waits = pair.second.semaphore("permits");
     let waiting = thread::spawn(move || other.block_on(waits.acquire()).map(drop));
     while pair.second.stats().waiting == 0 && !waiting.is_finished() {
         thread::yield_now();
     }
     assert!(!waiting.is_finished(), "two holders");
+
     assert_eq!(keeper.block_on(permit.unlock()).unwrap(), Unlocked::Freed);
     waiting.join().unwrap().unwrap();
 

@@ -35,12 +35,14 @@ async fn a_standby_takes_over_when_the_leader_resigns(stage: Stage) {
     assert_eq!((seen.candidate.as_str(), seen.term), ("one", leader.term()));
     assert!(leader.is_leader() && !standby.is_leader(), "two holders");
 
-    let (lost, clone) = (leader.hold().unwrap().lost(), leader.clone());
+    let lost = leader.hold().unwrap().lost();
+    let clone = leader.clone();
     let (reason, resigned) = tokio::join!(soon("the end of the term", lost), clone.resign());
     assert_eq!(reason, LossReason::Resigned);
     resigned.unwrap();
     assert!(!leader.is_leader(), "two holders");
     assert!(elected(&mut standby).await > term, "a token has fallen");
+
     assert_eq!(leader.changed().await.unwrap(), None);
     assert_lost!(leader.changed().await, LossReason::Resigned);
     soon("a second resignation", leader.resign()).await.unwrap();
@@ -50,10 +52,12 @@ async fn a_standby_takes_over_when_the_leader_resigns(stage: Stage) {
 async fn the_last_clone_resigns_when_it_is_dropped(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let mut leader = standing(&first).await;
-    let (term, clone) = (elected(&mut leader).await, leader.clone());
+    let term = elected(&mut leader).await;
+    let clone = leader.clone();
     drop((leader, first));
     let mut standby = standing(&second).await;
     assert_eq!((clone.term(), standby.term()), (Some(term), None));
+
     drop(clone);
     assert!(elected(&mut standby).await > term, "a token has fallen");
 }
@@ -76,6 +80,7 @@ async fn closing_the_keeper_ends_its_candidacies(stage: Stage) {
     let mut leader = standing(&keeper).await;
     elected(&mut leader).await;
     let mut standby = standing(&keeper).await;
+
     assert_eq!(keeper.close().await.freed, ["jobs"]);
     assert_eq!(leader.changed().await.unwrap(), None);
     for candidacy in [&mut leader, &mut standby] {
@@ -105,14 +110,17 @@ async fn a_leader_whose_work_returns_resigns_and_campaigns_again(stage: Stage) {
         let seen = observer.leader().await?.and_then(|leader| leader.term);
         anyhow::Ok(on_term.send((hold.token(), seen))?)
     }));
+
     let (term, seen) = soon("the first term", terms.recv()).await.unwrap();
     assert_eq!(seen, Some(term));
+
     drop(
         soon("the resignation", second.election("jobs").campaign())
             .await
             .unwrap(),
     );
     assert!(soon("the next term", terms.recv()).await.unwrap().0 > term);
+
     first.close().await;
     soon("the end of the loop", leading).await.unwrap().unwrap();
 }
@@ -121,10 +129,13 @@ async fn a_leader_whose_work_returns_resigns_and_campaigns_again(stage: Stage) {
 async fn a_deposed_leader_campaigns_again(stage: Stage) {
     let (keeper, operator) = (stage.keeper().await, stage.keeper().await);
     let mut leader = standing(&keeper).await;
-    let (term, hold) = (elected(&mut leader).await, leader.hold().unwrap());
+    let term = elected(&mut leader).await;
+    let hold = leader.hold().unwrap();
+
     assert!(operator.force_unlock("jobs").await.unwrap());
     assert!(matches!(timeout(LEASE, leader.changed()).await.unwrap(), Ok(None)));
     assert!(elected(&mut leader).await > term, "a token has fallen");
+
     // The candidacy has dropped that term's guard, and work that looks late must still stop.
     assert_eq!(soon("the old term", hold.lost()).await, LossReason::GoneOnServer);
     assert_eq!(leader.owner(term), None);
@@ -141,6 +152,7 @@ async fn the_next_term_begins_only_after_the_margin(stage: Stage) {
         .unwrap();
     elected(&mut leader).await;
     let mut standby = standing(&second).await;
+
     assert_eq!(leader.changed().await.unwrap(), None);
     let lost = Instant::now();
     elected(&mut standby).await;
@@ -154,6 +166,7 @@ async fn a_resignation_waits_for_the_work_within_the_margin(stage: Stage) {
         let election = first.election("jobs").max_hold(ms(5_000)).margin(ms(800));
         let mut leader = election.stand().unwrap();
         elected(&mut leader).await;
+
         let hold = leader.hold().unwrap();
         spawn(async move {
             hold.lost().await;
@@ -163,11 +176,14 @@ async fn a_resignation_waits_for_the_work_within_the_margin(stage: Stage) {
         if is_lost {
             assert_eq!(leader.changed().await.unwrap(), None);
         }
-        let (began, expected) = (Instant::now(), time_to_stop.min(ms(800)));
+
+        let began = Instant::now();
+        let expected = time_to_stop.min(ms(800));
         let (resigned, early) = tokio::join!(leader.resign(), async {
             sleep(expected - ms(50)).await;
             second.election("jobs").leader().await.unwrap()
         });
+
         assert!(early.is_some(), "two holders are possible");
         assert!(resigned.is_ok() && began.elapsed() < expected + ms(50), "{resigned:?}");
         assert_eq!(second.election("jobs").leader().await.unwrap(), None);

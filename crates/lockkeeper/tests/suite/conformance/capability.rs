@@ -29,6 +29,7 @@ async fn a_stage_rejects_exactly_what_it_lacks(stage: Stage) {
 
     let keeper = stage.keeper().await;
     let plain = keeper.mutex("plain").layout(Layout::Plain);
+
     for (capability, result) in [
         (PlainLayout, plain.lock().await.map(drop)),
         (

@@ -61,15 +61,20 @@ pub(super) type SharedBody = Arc<dyn Fn(Setting) + Send + Sync>;
 /// Runs `body` on a topology, or without one on the embedded engine. Skips it if the stage lacks what it `needs`.
 pub(crate) fn run(topology: Option<Topology>, layout: Layout, needs: &[&[Capability]], body: &dyn Fn(Setting)) {
     let mut needs = needs.concat();
-    needs.extend((layout == Layout::Plain).then_some(Capability::PlainLayout));
+    if layout == Layout::Plain {
+        needs.push(Capability::PlainLayout);
+    }
+
     if let Some(topology) = topology {
         if let Some(lacked) = needs.iter().find(|need| topology.lacks().contains(need)) {
             return lanes::skip(format!("{} lacks {lacked:?}", topology.name()));
         }
         lockkeeper_testkit::needs!(topology);
     }
+
     let is_model = matches!(topology, None | Some(Topology::Model(_) | Topology::KubernetesModel));
     let in_virtual_time = is_model && !needs.contains(&Capability::RealTime);
+
     // A case in virtual time then does the same in every run.
     let _seeded = in_virtual_time.then(|| lockkeeper::simulation::seed(1));
     body(Setting {

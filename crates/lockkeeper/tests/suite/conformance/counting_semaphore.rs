@@ -23,9 +23,11 @@ async fn available(semaphore: &CountingSemaphore) -> i64 {
 async fn zero_permits_succeed_at_once(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.counting_semaphore("none");
+
     // Finish the connection set-up before counting round trips.
     assert_eq!(available(&semaphore).await, 0);
     let before = keeper.round_trips();
+
     semaphore.acquire_many(0).await.unwrap();
     semaphore.try_acquire_many(0).await.unwrap();
     semaphore.release(0).await.unwrap();
@@ -38,6 +40,7 @@ async fn zero_permits_succeed_at_once(stage: Stage) {
             ..
         })
     ));
+
     assert_eq!(keeper.round_trips(), before, "nothing was sent");
     assert_eq!(available(&semaphore).await, 0);
 }
@@ -46,11 +49,13 @@ async fn zero_permits_succeed_at_once(stage: Stage) {
 async fn releases_make_permits(stage: Stage) {
     let semaphore = stage.keeper().await.counting_semaphore("made");
     assert!(matches!(semaphore.try_acquire().await, Err(Error::Busy { .. })));
+
     semaphore.release(1).await.unwrap();
     semaphore.release(1).await.unwrap();
     assert_eq!(available(&semaphore).await, 2);
     semaphore.acquire_many(2).await.unwrap();
     assert_eq!(available(&semaphore).await, 0);
+
     semaphore.release(5).await.unwrap();
     semaphore.acquire().await.unwrap();
     semaphore.acquire_many(3).await.unwrap();
@@ -64,11 +69,13 @@ async fn permits_are_set_once(stage: Stage) {
     assert!(semaphore.try_set_permits(10).await.unwrap());
     assert!(!semaphore.try_set_permits(15).await.unwrap());
     assert_eq!(available(&semaphore).await, 10);
+
     assert_eq!(semaphore.drain_permits().await.unwrap(), 10);
     assert!(
         !semaphore.try_set_permits(15).await.unwrap(),
         "none left is not the same as none set"
     );
+
     assert!(semaphore.remove().await.unwrap());
     assert!(!semaphore.remove().await.unwrap());
     assert!(semaphore.try_set_permits_for(1, HOUR).await.unwrap());
@@ -78,7 +85,8 @@ async fn permits_are_set_once(stage: Stage) {
 #[test(on = STAGES.in_virtual_time())]
 async fn permits_expire_with_their_ttl(stage: Stage) {
     let keeper = stage.keeper().await;
-    let (semaphore, ttl) = (keeper.counting_semaphore("set"), ms(400));
+    let semaphore = keeper.counting_semaphore("set");
+    let ttl = ms(400);
     assert!(semaphore.try_set_permits_for(1, ttl).await.unwrap());
     sleep(ttl - ms(1)).await;
     assert_eq!(available(&semaphore).await, 1);
@@ -93,6 +101,7 @@ async fn adding_may_go_below_zero(stage: Stage) {
     semaphore.add_permits(-5).await.unwrap();
     assert_eq!(available(&semaphore).await, -5);
     assert!(matches!(semaphore.try_acquire().await, Err(Error::Busy { .. })));
+
     semaphore.release(10).await.unwrap();
     assert_eq!(available(&semaphore).await, 5);
     semaphore.acquire_many(5).await.unwrap();
@@ -110,6 +119,7 @@ async fn several_releases_satisfy_a_waiter_for_several_permits(stage: Stage) {
         here.add_permits(2).await.unwrap();
         let waiting = spawn(async move { other.acquire_many(4).await });
         tokio::task::yield_now().await;
+
         here.release(1).await.unwrap();
         assert!(!waiting.is_finished());
         here.release(1).await.unwrap();
@@ -126,6 +136,7 @@ async fn adding_permits_satisfies_a_waiter_for_several(stage: Stage) {
     here.acquire().await.unwrap();
     here.acquire().await.unwrap();
     let waiting = spawn(async move { second.counting_semaphore("addition").acquire_many(2).await });
+
     here.release(1).await.unwrap();
     assert!(!waiting.is_finished());
     here.add_permits(1).await.unwrap();
@@ -138,6 +149,7 @@ async fn a_timed_wait_ends_with_the_permits_or_on_time(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let here = first.counting_semaphore("timed");
     here.try_set_permits(2).await.unwrap();
+
     assert!(matches!(here.try_acquire_many(4).await, Err(Error::Busy { .. })));
     let zero = here.clone().max_wait(Duration::ZERO).acquire_many(4).await;
     assert!(matches!(zero, Err(Error::Busy { .. })), "{zero:?}");
@@ -147,6 +159,7 @@ async fn a_timed_wait_ends_with_the_permits_or_on_time(stage: Stage) {
         .await
         .expect("zero is one full attempt");
     here.release(2).await.unwrap();
+
     times_out(ms(200), here.clone().max_wait(ms(200)).acquire_many(4)).await;
     let waiting = spawn(async move { second.counting_semaphore("timed").max_wait(SOON).acquire_many(4).await });
     here.release(1).await.unwrap();
@@ -183,6 +196,7 @@ async fn one_permit_loses_no_update(stage: Stage) {
         .try_set_permits(1)
         .await
         .unwrap();
+
     let counter = Arc::new(AtomicI64::new(0));
     let tasks: Vec<_> = (0..15)
         .map(|number| {
@@ -205,6 +219,7 @@ async fn one_permit_loses_no_update(stage: Stage) {
             .expect("nobody starves")
             .unwrap();
     }
+
     assert_eq!(counter.load(Ordering::SeqCst), 150, "two holders");
     assert_eq!(available(&keepers[1].counting_semaphore("counter")).await, 1);
 }
@@ -218,6 +233,7 @@ async fn the_largest_numbers_do_not_overflow(stage: Stage) {
         .try_set_permits(MOST)
         .await
         .unwrap();
+
     let tasks: Vec<_> = (0..4_usize)
         .map(|number| {
             let semaphore = keepers[number % 2].counting_semaphore("large");
@@ -236,6 +252,7 @@ async fn the_largest_numbers_do_not_overflow(stage: Stage) {
             .expect("nobody starves")
             .unwrap();
     }
+
     assert_eq!(
         available(&keepers[0].counting_semaphore("large")).await,
         i64::from(MOST)
@@ -260,6 +277,7 @@ async fn dropped_waits_take_nothing(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let here = first.counting_semaphore("dropped");
     here.try_set_permits(1).await.unwrap();
+
     for polls in 1..12 {
         let wait = second.counting_semaphore("dropped");
         let mut wait = Box::pin(wait.acquire());
@@ -272,6 +290,7 @@ async fn dropped_waits_take_nothing(stage: Stage) {
             }
             tokio::task::yield_now().await;
         }
+
         drop(wait);
         if taken {
             here.release(1).await.unwrap();
@@ -290,6 +309,7 @@ async fn a_name_of_another_kind_is_rejected(stage: Stage) {
     let keeper = stage.keeper().await;
     let guard = keeper.mutex("other").lock().await.unwrap();
     let semaphore = keeper.counting_semaphore("other");
+
     for rejected in [
         semaphore.acquire().await,
         semaphore.try_acquire().await,
@@ -306,6 +326,7 @@ async fn a_name_of_another_kind_is_rejected(stage: Stage) {
             "{rejected:?}"
         );
     }
+
     guard.unlock().await.expect("the lock is as it was");
 }
 
@@ -315,6 +336,7 @@ async fn inspection_reports_what_is_available(stage: Stage) {
     let semaphore = keeper.counting_semaphore("told");
     semaphore.try_set_permits(5).await.unwrap();
     semaphore.acquire_many(2).await.unwrap();
+
     let found = keeper.inspect("told").await.unwrap();
     assert_eq!(
         (found.kind, found.is_held()),

@@ -23,9 +23,11 @@ where
             tokio::task::yield_now().await;
         }
     }
+
     tokio::time::sleep(Duration::from_millis(300)).await;
     go.abort_all();
     drop(held);
+
     let all = async {
         while let Some(taken) = stay.join_next().await {
             taken.unwrap().unwrap_or_else(|error| panic!("{what}: {error:?}"));
@@ -43,6 +45,7 @@ async fn crowds(keeper: Keeper) {
             crowd($what, &keeper, held, call).await;
         })*};
     }
+
     keeper.semaphore("permits").try_set_permits(1).await.unwrap();
     each! {
         "mutex": |keeper| keeper.mutex("mutex").lock();
@@ -54,19 +57,22 @@ async fn crowds(keeper: Keeper) {
         "write": |keeper| keeper.rwlock("rwlock").write();
         "election": |keeper| keeper.election("election").campaign();
     }
+
     let held = keeper.rwlock("rwlock").write().await.unwrap();
     let held = held.downgrade().await.unwrap();
     crowd("readers", &keeper, held, |keeper| async move {
         keeper.rwlock("rwlock").read().await
     })
     .await;
-    let (met, others) = (keeper.barrier("meet", u32::try_from(CROWD).unwrap()), CROWD);
+
+    let met = keeper.barrier("meet", u32::try_from(CROWD).unwrap());
     let mut parties = JoinSet::new();
-    for _ in 0..others {
+    for _ in 0..CROWD {
         let met = met.clone();
         parties.spawn(async move { met.wait().await.unwrap().index });
     }
     let all = tokio::time::timeout(Duration::from_secs(60), parties.join_all()).await;
+
     let mut all = all.expect("all parties meet");
     all.sort_unstable();
     assert!(
@@ -74,6 +80,7 @@ async fn crowds(keeper: Keeper) {
             .enumerate()
             .all(|(position, index)| u32::try_from(position) == Ok(*index))
     );
+
     assert!(keeper.close().await.unconfirmed.is_empty());
 }
 

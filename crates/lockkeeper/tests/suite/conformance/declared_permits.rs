@@ -21,11 +21,13 @@ async fn an_acquire_creates_and_restores_the_total(stage: Stage) {
         declared.try_acquire().await.unwrap().unlock().await.unwrap();
         stored.total_permits().await.unwrap()
     };
+
     assert_eq!(total_after_use().await, 5);
     assert_eq!(
         keeper.inspect("declared").await.unwrap().kind,
         Some(ObjectKind::Semaphore)
     );
+
     stored.set_permits(9).await.unwrap();
     assert_eq!(total_after_use().await, 5);
     stored.remove().await.unwrap();
@@ -47,11 +49,13 @@ async fn a_lower_total_takes_no_permit_from_its_holder(stage: Stage) {
     let old = stage.keeper().await.semaphore("shrinks").permits(5);
     let new = stage.keeper().await.semaphore("shrinks").permits(2);
     let (one, two) = (old.acquire().await.unwrap(), old.acquire_many(2).await.unwrap());
+
     for (permit, available) in [(one, -1), (two, 0)] {
         assert!(matches!(new.try_acquire().await, Err(Error::Busy { .. })));
         assert_eq!(new.available_permits().await.unwrap(), available);
         permit.unlock().await.unwrap();
     }
+
     // An old process that acquires late does not leave its number behind.
     let _late = old.try_acquire().await.unwrap();
     let _second = new.try_acquire().await.unwrap();
@@ -70,7 +74,9 @@ async fn a_higher_total_wakes_the_waiters(stage: Stage) {
 
 #[test(on = STAGES.in_virtual_time())]
 async fn waiters_with_different_totals_do_not_wake_each_other(stage: Stage) {
-    let (one, other, wait) = (stage.keeper().await, stage.keeper().await, Duration::from_millis(200));
+    let one = stage.keeper().await;
+    let other = stage.keeper().await;
+    let wait = Duration::from_millis(200);
     let _held = one.semaphore("disputed").permits(3).acquire_many(2).await.unwrap();
     let high = one.semaphore("disputed").permits(3).max_wait(wait);
     let low = other.semaphore("disputed").permits(2).max_wait(wait);
@@ -87,6 +93,7 @@ async fn an_impossible_declaration_changes_nothing(stage: Stage) {
         let rejected = soon("the rejection", semaphore.acquire_many(wanted)).await;
         assert_invalid(rejected, "permits are too many");
     }
+
     assert!(keeper.latch("impossible").try_set_count(7).await.unwrap());
     let rejected = keeper.semaphore("impossible").permits(2).acquire().await;
     assert!(matches!(rejected, Err(Error::WrongKind { .. })));

@@ -33,6 +33,7 @@ async fn poll_and_drop(mut call: Call, times: usize) -> bool {
         if polled == times {
             return Poll::Ready(false);
         }
+
         polled += 1;
         match call.as_mut().poll(context) {
             Poll::Ready(outcome) => Poll::Ready(outcome.is_ok()),
@@ -187,10 +188,12 @@ async fn drop_everywhere(keeper: &Keeper, other: &Keeper, what: &str) {
     let counter = other.counting_semaphore("counter");
     counter.try_set_permits(3).await.unwrap();
     let (_, make) = calls().into_iter().find(|(name, _)| *name == what).unwrap();
+
     for (polls, pause) in PAUSES.into_iter().enumerate() {
         // First on a free object. Then on one that is released just before or after the drop.
         let ended = poll_and_drop(make(keeper), polls).await;
         give_back(&counter, what, ended).await;
+
         let held = take_all(other).await;
         let call = spawn(poll_and_drop(make(keeper), polls));
         // untimed: the pause only varies the order of the release and the drop, and every order must pass.
@@ -201,6 +204,7 @@ async fn drop_everywhere(keeper: &Keeper, other: &Keeper, what: &str) {
             .unwrap_or_else(|_| panic!("{what} after {polls} polls still waits"))
             .unwrap();
         give_back(&counter, what, ended).await;
+
         // In-flight requests must not leave anything held.
         drop(take_all(other).await);
         wait_until(
@@ -218,16 +222,16 @@ async fn drop_everywhere(keeper: &Keeper, other: &Keeper, what: &str) {
 #[test(multi_thread, wire = names())]
 async fn nothing_stays_taken_on_redis(what: &'static str) {
     let server = RedisServer::start();
-    let (keeper, other) = (
-        Keeper::connect(&server.url()).await.unwrap(),
-        Keeper::connect(&server.url()).await.unwrap(),
-    );
+    let keeper = Keeper::connect(&server.url()).await.unwrap();
+    let other = Keeper::connect(&server.url()).await.unwrap();
+
     drop_everywhere(&keeper, &other, what).await;
     let report = (keeper.close().await, other.close().await);
     assert!(
         report.0.unconfirmed.is_empty() && report.1.unconfirmed.is_empty(),
         "{report:?}"
     );
+
     for key in server.keys().await {
         let ttl: i64 = server.query(cmd("PTTL").arg(&key)).await;
         let stays = ["permits", "counter", "given"].contains(&&*key) || key.starts_with("redisson_lock_token");

@@ -23,6 +23,7 @@ async fn one_candidate_leads_and_the_next_follows(stage: Stage) {
         let busy = keeper.election("jobs").try_campaign().await;
         assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     }
+
     let next = second.election("jobs").candidate("two");
     let campaigning = blocked(&second, async move { next.campaign().await }).await;
     assert_eq!(leadership.unlock().await.unwrap(), Unlocked::Freed);
@@ -46,10 +47,13 @@ async fn candidates_take_turns_and_terms_rise(stage: Stage) {
     const TERMS: usize = 5;
     let leading = Arc::new(AtomicUsize::new(0));
     let terms = Arc::new(std::sync::Mutex::new(Vec::new()));
+
     let mut campaigns = Vec::new();
     for keeper in [stage.keeper().await, stage.keeper().await] {
         for _ in 0..CANDIDATES / 2 {
-            let (election, leading, terms) = (keeper.election("turns"), Arc::clone(&leading), Arc::clone(&terms));
+            let election = keeper.election("turns");
+            let leading = Arc::clone(&leading);
+            let terms = Arc::clone(&terms);
             campaigns.push(spawn(async move {
                 for _ in 0..TERMS {
                     let leadership = election.campaign().await.unwrap();
@@ -65,6 +69,7 @@ async fn candidates_take_turns_and_terms_rise(stage: Stage) {
     for campaign in campaigns {
         soon("every term", campaign).await.unwrap();
     }
+
     let terms = terms.lock().unwrap();
     assert_eq!(terms.len(), CANDIDATES * TERMS);
     assert!(terms.is_sorted_by(|one, next| one < next), "tokens {terms:?}");
@@ -74,15 +79,18 @@ async fn candidates_take_turns_and_terms_rise(stage: Stage) {
 async fn any_client_can_read_the_leader(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     assert_eq!(second.election("known").leader().await.unwrap(), None);
+
     let lease = Lease::fixed(Duration::from_secs(60));
     let election = first.election("known").candidate("node-7").lease(lease);
     let leadership = election.try_campaign().await.unwrap();
+
     let leader = second.election("known").leader().await.unwrap().unwrap();
     assert_eq!(
         (leader.candidate.as_str(), leader.term),
         ("node-7", Some(leadership.token()))
     );
     stage.check_ttl(leader.time_left, lease.duration() / 2..=lease.duration());
+
     let found = second.inspect("known").await.unwrap();
     assert_eq!(
         (found.kind, found.candidate.as_deref()),
@@ -91,6 +99,7 @@ async fn any_client_can_read_the_leader(stage: Stage) {
     assert_eq!((found.layout, found.token), (None, Some(leadership.token())));
     assert_eq!(found.holders.len(), 1);
     assert_eq!(found.holders[0].owner, leadership.owner());
+
     leadership.unlock().await.unwrap();
     assert_eq!(second.election("known").leader().await.unwrap(), None);
 }
@@ -100,6 +109,7 @@ async fn an_observation_reports_each_change(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let mut observation = second.election("observed").observe();
     assert_eq!(soon("the present", observation.changed()).await.unwrap(), None);
+
     let election = first.election("observed").candidate("one");
     for _ in 0..3 {
         let leadership = election.campaign().await.unwrap();
@@ -108,6 +118,7 @@ async fn an_observation_reports_each_change(stage: Stage) {
             (leader.candidate.as_str(), leader.term),
             ("one", Some(leadership.token()))
         );
+
         // Nothing has changed yet. Cancelling this wait must not lose a later change.
         tokio::select! {
             biased;
@@ -117,6 +128,7 @@ async fn an_observation_reports_each_change(stage: Stage) {
         leadership.unlock().await.unwrap();
         assert_eq!(soon("a vacancy", observation.changed()).await.unwrap(), None);
     }
+
     // Re-electing the same candidate is a change too, because the term is new.
     let before = election.campaign().await.unwrap();
     assert!(soon("a leader", observation.changed()).await.unwrap().is_some());
@@ -130,6 +142,7 @@ async fn an_observation_reports_each_change(stage: Stage) {
         }
     });
     assert_eq!(leader.await.term, Some(after.token()));
+
     // A new observer first gets the current leader.
     let leader = second.election("observed").observe().changed().await.unwrap().unwrap();
     assert_eq!(leader.term, Some(after.token()));
@@ -142,18 +155,21 @@ async fn an_observation_sees_a_leader_that_died(stage: Stage) {
     let before = Instant::now();
     let election = first.election("died").lease(Lease::fixed(lease));
     let leadership = election.campaign().await.unwrap();
+
     let mut observation = second.election("died").observe();
     assert!(observation.changed().await.unwrap().is_some());
     let successor = spawn({
         let election = second.election("died");
         async move { election.campaign().await.unwrap() }
     });
+
     // No message is published. The lease just expires.
     let reason = soon("the loss", leadership.lost()).await;
     assert_eq!(reason, LossReason::DeadlinePassed);
     let _dead = std::mem::ManuallyDrop::new(leadership);
     let next = soon("a successor", successor).await.unwrap();
     assert_just_expired(before, lease);
+
     let leader = soon("the change", async {
         loop {
             if let Some(leader) = observation.changed().await.unwrap() {
@@ -172,6 +188,7 @@ async fn a_cancelled_campaign_leaves_nothing(stage: Stage) {
         let election = keeper.election("cancelled");
         cancel(blocked(keeper, async move { election.campaign().await }).await).await;
     }
+
     leadership.unlock().await.unwrap();
     // A cancelled campaign that had won would block this one for its 30 s lease.
     let next = second.election("cancelled").max_wait(SOON).campaign().await.unwrap();
@@ -184,6 +201,7 @@ async fn a_leader_learns_that_it_was_deposed(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lease = Lease::renewed(ms(3_000));
     let leadership = first.election("deposed").lease(lease).campaign().await.unwrap();
+
     assert!(second.force_unlock("deposed").await.unwrap());
     assert!(!second.force_unlock("deposed").await.unwrap());
     let next = second.election("deposed").campaign().await.unwrap();
@@ -216,6 +234,7 @@ async fn an_election_and_a_lock_reject_each_other(stage: Stage) {
         }) => assert_eq!((&*asked.to_string(), &*there.to_string()), (wanted, found)),
         other => panic!("{other:?}"),
     };
+
     let leadership = keeper.election("both").campaign().await.unwrap();
     let of_redis = stage.only_redis([
         (keeper.mutex("both").layout(lockkeeper::Layout::Plain), "mutex"),
@@ -252,6 +271,7 @@ async fn candidate_values_are_arbitrary_within_limits(stage: Stage) {
         assert_eq!(election.leader().await.unwrap().unwrap().candidate, text);
         leadership.unlock().await.unwrap();
     }
+
     let election = keeper.election("texts").candidate("x".repeat(1025));
     let rejected = election.campaign().await;
     assert!(
@@ -265,6 +285,7 @@ async fn candidate_values_are_arbitrary_within_limits(stage: Stage) {
         "{rejected:?}"
     );
     assert_eq!(election.leader().await.unwrap(), None);
+
     let rejected = keeper.election("").observe().changed().await;
     assert!(
         matches!(
@@ -292,12 +313,14 @@ async fn a_closing_keeper_ends_its_terms_and_observations(stage: Stage) {
             }
         }
     });
+
     assert_eq!(first.close().await.freed, ["closed"]);
     assert_eq!(leadership.state(), HoldState::Lost(LossReason::KeeperClosed));
     assert!(matches!(
         soon("the end of the observation", observing).await.unwrap(),
         Error::Closed
     ));
+
     let next = second.election("closed").try_campaign().await.unwrap();
     next.unlock().await.unwrap();
 }

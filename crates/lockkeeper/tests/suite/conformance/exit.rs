@@ -26,9 +26,11 @@ fn program() {
     } else {
         Runtime::MultiThread
     };
+
     runtime.block_on(Box::pin(async {
         let keeper = Keeper::connect(&url).await.unwrap();
         let mutex = keeper.mutex(&shape);
+
         let _guard;
         match shape.split(',').next().unwrap() {
             "guard first" => _guard = mutex.lock().await.unwrap(),
@@ -53,6 +55,7 @@ fn program() {
             "participant" => drop(spawn(async move { keeper.barrier("participant", 2).wait().await })),
             other => panic!("no shape {other}"),
         }
+
         let input = tokio::task::spawn_blocking(|| std::io::stdin().lines().count());
         input.await.unwrap();
     }));
@@ -72,7 +75,8 @@ async fn let_return(mut program: Process) {
 #[test(on = STAGES.timed())]
 async fn returning_from_main_frees_the_lock(stage: Stage) {
     let Some(url) = stage.url() else { return };
-    let (keeper, mut still_held) = (stage.keeper().await, Vec::new());
+    let keeper = stage.keeper().await;
+    let mut still_held = Vec::new();
     for shape in [
         "guard first",
         "guard first, one thread",
@@ -82,13 +86,15 @@ async fn returning_from_main_frees_the_lock(stage: Stage) {
         "task, one thread",
         "candidate",
     ] {
-        let (program, is_held) = (start(url, shape), async || {
-            keeper.inspect(shape).await.unwrap().is_held()
-        });
+        let program = start(url, shape);
+        let is_held = async || keeper.inspect(shape).await.unwrap().is_held();
         until("the hold", is_held).await;
         let_return(program).await;
-        still_held.extend(is_held().await.then_some(shape));
+        if is_held().await {
+            still_held.push(shape);
+        }
     }
+
     assert_eq!(still_held, [""; 0]);
 }
 
@@ -106,16 +112,17 @@ async fn returning_from_main_leaves_the_queue(stage: Stage) {
     let Some(url) = stage.url().filter(|_| stage.has_sessions()) else {
         return;
     };
+
     let keeper = stage.keeper().await;
     for shape in ["waiter", "waiter, one thread", "candidate"] {
         let _guard = match shape {
             "candidate" => keeper.election(shape).campaign().await.unwrap(),
             _ => keeper.mutex(shape).lock().await.unwrap(),
         };
-        let (program, waiters) = (start(url, shape), async || {
-            keeper.inspect(shape).await.unwrap().waiting.len()
-        });
+        let program = start(url, shape);
+        let waiters = async || keeper.inspect(shape).await.unwrap().waiting.len();
         until("the waiter", async || waiters().await == 1).await;
+
         let_return(program).await;
         assert_eq!(waiters().await, 0, "{shape}");
     }
@@ -124,10 +131,8 @@ async fn returning_from_main_leaves_the_queue(stage: Stage) {
 #[test(on = STAGES.timed())]
 async fn returning_from_main_leaves_a_barrier(stage: Stage) {
     let Some(url) = stage.url() else { return };
-    let (program, barrier) = (
-        start(url, "participant"),
-        stage.keeper().await.barrier("participant", 2),
-    );
+    let program = start(url, "participant");
+    let barrier = stage.keeper().await.barrier("participant", 2);
     until("the participant", async || matches!(barrier.waiting().await, Ok(1))).await;
     let_return(program).await;
     assert_eq!(barrier.waiting().await.unwrap(), 0);

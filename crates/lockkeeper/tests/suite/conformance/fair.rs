@@ -43,6 +43,7 @@ async fn a_fair_lock_excludes_and_frees(stage: Stage) {
         matches!(second.mutex("order:1").try_lock().await, Err(Error::Busy { .. })),
         "two holders: a plain mutex of this name is the same lock"
     );
+
     let token = guard.token();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     let guard = second.fair_mutex("order:1").try_lock().await.unwrap();
@@ -54,6 +55,7 @@ async fn a_fair_lock_excludes_and_frees(stage: Stage) {
 async fn callers_of_all_processes_are_served_in_arrival_order(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await, stage.keeper().await];
     let guard = keepers[0].fair_mutex("served").lock().await.unwrap();
+
     let served = Arc::new(Mutex::new(Vec::new()));
     let mut callers = Vec::new();
     for number in 0..12 {
@@ -67,6 +69,7 @@ async fn callers_of_all_processes_are_served_in_arrival_order(stage: Stage) {
         let found = queued(&keepers[0], "served", number + 1).await;
         assert_eq!(found.kind, Some(stage.fair_kind()));
     }
+
     guard.unlock().await.unwrap();
     for caller in callers {
         soon("a turn", caller).await.unwrap();
@@ -81,12 +84,14 @@ async fn a_try_overtakes_nobody(stage: Stage) {
     let guard = first.fair_mutex("try").lock().await.unwrap();
     let waiting = locking(&second, "try");
     queued(&first, "try", 1).await;
+
     guard.unlock().await.unwrap();
     // The lock is briefly free or already with the waiter. The try must fail either way.
     assert!(matches!(
         first.fair_mutex("try").try_lock().await,
         Err(Error::Busy { .. })
     ));
+
     soon("the waiter", waiting)
         .await
         .unwrap()
@@ -94,6 +99,7 @@ async fn a_try_overtakes_nobody(stage: Stage) {
         .unlock()
         .await
         .unwrap();
+
     soon("the lock that nobody waits for", async {
         while first.fair_mutex("try").try_lock().await.is_err() {
             tokio::task::yield_now().await;
@@ -122,9 +128,11 @@ async fn a_dropped_wait_leaves_the_queue(stage: Stage) {
     queued(&first, "dropped", 1).await;
     let behind = locking(&first, "dropped");
     queued(&first, "dropped", 2).await;
+
     head.abort();
     let found = queued(&first, "dropped", 1).await;
     assert_eq!(found.holders.len(), 1);
+
     guard.unlock().await.unwrap();
     soon("the one behind", behind)
         .await
@@ -148,6 +156,7 @@ async fn a_holder_whose_lease_ends_needs_no_message(stage: Stage) {
         .lock()
         .await
         .unwrap();
+
     let next = soon("the next", second.fair_mutex("ends").lock()).await.unwrap();
     assert_just_expired(started, lease);
     assert!(matches!(guard.unlock().await, Err(Error::Lost { .. })));
@@ -179,10 +188,12 @@ async fn queue_entries_last_as_long_as_the_wait(stage: Stage) {
     let (first, second) = (keeper().await, keeper().await);
     let lease = Lease::renewed(ms(600));
     let guard = first.fair_mutex("long").lease(lease).lock().await.unwrap();
+
     let head = locking(&second, "long");
     let begun = queued(&first, "long", 1).await;
     let behind = locking(&first, "long");
     queued(&first, "long", 2).await;
+
     // Sleep past the first expiry of the head's entry.
     let first_end = grace + lease.duration();
     stage.check_ttl(begun.waiting[0].time_left, ..=first_end);
@@ -190,6 +201,7 @@ async fn queue_entries_last_as_long_as_the_wait(stage: Stage) {
     let found = first.inspect("long").await.unwrap();
     assert_eq!(found.waiting.len(), 2, "{found:?}");
     assert_eq!(found.waiting[0].owner, begun.waiting[0].owner);
+
     guard.unlock().await.unwrap();
     let guard = soon("the head", head).await.unwrap().unwrap();
     assert!(!behind.is_finished());
@@ -205,6 +217,7 @@ async fn short_waits_do_not_postpone_other_entries(stage: Stage) {
     let _guard = first.fair_mutex("drift").lock().await.unwrap();
     let _waiting = locking(&second, "drift");
     queued(&first, "drift", 1).await;
+
     let mut callers = tokio::task::JoinSet::new();
     for caller in 0..3 {
         let mutex = [&first, &second][caller % 2].fair_mutex("drift");
@@ -218,9 +231,11 @@ async fn short_waits_do_not_postpone_other_entries(stage: Stage) {
     while let Some(caller) = soon("short waits", callers.join_next()).await {
         caller.unwrap();
     }
+
     let last = locking(&first, "drift");
     let found = queued(&first, "drift", 2).await;
-    let (lease, grace) = (Duration::from_secs(30), Duration::from_secs(5));
+    let lease = Duration::from_secs(30);
+    let grace = Duration::from_secs(5);
     for (position, waiter) in (1..).zip(&found.waiting) {
         stage.check_ttl(waiter.time_left, ..=lease + grace * position);
     }
@@ -232,6 +247,7 @@ async fn short_waits_do_not_postpone_other_entries(stage: Stage) {
 async fn waiters_are_served_in_order_when_leases_expire(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await];
     let served = Arc::new(Mutex::new(Vec::new()));
+
     let mut guards = Vec::new();
     for number in 0..6 {
         let mutex = keepers[number % 2].fair_mutex("lapse");
@@ -252,6 +268,7 @@ async fn waiters_are_served_in_order_when_leases_expire(stage: Stage) {
         })
         .await;
     }
+
     for guard in guards {
         soon("a turn", guard).await.unwrap();
     }
@@ -262,6 +279,7 @@ async fn waiters_are_served_in_order_when_leases_expire(stage: Stage) {
 async fn a_counter_under_a_fair_lock_loses_no_update(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await, stage.keeper().await];
     let counter = Arc::new(Mutex::new((0_u32, false)));
+
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0..9 {
         let mutex = keepers[task % 3].fair_mutex("counter");
@@ -283,6 +301,7 @@ async fn a_counter_under_a_fair_lock_loses_no_update(stage: Stage) {
     while let Some(task) = tokio::time::timeout(ALL_ROUNDS, tasks.join_next()).await.unwrap() {
         task.unwrap();
     }
+
     assert_eq!(counter.lock().unwrap().0, 9 * 20);
     queued(&keepers[0], "counter", 0).await;
 }
@@ -293,6 +312,7 @@ async fn a_forced_unlock_wakes_the_next(stage: Stage) {
     let _guard = first.fair_mutex("forced").lock().await.unwrap();
     let waiting = locking(&second, "forced");
     queued(&first, "forced", 1).await;
+
     assert!(first.force_unlock("forced").await.unwrap());
     let next = soon("the next", waiting).await.unwrap().unwrap();
     assert_eq!(first.inspect("forced").await.unwrap().holders[0].owner, next.owner());
@@ -307,6 +327,7 @@ async fn closing_the_keeper_frees_the_lock_and_leaves_the_queue(stage: Stage) {
     let held = second.fair_mutex("waited").lock().await.unwrap();
     let waiting = locking(&first, "waited");
     queued(&second, "waited", 1).await;
+
     let report = soon("the end", first.close()).await;
     assert_eq!(
         (&*report.freed, &*report.unconfirmed),

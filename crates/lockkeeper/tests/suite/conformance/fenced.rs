@@ -18,6 +18,7 @@ async fn fenced_locks_exclude_and_their_tokens_rise(stage: Stage) {
             first.redisson_fenced_mutex("ledger").try_lock().await,
             Err(Error::Busy { .. })
         ));
+
         assert!(last < Some(guard.token()), "token {last:?} then {:?}", guard.token());
         last = Some(guard.token());
         assert_eq!(first.inspect("ledger").await.unwrap().token, last);
@@ -55,6 +56,7 @@ async fn a_spin_mutex_excludes_and_waits_by_asking(stage: Stage) {
         Err(Error::Busy { .. })
     ));
     assert!(matches!(second.mutex("spin").try_lock().await, Err(Error::Busy { .. })));
+
     let waiting = spawn(async move { second.spin_mutex("spin").lock().await });
     tokio::task::yield_now().await;
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);

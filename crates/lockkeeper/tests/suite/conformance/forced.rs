@@ -19,6 +19,7 @@ async fn one_permit_is_released_by_its_id(stage: Stage) {
         let semaphore = other.semaphore("one");
         spawn(async move { semaphore.acquire().await })
     };
+
     let id = stuck.ids().next().unwrap().to_owned();
     assert!(other.force_unlock_holder("one", &id).await.unwrap());
     let permit = soon("the waiter's turn", waiting).await.unwrap().unwrap();
@@ -38,6 +39,7 @@ async fn all_permits_are_released(stage: Stage) {
     semaphore.set_permits(130).await.unwrap();
     let many = semaphore.acquire_many(123).await.unwrap();
     let one = semaphore.acquire().await.unwrap();
+
     assert!(operator.force_unlock("all").await.unwrap());
     assert!(!operator.force_unlock("all").await.unwrap());
     assert_eq!(semaphore.available_permits().await.unwrap(), 130);
@@ -59,10 +61,12 @@ async fn the_holders_of_released_permits_learn_of_it(stage: Stage) {
     semaphore.set_permits(130).await.unwrap();
     let many = semaphore.acquire_many(123).await.unwrap();
     let (stuck, kept) = (semaphore.acquire().await.unwrap(), semaphore.acquire().await.unwrap());
+
     let id = stuck.ids().next().unwrap();
     assert!(operator.force_unlock_holder("told", id).await.unwrap());
     assert_eq!(soon("the loss", stuck.lost()).await, LossReason::GoneOnServer);
     assert_eq!([many.state(), kept.state()], [HoldState::Held, HoldState::Held]);
+
     assert!(operator.force_unlock("told").await.unwrap());
     for lost in [many.lost(), kept.lost()] {
         assert_eq!(soon("the loss", lost).await, LossReason::GoneOnServer);
@@ -75,6 +79,7 @@ async fn an_unknown_holder_changes_nothing(stage: Stage) {
     let semaphore = keeper.semaphore("none");
     semaphore.set_permits(1).await.unwrap();
     let guard = keeper.mutex("a mutex").lock().await.unwrap();
+
     for unknown in [
         "",
         "x",
@@ -88,6 +93,7 @@ async fn an_unknown_holder_changes_nothing(stage: Stage) {
             assert!(!keeper.force_unlock_holder(name, unknown).await.unwrap(), "{unknown:?}");
         }
     }
+
     assert_eq!(semaphore.available_permits().await.unwrap(), 1);
     guard.unlock().await.unwrap();
     assert_invalid(keeper.force_unlock("").await, "name: it is empty");

@@ -37,7 +37,9 @@ struct Run {
 
 impl Run {
     async fn start(job: &Job) -> Self {
-        let ((on_start, started), (end, ended), job) = (oneshot::channel(), oneshot::channel(), job.clone());
+        let (on_start, started) = oneshot::channel();
+        let (end, ended) = oneshot::channel();
+        let job = job.clone();
         let work = async |_| {
             on_start.send(()).unwrap();
             match ended.await.unwrap() {
@@ -47,6 +49,7 @@ impl Run {
                 End::IsCancelled => pending().await,
             }
         };
+
         let call = spawn(async move { job.run(work).await });
         soon("the start of the work", started).await.unwrap();
         Self { end, call }
@@ -66,6 +69,7 @@ impl Run {
 async fn waiting(stage: &Stage, keeper: &Keeper, job: &Job) -> JoinHandle<Result<bool, Error>> {
     let job = job.clone();
     let call = spawn(async move { runs(&job).await });
+
     // Not every deployment has a record of its waiters.
     if stage.has_sessions() {
         until("the waiter", async || {
@@ -88,11 +92,13 @@ async fn a_job_runs_once_in_each_period(stage: Stage) {
     ] {
         assert_eq!(runs(&job.clone().due(due)).await.unwrap(), is_first, "{due:?}");
     }
+
     let late = runs(&one).await;
     assert!(
         matches!(late, Err(Error::Superseded { due, mark, .. }) if (due, mark) == (hour(0), hour(2))),
         "{late:?}"
     );
+
     let found = keeper.inspect("job").await.unwrap();
     assert_eq!((found.kind, found.mark), (Some(ObjectKind::Job), Some(hour(2))));
     assert!(!found.is_held() && !found.is_foreign());
@@ -125,11 +131,13 @@ async fn a_run_excludes_mutexes_and_the_runs_of_other_periods(stage: Stage) {
     let (keeper, one, other) = two_replicas(&stage).await;
     assert!(runs(&one).await.unwrap());
     let run = Run::start(&one.due(hour(1))).await;
+
     let found = keeper.inspect("job").await.unwrap();
     assert_eq!(
         (found.kind, found.holders.len(), found.mark),
         (Some(ObjectKind::Mutex), 1, Some(hour(0)))
     );
+
     let locked = stage.mutex(&keeper, "job").try_lock().await;
     assert!(matches!(locked, Err(Error::Busy { .. })), "{locked:?}");
     for due in [hour(1), hour(2)] {
@@ -137,6 +145,7 @@ async fn a_run_excludes_mutexes_and_the_runs_of_other_periods(stage: Stage) {
         assert!(matches!(result, Err(Error::Busy { .. })), "{result:?}");
     }
     assert!(!soon("a late call", runs(&other)).await.unwrap());
+
     assert!(matches!(run.end(End::Succeeds).await, Some(Ok(Some(())))));
 }
 
@@ -170,6 +179,7 @@ async fn one_of_many_callers_runs_the_job(stage: Stage) {
             spawn(async move { job.carry(|_| succeeding(tokio::task::yield_now())).await })
         });
         let results = soon("all calls", futures_util::future::join_all(calls)).await;
+
         let count = results
             .into_iter()
             .filter_map(|result| result.unwrap().unwrap())
@@ -183,6 +193,7 @@ async fn a_forced_unlock_ends_the_hold_and_never_clears_the_mark(stage: Stage) {
     let (keeper, one, other) = two_replicas(&stage).await;
     assert!(runs(&one).await.unwrap());
     let run = Run::start(&one.due(hour(1))).await;
+
     assert!(keeper.force_unlock("job").await.unwrap());
     let result = run.end(End::Fails).await.unwrap();
     if !matches!(result, Err(Error::Closed)) {
@@ -200,13 +211,16 @@ async fn a_forced_unlock_ends_the_hold_and_never_clears_the_mark(stage: Stage) {
 #[test(on = STAGES.core())]
 async fn a_scan_finds_a_job_by_its_mark_after_its_keeper_has_closed(stage: Stage) {
     let (keeper, observer) = (stage.keeper().await, stage.keeper().await);
+
     // Some deployments have a prefix of five bytes.
     let longest = format!("job:{}", "x".repeat(503));
     for name in ["job:a", "job:{tag}:b", &longest, "other"] {
         assert!(runs(&hourly(&keeper, name).layout(stage.layout())).await.unwrap());
     }
     keeper.close().await;
-    let (mut scan, mut found) = (observer.scan("job:*").unwrap(), Vec::new());
+
+    let mut scan = observer.scan("job:*").unwrap();
+    let mut found = Vec::new();
     while let Some(job) = scan.next().await.unwrap() {
         assert_eq!((job.kind, job.mark), (Some(ObjectKind::Job), Some(hour(0))));
         found.push(job.name);
@@ -218,8 +232,10 @@ async fn a_scan_finds_a_job_by_its_mark_after_its_keeper_has_closed(stage: Stage
 #[test(on = STAGES)]
 async fn the_extreme_periods_and_times_work_and_others_are_invalid(stage: Stage) {
     let keeper = stage.keeper().await;
-    let (second, longest) = (Duration::from_secs(1), HOUR * 24 * 400);
+    let second = Duration::from_secs(1);
+    let longest = HOUR * 24 * 400;
     let job = |period, due| keeper.job("job").once_per(period).due(due).layout(stage.layout());
+
     for (period, due) in [
         (second, UNIX_EPOCH),
         (longest, hour(0)),
@@ -233,6 +249,7 @@ async fn the_extreme_periods_and_times_work_and_others_are_invalid(stage: Stage)
             (true, false)
         );
     }
+
     for (period, due) in [
         (Duration::ZERO, hour(0)),
         (second - ms(1), hour(0)),

@@ -38,6 +38,7 @@ async fn all_wait(stage: &Stage, keeper: &Keeper, name: &str, before: u64, waits
         let has_entry = async || keeper.inspect(name).await.unwrap().waiting.len() == 1;
         return until("the waiters' entry", has_entry).await;
     }
+
     until("sleeping waiters", async || {
         let checks = keeper.round_trips() - before;
         if checks >= 2 * waits { Ok(()) } else { Err(checks) }
@@ -49,10 +50,12 @@ async fn all_wait(stage: &Stage, keeper: &Keeper, name: &str, before: u64, waits
 async fn it_counts_down_to_zero_and_no_further(stage: Stage) {
     let keeper = stage.keeper().await;
     let latch = keeper.latch("steps");
+
     // A latch that was never set is open, and counting it down changes nothing.
     assert_eq!(latch.count().await.unwrap(), 0);
     assert_eq!(latch.count_down().await.unwrap(), 0);
     assert_eq!(latch.wait().await.unwrap(), LatchEnd::Open);
+
     assert!(latch.try_set_count(2).await.unwrap());
     assert_eq!(
         (latch.count_down().await.unwrap(), latch.count().await.unwrap()),
@@ -62,6 +65,7 @@ async fn it_counts_down_to_zero_and_no_further(stage: Stage) {
         (latch.count_down().await.unwrap(), latch.count().await.unwrap()),
         (0, 0)
     );
+
     assert_eq!(latch.count_down().await.unwrap(), 0);
     for _ in 0..3 {
         assert_eq!(soon("an open latch", latch.wait()).await.unwrap(), LatchEnd::Open);
@@ -74,9 +78,11 @@ async fn the_count_is_set_once_and_a_removed_latch_is_none(stage: Stage) {
     let (latch, other) = (first.latch("once"), second.latch("once"));
     assert!(!latch.try_set_count(0).await.unwrap(), "zero is open already");
     assert!(!latch.remove().await.unwrap());
+
     assert!(latch.try_set_count(5).await.unwrap());
     assert!(!other.try_set_count(7).await.unwrap());
     assert_eq!(other.count().await.unwrap(), 5);
+
     assert!(other.remove().await.unwrap());
     assert!(!latch.remove().await.unwrap());
     assert_eq!(latch.count().await.unwrap(), 0);
@@ -89,6 +95,7 @@ async fn every_local_waiter_continues_with_the_last_count_down(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (latch, other) = (first.latch("all"), second.latch("all"));
     set(&latch, 5).await;
+
     let before = first.round_trips();
     let waits: Vec<_> = (0..5).map(|_| waiting(&latch)).collect();
     let threads: Vec<_> = (0..2)
@@ -98,6 +105,7 @@ async fn every_local_waiter_continues_with_the_last_count_down(stage: Stage) {
         })
         .collect();
     all_wait(&stage, &first, "all", before, 7).await;
+
     for left in (0..5).rev() {
         assert!(waits.iter().chain(&threads).all(|wait| !wait.is_finished()), "{left}");
         assert_eq!(other.count_down().await.unwrap(), left);
@@ -113,9 +121,11 @@ async fn as_many_count_downs_as_waiters_open_it_for_all(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let latch = first.latch("many");
     latch.try_set_count(MANY).await.unwrap();
+
     let waits: Vec<_> = (0..MANY)
         .map(|number| waiting(&if number % 2 == 0 { &first } else { &second }.latch("many")))
         .collect();
+
     let downs: Vec<_> = (0..MANY)
         .map(|_| {
             let latch = second.latch("many");
@@ -128,6 +138,7 @@ async fn as_many_count_downs_as_waiters_open_it_for_all(stage: Stage) {
     }
     reported.sort_unstable();
     assert_eq!(reported, (0..MANY).collect::<Vec<_>>(), "each number once");
+
     for wait in waits {
         assert_eq!(soon("a waiter", wait).await.unwrap().unwrap(), LatchEnd::Open);
     }
@@ -140,6 +151,7 @@ async fn a_timed_wait_ends_with_the_latch_or_on_time(stage: Stage) {
     let latch = first.latch("timed");
     set(&latch, 1).await;
     times_out(ms(200), latch.clone().max_wait(ms(200)).wait()).await;
+
     let before = first.round_trips();
     let long = spawn({
         let latch = latch.clone();
@@ -159,6 +171,7 @@ async fn a_zero_wait_is_one_check(stage: Stage) {
         latch.clone().max_wait(Duration::ZERO).wait().await.unwrap(),
         LatchEnd::Open
     );
+
     set(&latch, 1).await;
     let before = keeper.round_trips();
     let timed_out = latch.clone().max_wait(Duration::ZERO).wait().await;
@@ -174,10 +187,12 @@ async fn a_removed_latch_ends_waits_with_a_result_of_its_own(stage: Stage) {
     let before = first.round_trips();
     let waits: Vec<_> = (0..3).map(|_| waiting(&latch)).collect();
     all_wait(&stage, &first, "removed", before, 3).await;
+
     assert!(second.latch("removed").remove().await.unwrap());
     for wait in waits {
         assert_eq!(soon("a waiter", wait).await.unwrap().unwrap(), LatchEnd::Removed);
     }
+
     // A missing latch counts as open for new waiters.
     assert_eq!(latch.wait().await.unwrap(), LatchEnd::Open);
 }
@@ -187,13 +202,16 @@ async fn a_removed_latch_ends_waits_with_a_result_of_its_own(stage: Stage) {
 async fn a_wait_outlives_a_latch_that_is_set_again(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (latch, other) = (first.latch("again"), second.latch("again"));
+
     // Opens the connection and loads the script. Those requests would otherwise count as checks of the waiter.
     assert_eq!(latch.wait().await.unwrap(), LatchEnd::Open);
+
     for ended in [LatchEnd::Open, LatchEnd::Removed] {
         set(&other, 1).await;
         let before = first.round_trips();
         let wait = waiting(&latch);
         all_wait(&stage, &first, "again", before, 1).await;
+
         if ended == LatchEnd::Open {
             assert_eq!(other.count_down().await.unwrap(), 0);
         } else {
@@ -211,6 +229,7 @@ async fn a_name_of_another_kind_is_rejected(stage: Stage) {
     let keeper = stage.keeper().await;
     let guard = keeper.mutex("other").lock().await.unwrap();
     let latch = keeper.latch("other");
+
     for rejected in [
         latch.try_set_count(1).await.map(drop),
         latch.count_down().await.map(drop),
@@ -225,6 +244,7 @@ async fn a_name_of_another_kind_is_rejected(stage: Stage) {
         );
     }
     guard.unlock().await.expect("the lock is as it was");
+
     latch.try_set_count(1).await.unwrap();
     let rejected = keeper.mutex("other").try_lock().await;
     assert!(matches!(rejected, Err(Error::WrongKind { .. })), "{rejected:?}");
@@ -259,6 +279,7 @@ async fn closing_ends_waits(stage: Stage) {
     let before = keeper.round_trips();
     let wait = waiting(&latch);
     all_wait(&stage, &keeper, "closing", before, 1).await;
+
     keeper.close().await;
     assert!(matches!(soon("the waiter", wait).await.unwrap(), Err(Error::Closed)));
     assert!(matches!(latch.count_down().await, Err(Error::Closed)));

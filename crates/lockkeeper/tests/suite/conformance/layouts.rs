@@ -22,6 +22,7 @@ async fn a_keepers_layout_applies_unless_the_handle_has_one(stage: Stage) {
         keeper.any_mutex(["any"]).lock().await.unwrap(),
         keeper.any_mutex(["own"]).layout(Layout::Redisson).lock().await.unwrap(),
     );
+
     for name in ["one", "spin", "all", "any"] {
         assert_eq!(layout_of(&keeper, name).await, Layout::Plain, "{name}");
     }

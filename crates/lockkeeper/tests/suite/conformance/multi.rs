@@ -41,6 +41,7 @@ async fn all_names_are_locked_and_freed(stage: Stage) {
     let guard = soon("all of them", several.lock()).await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);
     assert!(guard.names().eq(NAMES));
+
     for (name, owner) in guard.names().zip(guard.owners()) {
         let found = second.inspect(name).await.unwrap();
         assert_eq!((found.kind, found.holders.len()), (Some(ObjectKind::Mutex), 1));
@@ -51,10 +52,12 @@ async fn all_names_are_locked_and_freed(stage: Stage) {
             assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
         }
     }
+
     for _ in 0..2 {
         let busy = second.multi_lock(["c", "d"]).try_lock().await;
         assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     }
+
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     for name in ["a", "b", "c", "d"] {
         assert!(is_free(&second, name).await);
@@ -64,6 +67,7 @@ async fn all_names_are_locked_and_freed(stage: Stage) {
 #[test(on = STAGES)]
 async fn of_many_callers_one_gets_all_and_the_others_nothing(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await];
+
     let mut callers = JoinSet::new();
     for caller in 0..10 {
         let mutex = keepers[caller % 2]
@@ -72,6 +76,7 @@ async fn of_many_callers_one_gets_all_and_the_others_nothing(stage: Stage) {
         callers.spawn(async move { mutex.try_lock().await });
     }
     let outcomes = soon("all attempts", callers.join_all()).await;
+
     let (taken, busy): (Vec<_>, Vec<_>) = outcomes.into_iter().partition(Result::is_ok);
     match taken.len() {
         1 => {}
@@ -96,6 +101,7 @@ async fn a_busy_name_keeps_the_others_free_and_is_reported(stage: Stage) {
             }
             other => panic!("{other:?}"),
         }
+
         for name in NAMES {
             assert_eq!(is_free(&second, name).await, name != busy);
         }
@@ -113,11 +119,13 @@ async fn a_waiter_is_woken_by_whichever_name_frees_last(stage: Stage) {
         for name in order {
             held.push(first.mutex(name).lock().await.unwrap());
         }
+
         let waiter = waiting(&second, &NAMES).await;
         for guard in held {
             assert!(!waiter.is_finished());
             guard.unlock().await.unwrap();
         }
+
         // The timeout is far below the 30 s re-check, so a signal must wake the waiter.
         let guard = soon("the woken waiter", waiter).await.unwrap().unwrap();
         guard.unlock().await.unwrap();
@@ -134,6 +142,7 @@ async fn a_single_lock_waits_for_the_set_that_has_it(stage: Stage) {
         waiters.spawn(async move { mutex.lock().await.unwrap().unlock().await });
     }
     tokio::task::yield_now().await;
+
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     for outcome in soon("all of them", waiters.join_all()).await {
         assert!(outcome.is_ok(), "{outcome:?}");
@@ -144,6 +153,7 @@ async fn a_single_lock_waits_for_the_set_that_has_it(stage: Stage) {
 async fn callers_of_one_set_take_turns(stage: Stage) {
     let keeper = stage.keeper().await;
     let inside = Arc::new(AtomicU64::new(0));
+
     let mut callers = JoinSet::new();
     for caller in 0..8 {
         let mutex = if caller % 2 == 0 {
@@ -162,6 +172,7 @@ async fn callers_of_one_set_take_turns(stage: Stage) {
             }
         });
     }
+
     tokio::time::timeout(ALL_ROUNDS, callers.join_all()).await.unwrap();
 }
 
@@ -175,9 +186,11 @@ pub(crate) async fn overlap(keepers: [Keeper; 3]) {
     const NAMES: usize = 6;
     const ROUNDS: u64 = 12;
     let counters: Arc<[AtomicU64; NAMES]> = Arc::default();
+
     let mut workers = JoinSet::new();
     for worker in 0..15 {
-        let (keeper, counters) = (keepers[worker % 3].clone(), Arc::clone(&counters));
+        let keeper = keepers[worker % 3].clone();
+        let counters = Arc::clone(&counters);
         let mut random = fastrand::Rng::with_seed(worker as u64);
         workers.spawn(async move {
             let mut taken = [0; NAMES];
@@ -186,6 +199,7 @@ pub(crate) async fn overlap(keepers: [Keeper; 3]) {
                 random.shuffle(&mut positions);
                 positions.truncate(random.usize(1..=4));
                 let names: Vec<String> = positions.iter().map(|position| format!("overlap:{position}")).collect();
+
                 // Some are taken as a single lock.
                 let (single, several);
                 if let [name] = &*names {
@@ -195,6 +209,7 @@ pub(crate) async fn overlap(keepers: [Keeper; 3]) {
                     single = None;
                     several = Some(keeper.multi_lock(&names).lock().await.unwrap());
                 }
+
                 let seen: Vec<u64> = positions
                     .iter()
                     .map(|position| counters[*position].load(Ordering::Relaxed))
@@ -204,6 +219,7 @@ pub(crate) async fn overlap(keepers: [Keeper; 3]) {
                     counters[*position].store(seen + 1, Ordering::Relaxed);
                     taken[*position] += 1;
                 }
+
                 if let Some(guard) = single {
                     guard.unlock().await.unwrap();
                 }
@@ -217,6 +233,7 @@ pub(crate) async fn overlap(keepers: [Keeper; 3]) {
     let all = tokio::time::timeout(ALL_ROUNDS, workers.join_all())
         .await
         .expect("everyone finishes");
+
     for position in 0..NAMES {
         let expected: u64 = all.iter().map(|taken| taken[position]).sum();
         assert_eq!(
@@ -239,6 +256,7 @@ async fn tokens_of_each_name_rise_across_holders(stage: Stage) {
             guard.unlock().await.unwrap();
             continue;
         }
+
         let keeper = if round % 2 == 0 { &first } else { &second };
         let guard = keeper.multi_lock(NAMES).lock().await.unwrap();
         for ((position, name), (reported, token)) in NAMES.iter().enumerate().zip(guard.tokens()) {
@@ -250,6 +268,7 @@ async fn tokens_of_each_name_rise_across_holders(stage: Stage) {
             );
             last[position] = token;
         }
+
         assert_eq!(guard.token_of("d"), None);
         guard.unlock().await.unwrap();
     }
@@ -271,6 +290,7 @@ async fn a_dropped_wait_holds_nothing(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.mutex("b").lock().await.unwrap();
     cancel(waiting(&second, &NAMES).await).await;
+
     guard.unlock().await.unwrap();
     for name in NAMES {
         becomes_free(&first, name).await;
@@ -300,6 +320,7 @@ async fn a_name_of_another_kind_is_reported_by_its_name(stage: Stage) {
         let plain = first.mutex("b").layout(lockkeeper::Layout::Plain);
         (Box::new(plain.lock().await.unwrap()), ObjectKind::Other("string"))
     };
+
     for rejected in [
         second.multi_lock(NAMES).try_lock().await,
         second.multi_lock(NAMES).lock().await,
@@ -313,6 +334,7 @@ async fn a_name_of_another_kind_is_reported_by_its_name(stage: Stage) {
             other => panic!("{other:?}"),
         }
     }
+
     becomes_free(&second, "a").await;
     becomes_free(&second, "c").await;
     assert!(second.inspect("b").await.unwrap().is_held());
@@ -334,6 +356,7 @@ async fn names_are_checked_before_anything_is_sent(stage: Stage) {
     let before = keeper.round_trips();
     let none: [&str; 0] = [];
     let many: Vec<String> = (0..1_001).map(|number| number.to_string()).collect();
+
     for (names, expected) in [
         (Vec::from(none.map(String::from)), "at least one name"),
         (many.clone(), "at most 1000 names, not 1001"),
@@ -350,6 +373,7 @@ async fn names_are_checked_before_anything_is_sent(stage: Stage) {
         }
     }
     assert_eq!(keeper.round_trips(), before);
+
     let guard = keeper.multi_lock(&many[..100]).lock().await.unwrap();
     assert_eq!(guard.tokens().count(), 100);
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);

@@ -51,6 +51,7 @@ async fn members_of_every_kind_are_held_together(stage: Stage) {
         .read(second.rwlock("read"))
         .permit(third.semaphore("permit").permits(1))
         .mutex(second.fair_mutex("fair"));
+
     let guard = soon("all of them", all.lock()).await.unwrap();
     assert!(guard.names().eq(["write", "mutex", "read", "permit", "fair"]));
     for (name, owner) in guard.names().zip(guard.owners()) {
@@ -59,11 +60,11 @@ async fn members_of_every_kind_are_held_together(stage: Stage) {
     }
     let found = other.inspect("mutex").await.unwrap();
     assert_eq!(found.token, stage.stored_token(guard.token_of("mutex").unwrap()));
-    let tokens = Vec::from_iter(
-        guard
-            .names()
-            .filter_map(|name| Some((name.to_owned(), guard.token_of(name)?))),
-    );
+
+    let tokens: Vec<_> = guard
+        .names()
+        .filter_map(|name| Some((name.to_owned(), guard.token_of(name)?)))
+        .collect();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 
     let again = all.try_lock().await.unwrap();
@@ -75,7 +76,8 @@ async fn a_busy_member_leaves_the_others_free(stage: Stage) {
     let (keepers, other) = keepers(&stage).await;
     let all = spread(&keepers);
     for (busy, keeper) in NAMES.into_iter().zip(&keepers) {
-        let (blocker, others) = (other.mutex(busy), NAMES.into_iter().filter(|name| *name != busy));
+        let blocker = other.mutex(busy);
+        let others = NAMES.into_iter().filter(|name| *name != busy);
         let blocker = soon("the blocker", blocker.lock()).await.unwrap();
         let failed = all.try_lock().await;
         assert!(
@@ -86,13 +88,15 @@ async fn a_busy_member_leaves_the_others_free(stage: Stage) {
             assert!(is_free(&other, name).await);
         }
 
-        let (waiting, before) = (all.clone(), keeper.round_trips());
+        let waiting = all.clone();
+        let before = keeper.round_trips();
         let waiting = spawn(async move { waiting.lock().await });
         until("an attempt", async || keeper.round_trips() > before).await;
         for name in others {
             let alone = soon("a name that the waiter had", other.mutex(name).lock()).await;
             alone.unwrap().unlock().await.unwrap();
         }
+
         blocker.unlock().await.unwrap();
         let guard = soon("all of them", waiting).await.unwrap().unwrap();
         guard.unlock().await.unwrap();
@@ -112,6 +116,7 @@ async fn a_wait_for_any_member_ends_on_time(stage: Stage) {
 async fn the_loss_of_one_member_cancels_carried_work(stage: Stage) {
     let (keepers, other) = keepers(&stage).await;
     let all = spread(&keepers).lease(Lease::renewed(ms(1_500)));
+
     let (started, has_started) = oneshot::channel();
     let work = spawn(async move {
         all.carry(async |hold| {
@@ -122,6 +127,7 @@ async fn the_loss_of_one_member_cancels_carried_work(stage: Stage) {
     });
     let hold = soon("the start", has_started).await.unwrap();
     assert!(keepers.iter().all(|keeper| keeper.stats().carried == 1));
+
     assert!(other.force_unlock("b").await.unwrap());
     assert_lost!(soon("the loss", work).await.unwrap(), GONE);
     assert!(matches!(hold.state(), HoldState::Lost(_)));
@@ -139,6 +145,7 @@ async fn the_earliest_deadline_counts_and_all_are_extended(stage: Stage) {
         .mutex(second.mutex("b").lease(fixed(8)));
     let guard = both.lock().await.unwrap();
     assert!(guard.remaining().max(guard.view().remaining()) < Duration::from_secs(8));
+
     guard.extend(Duration::from_secs(60)).await.unwrap();
     assert!(guard.remaining() > Duration::from_secs(12));
     guard.unlock().await.unwrap();
@@ -150,7 +157,9 @@ async fn the_earliest_deadline_counts_and_all_are_extended(stage: Stage) {
 #[test(on = STAGES.in_virtual_time())]
 async fn a_call_that_is_dropped_at_any_point_leaves_nothing(stage: Stage) {
     let (keepers, other) = keepers(&stage).await;
-    let (all, blocker) = (spread(&keepers), other.mutex("c").lock().await.unwrap());
+    let all = spread(&keepers);
+    let blocker = other.mutex("c").lock().await.unwrap();
+
     // The last of these outlast the time for which the caller keeps the first two names.
     for polls in [1, 2, 3, 4, 6, 10, 20, 80] {
         let mut call = Box::pin(all.lock());
@@ -158,18 +167,21 @@ async fn a_call_that_is_dropped_at_any_point_leaves_nothing(stage: Stage) {
             assert!((&mut call).now_or_never().is_none());
             sleep(ms(1)).await;
         }
+
         drop(call);
         becomes_free(&other, "a").await;
         becomes_free(&other, "b").await;
         until("the waiter to leave", async || !is_awaited(&other, "c").await).await;
     }
+
     blocker.unlock().await.unwrap();
     drop(soon("all of them", all.lock()).await.unwrap());
 }
 
 #[test(on = STAGES.load())]
 async fn crowds_in_opposite_orders_all_finish(stage: Stage) {
-    let (inside, mut callers) = (Arc::new(tokio::sync::Mutex::new(())), Vec::new());
+    let inside = Arc::new(tokio::sync::Mutex::new(()));
+    let mut callers = Vec::new();
     for caller in 0..6 {
         let mut names = ["a", "b"];
         names.rotate_left(caller % 2);
@@ -177,9 +189,11 @@ async fn crowds_in_opposite_orders_all_finish(stage: Stage) {
             stage.keeper().await.mutex(names[0]),
             stage.keeper().await.mutex(names[1]),
         ];
-        let (both, inside) = (MultiLock::new().mutex(first).mutex(second), Arc::clone(&inside));
+        let both = MultiLock::new().mutex(first).mutex(second);
+        let inside = Arc::clone(&inside);
         callers.extend([(both.clone(), Arc::clone(&inside)), (both, inside)]);
     }
+
     let other = stage.keeper().await;
     let rounds = callers.into_iter().map(|(both, inside)| {
         let other = other.clone();
@@ -210,10 +224,12 @@ async fn a_set_gets_members_that_are_never_free(stage: Stage) {
         is_awaited(&keeper, "a").await && is_awaited(&keeper, "b").await
     })
     .await;
+
     let both = MultiLock::new()
         .mutex(keeper.fair_mutex("a"))
         .mutex(keeper.fair_mutex("b"));
     drop(both.max_wait(ALL_ROUNDS).lock().await.unwrap());
+
     other.close().await;
     soon("the end of the load", join_all(load)).await;
 }
@@ -225,6 +241,7 @@ async fn names_and_tokens_keep_the_order_in_which_they_were_added(stage: Stage) 
         .multi_lock(["d", "b"])
         .mutex(other.mutex("c"))
         .mutex(keeper.mutex("a"));
+
     let guard = all.lock().await.unwrap();
     assert!(guard.names().eq(["b", "d", "c", "a"]));
     for (name, token) in guard.tokens() {
@@ -247,8 +264,10 @@ async fn one_lock_through_two_keepers_is_an_error(stage: Stage) {
 #[test(on = STAGES.shared_layer())]
 async fn members_are_checked_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
-    let (before, one) = (keeper.round_trips(), || MultiLock::new().mutex(keeper.mutex("a")));
+    let before = keeper.round_trips();
+    let one = || MultiLock::new().mutex(keeper.mutex("a"));
     let thousand = keeper.multi_lock((0..1_000).map(|number| number.to_string()));
+
     for (set, expected) in [
         (MultiLock::new(), "at least one name"),
         (one().write(keeper.rwlock("a")), "\"a\" is in the multi lock twice"),
@@ -264,5 +283,6 @@ async fn members_are_checked_before_anything_is_sent(stage: Stage) {
     ] {
         assert_invalid(set.lock().await, expected);
     }
+
     assert_eq!(keeper.round_trips(), before);
 }

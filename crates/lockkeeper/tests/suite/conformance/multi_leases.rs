@@ -36,6 +36,7 @@ async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(stage: Stage) {
         .lock()
         .await
         .unwrap();
+
     assert_eq!(
         soon("the end of the fixed lease", fixed.lost()).await,
         LossReason::DeadlinePassed
@@ -43,6 +44,7 @@ async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(stage: Stage) {
     for name in ["c", "d"] {
         becomes_free(&second, name).await;
     }
+
     tokio::time::sleep(lease * 2).await;
     assert_eq!(renewed.state(), HoldState::Held);
     assert!(!is_free(&second, "a").await && !is_free(&second, "b").await);
@@ -55,6 +57,7 @@ async fn extending_lengthens_all(stage: Stage) {
     let keeper = stage.keeper().await;
     let mutex = keeper.multi_lock(NAMES).lease(Lease::fixed(Duration::from_secs(30)));
     let guard = mutex.lock().await.unwrap();
+
     guard.extend(Duration::from_secs(90)).await.unwrap();
     stage.check_extended(guard.remaining(), Duration::from_secs(60));
     for name in NAMES {
@@ -69,6 +72,7 @@ async fn one_name_lost_is_the_loss_of_all(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let lease = Lease::renewed(ms(900));
     let guard = first.multi_lock(NAMES).lease(lease).lock().await.unwrap();
+
     assert!(second.force_unlock("b").await.unwrap());
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
     assert_lost!(guard.unlock().await, LossReason::GoneOnServer);
@@ -84,6 +88,7 @@ async fn a_release_reports_missing_names_and_frees_the_others(stage: Stage) {
         let guard = first.multi_lock(NAMES).lock().await.unwrap();
         assert!(second.force_unlock(missing).await.unwrap());
         let others = second.mutex(missing).lock().await.unwrap();
+
         assert_lost!(guard.unlock().await, GONE);
         for name in NAMES {
             assert_eq!(
@@ -101,6 +106,7 @@ async fn closing_frees_all(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let guard = first.multi_lock(NAMES).lock().await.unwrap();
     let waiter = waiting(&first, &["c", "d"]).await;
+
     let mut report = first.close().await;
     // The waiter may have the other name just then.
     report.freed.retain(|name| name != "d");
@@ -108,6 +114,7 @@ async fn closing_frees_all(stage: Stage) {
         (report.freed, report.unconfirmed),
         (NAMES.map(String::from).to_vec(), Vec::new())
     );
+
     assert!(matches!(soon("the waiter", waiter).await.unwrap(), Err(Error::Closed)));
     assert_eq!(guard.state(), HoldState::Lost(LossReason::KeeperClosed));
     for name in ["a", "b", "c", "d"] {

@@ -22,6 +22,7 @@ async fn locks_excludes_and_frees(stage: Stage) {
     for other in [&first, &second] {
         assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
     }
+
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     let guard = soon("the freed lock", second.try_lock()).await.unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
@@ -29,7 +30,8 @@ async fn locks_excludes_and_frees(stage: Stage) {
 
 #[test(on = STAGES.in_virtual_time())]
 async fn a_new_hold_has_its_whole_lease(stage: Stage) {
-    let (keeper, lease) = (stage.keeper().await, Duration::from_secs(30));
+    let keeper = stage.keeper().await;
+    let lease = Duration::from_secs(30);
     let guard = stage.mutex(&keeper, "new").lock().await.unwrap();
     // Less the drift allowance and the margin.
     assert_eq!(guard.remaining(), lease - ms(302 + 1_000));
@@ -71,6 +73,7 @@ async fn a_try_after_a_drop_succeeds(stage: Stage) {
 async fn a_counter_under_the_lock_loses_no_update(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await];
     let counter = Arc::new(AtomicU64::new(0));
+
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0..16 {
         let mutex = stage.mutex(&keepers[task % 2], "counter");
@@ -85,6 +88,7 @@ async fn a_counter_under_the_lock_loses_no_update(stage: Stage) {
             }
         });
     }
+
     let mut seen = 0;
     loop {
         match tokio::time::timeout(SOON, tasks.join_next()).await {
@@ -98,6 +102,7 @@ async fn a_counter_under_the_lock_loses_no_update(stage: Stage) {
             }
         }
     }
+
     assert_eq!(counter.load(Ordering::Relaxed), 16 * 25, "two holders");
 }
 
@@ -107,12 +112,14 @@ async fn a_fixed_lease_ends_and_the_holder_knows(stage: Stage) {
     let started = Instant::now();
     let guard = first.lease(Lease::fixed(ms(300))).lock().await.unwrap();
     let lost = guard.lost();
+
     let next = soon("the lock after its lease", second.lock()).await.unwrap();
     assert_just_expired(started, ms(300));
     assert_eq!(guard.state(), HoldState::Lost(LossReason::DeadlinePassed));
     assert_eq!(guard.remaining(), Duration::ZERO);
     assert_eq!(soon("the loss", lost).await, LossReason::DeadlinePassed);
     assert!(next.token() > guard.token());
+
     assert_lost!(guard.unlock().await, LossReason::DeadlinePassed);
     assert_eq!(
         next.state(),
@@ -137,15 +144,18 @@ async fn extending_keeps_a_fixed_lease(stage: Stage) {
     let (first, second) = stage.two("extended").await;
     let lease = ms(400);
     let guard = first.lease(Lease::fixed(lease)).lock().await.unwrap();
+
     for _ in 0..4 {
         tokio::time::sleep(ms(150)).await;
         guard.extend(lease).await.unwrap();
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
     }
+
     assert_invalid(guard.extend(Duration::ZERO).await, "lease: 0ns is too short");
     guard.extend(Duration::from_secs(60)).await.unwrap();
     let trusted = Duration::from_secs(60) - ms(602 + 1_000);
     assert_eq!(guard.remaining(), trusted);
+
     guard.extend(Duration::from_secs(1)).await.unwrap();
     assert_eq!(guard.remaining(), trusted, "never shortened");
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
@@ -156,14 +166,17 @@ async fn a_forced_unlock_frees_and_is_reported(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let (first, second) = (stage.mutex(&keeper, "forced"), stage.mutex(&other, "forced"));
     assert!(!other.force_unlock("forced").await.unwrap());
+
     let guard = first.lock().await.unwrap();
     assert!(other.force_unlock("forced").await.unwrap());
     let next = soon("the freed lock", second.lock()).await.unwrap();
     assert!(next.token() > guard.token());
+
     // The owner that an operator saw may be gone. The current holder must keep the lock.
     assert!(!keeper.force_unlock_holder("forced", guard.owner()).await.unwrap());
     assert_lost!(guard.unlock().await, GONE);
     assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
+
     let guard = soon("the lock", first.lock()).await.unwrap();
     assert!(other.force_unlock_holder("forced", guard.owner()).await.unwrap());
     soon("the freed lock", second.lock())
@@ -177,7 +190,8 @@ async fn a_forced_unlock_frees_and_is_reported(stage: Stage) {
 #[test(on = STAGES.in_virtual_time())]
 async fn max_hold_ends_a_renewed_lease(stage: Stage) {
     let (first, second) = stage.two("hung").await;
-    let (hung, started) = (first.lease(Lease::renewed(ms(300))).max_hold(ms(700)), Instant::now());
+    let hung = first.lease(Lease::renewed(ms(300))).max_hold(ms(700));
+    let started = Instant::now();
     let guard = hung.lock().await.unwrap();
     let reason = soon("the end of the hold", guard.lost()).await;
     assert_eq!((reason, started.elapsed()), (LossReason::MaxHoldReached, ms(700)));
@@ -201,6 +215,7 @@ async fn inspection_reports_the_holder(stage: Stage) {
     let other = stage.keeper().await;
     let free = other.inspect("seen").await.unwrap();
     assert!(!free.is_held() && free.kind.is_none());
+
     let guard = stage.mutex(&keeper, "seen").lock().await.unwrap();
     let held = other.inspect("seen").await.unwrap();
     assert_eq!(held.kind, Some(ObjectKind::Mutex));
@@ -212,6 +227,7 @@ async fn inspection_reports_the_holder(stage: Stage) {
     assert_eq!((holder.owner.as_str(), holder.holds), (guard.owner(), 1));
     assert!(!format!("{held:?}").contains(guard.owner()), "the owner id is a secret");
     stage.check_ttl(holder.time_left, SOON..=Duration::from_secs(30));
+
     guard.unlock().await.unwrap();
     assert!(!other.inspect("seen").await.unwrap().is_held());
 }
@@ -224,11 +240,13 @@ async fn closing_frees_what_is_held(stage: Stage) {
     let waiting = stage.mutex(&keeper, "closed");
     let mut waiting = Box::pin(waiting.lock());
     assert!(std::future::poll_fn(|cx| std::task::Poll::Ready(waiting.as_mut().poll(cx).is_pending())).await);
+
     let report = soon("closing", keeper.close()).await;
     assert_eq!(report.freed, ["closed"]);
     assert!(report.unconfirmed.is_empty());
     assert_eq!(guard.state(), HoldState::Lost(LossReason::KeeperClosed));
     assert!(matches!(soon("the wait to end", waiting).await, Err(Error::Closed)));
+
     drop(
         soon("the lock of a closed keeper", stage.mutex(&other, "closed").try_lock())
             .await
@@ -262,6 +280,7 @@ async fn bad_arguments_are_rejected_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let before = keeper.round_trips();
     let mutex = stage.mutex(&keeper, "x");
+
     for lease in [
         Duration::ZERO,
         Duration::from_micros(400),
@@ -281,6 +300,7 @@ async fn bad_arguments_are_rejected_before_anything_is_sent(stage: Stage) {
             "{lease:?}: {rejected:?}"
         );
     }
+
     for name in ["", "a{b", "}x", &"n".repeat(513)] {
         let rejected = stage.mutex(&keeper, name).try_lock().await;
         assert!(
@@ -295,5 +315,6 @@ async fn bad_arguments_are_rejected_before_anything_is_sent(stage: Stage) {
         );
     }
     assert_invalid(stage.mutex(&keeper, "").lock().await, "name: it is empty");
+
     assert_eq!(keeper.round_trips(), before);
 }

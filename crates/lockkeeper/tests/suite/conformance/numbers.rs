@@ -143,6 +143,7 @@ async fn held_permits_are_no_other_number(stage: Stage) {
     let semaphore = keeper.semaphore("held");
     semaphore.set_permits(2).await.unwrap();
     let permit = semaphore.acquire_many(2).await.unwrap();
+
     for other in offered(&stage, [Counting, Latch]) {
         other.is_rejected(&keeper, "held", Semaphore).await;
     }
@@ -169,6 +170,7 @@ async fn a_name_is_free_for_another_kind_once_it_is_given_up(stage: Stage) {
             assert!(after.remove(&keeper, name).await);
         }
     }
+
     // Opening a latch frees its name too.
     let latch = keeper.latch("opens");
     for after in offered(&stage, [Semaphore, Counting]) {
@@ -186,6 +188,7 @@ async fn a_plain_mutex_is_no_number(stage: Stage) {
     for there in ALL {
         let name = &there.kind().to_string();
         assert!(there.make(&keeper, name).await);
+
         let mutex = keeper.mutex(name).layout(Layout::Plain).max_wait(SOON);
         for rejected in [mutex.try_lock().await.map(drop), mutex.lock().await.map(drop)] {
             let Err(Error::WrongKind { found, .. }) = &rejected else {
@@ -193,6 +196,7 @@ async fn a_plain_mutex_is_no_number(stage: Stage) {
             };
             assert_eq!(*found, there.kind());
         }
+
         match keeper.force_unlock(name).await {
             Ok(was_held) => assert!(there.kind().has_holders() && !was_held, "{there:?}"),
             Err(error) => assert!(

@@ -64,12 +64,14 @@ async fn readers_writers_permits_and_leaders_are_ordered_behind_a_drop(stage: St
         "writer": |keeper| keeper.rwlock("table").try_write().await?;
     };
     take_turns(&keeper, &sides).await;
+
     keeper.semaphore("slots").try_set_permits(1).await.unwrap();
     take_turns(
         &keeper,
         &ways! { "permit": |keeper| keeper.semaphore("slots").try_acquire().await?; },
     )
     .await;
+
     take_turns(
         &keeper,
         &ways! { "leader": |keeper| keeper.election("shard").try_campaign().await?; },

@@ -42,6 +42,7 @@ async fn a_scope_reenters_what_it_holds(stage: Stage) {
     let other = stage.mutex(&keeper, "scoped");
     let scope = Scope::new();
     let outer = scope.lock(&mutex).await.unwrap();
+
     let before = keeper.round_trips();
     let inner = scope.lock(&mutex).await.unwrap();
     let innermost = scope.try_lock(&other).await.unwrap();
@@ -51,10 +52,12 @@ async fn a_scope_reenters_what_it_holds(stage: Stage) {
         matches!(other.try_lock().await, Err(Error::Busy { .. })),
         "outside of the scope it is busy"
     );
+
     assert_eq!(outer.unlock().await.unwrap(), Unlocked::StillHeld);
     drop(inner);
     assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
     assert_eq!(innermost.unlock().await.unwrap(), Unlocked::Freed);
+
     drop(scope.lock(&mutex).await.unwrap());
     drop(soon("the lock after its scope", mutex.try_lock()).await.unwrap());
 }
@@ -80,6 +83,7 @@ async fn an_inner_lease_beyond_the_outer_is_rejected(stage: Stage) {
     let endless = short.clone().lease(Lease::default());
     let scope = Scope::new();
     let _outer = scope.lock(&short).await.unwrap();
+
     drop(scope.lock(&short).await.unwrap());
     for unfit in [&long, &endless] {
         assert_invalid(scope.lock(unfit).await, "could outlast");

@@ -24,8 +24,10 @@ const BEYOND: Duration = ms(3_000);
 
 #[test(on = STAGES.timed())]
 async fn a_fixed_lease_expires(stage: Stage) {
-    let ((first, second), began) = (stage.two("fixed").await, Instant::now());
+    let (first, second) = stage.two("fixed").await;
+    let began = Instant::now();
     let guard = first.lease(Lease::fixed(SHORT)).lock().await.unwrap();
+
     // No message is published, and the timeout is far below the re-check.
     let next = soon("the lock after its lease", second.lock()).await.unwrap();
     assert!(began.elapsed() >= SHORT, "two holders");
@@ -49,6 +51,7 @@ async fn a_renewed_lease_outlasts_a_wait(stage: Stage) {
     let (first, second) = stage.two("renewed").await;
     let guard = first.lease(Lease::renewed(RENEWED)).lock().await.unwrap();
     let timed_out = second.clone().max_wait(BEYOND).lock().await;
+
     // First, because a holder that knows of its loss is no second holder.
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert!(
@@ -60,7 +63,9 @@ async fn a_renewed_lease_outlasts_a_wait(stage: Stage) {
 
 #[test(on = OTHER_OBJECTS.timed())]
 async fn the_other_kinds_expire(stage: Stage) {
-    let (first, second, began) = (stage.keeper().await, stage.keeper().await, Instant::now());
+    let first = stage.keeper().await;
+    let second = stage.keeper().await;
+    let began = Instant::now();
     let brief = second.semaphore("brief");
     assert!(brief.try_set_permits_for(2, SHORT).await.unwrap());
     assert_eq!(counts(&brief).await, (2, 0, 2));
@@ -84,10 +89,8 @@ async fn the_other_kinds_are_renewed_until_they_are_removed(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let all = every_kind(&first).lease(Lease::renewed(RENEWED));
     let guard = all.lock().await.unwrap();
-    let (barrier, other) = (
-        first.barrier("barrier", 2).lease(Lease::renewed(RENEWED)),
-        second.barrier("barrier", 2),
-    );
+    let barrier = first.barrier("barrier", 2).lease(Lease::renewed(RENEWED));
+    let other = second.barrier("barrier", 2);
     let participant = coming(&barrier);
     becomes(&other, 1).await;
 
@@ -97,6 +100,7 @@ async fn the_other_kinds_are_renewed_until_they_are_removed(stage: Stage) {
     for name in guard.names() {
         assert!(second.inspect(name).await.unwrap().is_held(), "{name}");
     }
+
     assert!(second.force_unlock("read").await.unwrap());
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
 }

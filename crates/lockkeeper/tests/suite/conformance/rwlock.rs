@@ -28,15 +28,18 @@ async fn readers_are_together_and_writers_alone(stage: Stage) {
         second.try_read().await.unwrap(),
     ];
     assert!(is_busy(&first.try_write().await) && is_busy(&second.try_write().await));
+
     for reader in readers {
         assert!(is_busy(&second.try_write().await));
         assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
     }
+
     let writer = second.try_write().await.unwrap();
     for lock in [&first, &second] {
         assert!(is_busy(&lock.try_write().await) && is_busy(&lock.try_read().await));
     }
     assert!(first.try_read().await.is_err());
+
     assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
     first.try_read().await.unwrap().unlock().await.unwrap();
 }
@@ -54,6 +57,7 @@ async fn a_reader_behind_a_writer_gives_up_on_time(stage: Stage) {
 async fn all_waiting_readers_enter_together(stage: Stage) {
     let (first, second) = two(&stage, "gate").await;
     let writer = first.write().await.unwrap();
+
     let everybody = std::sync::Arc::new(tokio::sync::Barrier::new(20));
     let readers: Vec<_> = (0..20)
         .map(|number| {
@@ -68,6 +72,7 @@ async fn all_waiting_readers_enter_together(stage: Stage) {
         })
         .collect();
     assert!(is_busy(&second.try_read().await));
+
     writer.unlock().await.unwrap();
     for reader in readers {
         soon("a reader", reader).await.unwrap();
@@ -82,8 +87,10 @@ async fn a_writer_waits_for_the_last_reader(stage: Stage) {
         let second = second.clone();
         async move { second.write().await }
     });
+
     one.unlock().await.unwrap();
     assert!(is_busy(&first.try_write().await));
+
     another.unlock().await.unwrap();
     let writer = soon("the writer", writing).await.unwrap().unwrap();
     assert!(is_busy(&first.try_read().await));
@@ -98,6 +105,7 @@ async fn each_reader_has_a_lease_of_its_own(stage: Stage) {
     // Fixed leases that are never released simulate dead holders.
     let _long = first.clone().lease(Lease::fixed(ms(1500))).read().await.unwrap();
     let _short = second.clone().lease(Lease::fixed(ms(200))).read().await.unwrap();
+
     let waiting = second.write();
     let writer = soon("the end of the longer lease", waiting).await.unwrap();
     assert_just_expired(started, ms(1500));
@@ -114,6 +122,7 @@ async fn a_dead_reader_costs_its_own_lease(stage: Stage) {
     let alive = second.read().await.unwrap();
     alive.unlock().await.unwrap();
     assert!(is_busy(&second.try_write().await), "the dead reader's lease is kept");
+
     let writer = soon("the end of the dead reader's lease", second.write())
         .await
         .unwrap();
@@ -151,12 +160,14 @@ async fn every_hold_is_renewed(stage: Stage) {
         }
     }
     let writer = first.lease(lease).write().await.unwrap();
+
     let started = Instant::now();
     while started.elapsed() < ms(2000) {
         assert!(is_busy(&second.try_read().await));
         assert!(readers.iter().all(|reader| reader.state() == HoldState::Held));
         tokio::time::sleep(ms(50)).await;
     }
+
     for reader in readers {
         assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
     }
@@ -184,10 +195,12 @@ async fn tokens_rise_from_writer_to_writer(stage: Stage) {
         };
         assert!(last < Some(writer.token()), "token {last:?} then {:?}", writer.token());
         last = Some(writer.token());
+
         let reader = writer.downgrade().await.unwrap();
         assert!(reader.view().tokens().eq([(reader.name(), None)]));
         reader.unlock().await.unwrap();
     }
+
     // Nothing is stored for a free name.
     assert_eq!(stage.keeper().await.inspect("tokens").await.unwrap().token, None);
 }
@@ -198,6 +211,7 @@ async fn other_kinds_are_rejected_and_kept(stage: Stage) {
     let (keeper, other) = (stage.keeper().await, stage.keeper().await);
     let guard = keeper.mutex("one").lock().await.unwrap();
     let lock = other.rwlock("one");
+
     let rejected = [
         lock.try_read().await.map(drop),
         lock.try_write().await.map(drop),
@@ -213,7 +227,8 @@ async fn other_kinds_are_rejected_and_kept(stage: Stage) {
     }
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 
-    let (reader, twin) = (lock.read().await.unwrap(), keeper.mutex("one"));
+    let reader = lock.read().await.unwrap();
+    let twin = keeper.mutex("one");
     let writer = other.rwlock("two").write().await.unwrap();
     let fenced = stage.only_redis([keeper.redisson_fenced_mutex("one")]);
     for mutex in fenced.chain([twin, keeper.mutex("two"), keeper.fair_mutex("two")]) {
@@ -228,24 +243,29 @@ async fn readers_and_writers_are_freed_by_force(stage: Stage) {
     let (first, second) = two(&stage, "force").await;
     let operator = stage.keeper().await;
     assert!(!operator.force_unlock("force").await.unwrap());
+
     let first = first.lease(Lease::fixed(Duration::from_secs(60)));
     let (one, other) = (first.read().await.unwrap(), first.read().await.unwrap());
     assert!(operator.force_unlock_holder("force", one.owner()).await.unwrap());
     assert!(!operator.force_unlock_holder("force", one.owner()).await.unwrap());
     assert_eq!(operator.inspect("force").await.unwrap().holders[0].owner, other.owner());
+
     assert!(operator.force_unlock("force").await.unwrap());
     for reader in [one, other] {
         assert_lost!(reader.unlock().await, GONE);
     }
+
     for by_owner in [false, true] {
         let writer = first.write().await.unwrap();
         let waiting = spawn(read(second.clone()));
+
         let freed = if by_owner {
             operator.force_unlock_holder("force", writer.owner()).await
         } else {
             operator.force_unlock("force").await
         };
         assert!(freed.unwrap());
+
         let reader = soon("the reader who waited", waiting).await.unwrap();
         assert_lost!(writer.unlock().await, GONE);
         assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
@@ -257,6 +277,7 @@ async fn an_extended_read_hold_keeps_writers_out_for_longer(stage: Stage) {
     let (first, second) = two(&stage, "extended").await;
     let short = first.clone().lease(Lease::fixed(ms(300)));
     let (one, another) = (short.read().await.unwrap(), short.read().await.unwrap());
+
     one.extend(Duration::from_secs(20)).await.unwrap();
     assert!(one.remaining() > Duration::from_secs(15));
     assert!(another.remaining() < ms(300), "each by itself");
@@ -272,6 +293,7 @@ async fn inspection_reports_readers_writers_and_waiters(stage: Stage) {
     let long = first.clone().lease(Lease::fixed(Duration::from_secs(100)));
     let short = second.clone().lease(Lease::fixed(Duration::from_secs(50)));
     let readers = [long.read().await.unwrap(), short.read().await.unwrap()];
+
     let found = keeper.inspect("shown").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::RwLock));
     for (reader, seconds) in readers.iter().zip([100, 50]) {
@@ -283,8 +305,10 @@ async fn inspection_reports_readers_writers_and_waiters(stage: Stage) {
             Duration::from_secs(seconds - 20)..=Duration::from_secs(seconds),
         );
     }
+
     let writing = spawn(async move { second.write().await.unwrap() });
     waits(&keeper, "shown", 1).await;
+
     for reader in readers {
         reader.unlock().await.unwrap();
     }
@@ -294,6 +318,7 @@ async fn inspection_reports_readers_writers_and_waiters(stage: Stage) {
     assert_eq!(found.holders.len(), 1);
     assert!(found.holders[0].writes && found.holders[0].owner == writer.owner());
     assert_eq!(found.token, (!stage.has_sessions()).then(|| writer.token()));
+
     writer.unlock().await.unwrap();
     assert!(!keeper.inspect("shown").await.unwrap().is_held());
 }
@@ -309,6 +334,7 @@ async fn dropping_guards_frees(stage: Stage) {
         let writer = soon("the writer", first.write()).await.unwrap();
         drop(writer.downgrade());
     }
+
     soon("the last one", second.write())
         .await
         .unwrap()
@@ -341,6 +367,7 @@ async fn many_processes_read_and_write_at_random(stage: Stage) {
             }
         }));
     }
+
     for task in tasks {
         tokio::time::timeout(ALL_ROUNDS, task)
             .await

@@ -21,10 +21,12 @@ async fn a_writer_becomes_a_reader_and_nobody_writes_in_between(stage: Stage) {
         async move { second.write().await }
     });
     waits(&stage.keeper().await, "down", 1).await;
+
     let reader = writer.downgrade().await.unwrap();
     assert_eq!(reader.state(), HoldState::Held);
     assert!(is_busy(&first.try_write().await), "a writer overlaps a reader");
     assert!(is_busy(&first.try_read().await), "a writer waits");
+
     reader.unlock().await.unwrap();
     let writer = soon("the writer behind", writing).await.unwrap().unwrap();
 
@@ -45,12 +47,14 @@ async fn a_reader_that_was_a_writer_is_renewed(stage: Stage) {
     let lease = ms(400);
     let writer = first.lease(Lease::renewed(lease)).write().await.unwrap();
     let reader = writer.downgrade().await.unwrap();
+
     let started = Instant::now();
     while started.elapsed() < ms(1_400) {
         assert!(is_busy(&second.try_write().await));
         assert_eq!(reader.state(), HoldState::Held);
         tokio::time::sleep(ms(50)).await;
     }
+
     assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
     second.try_write().await.unwrap().unlock().await.unwrap();
 }
@@ -62,15 +66,18 @@ async fn the_only_reader_becomes_the_writer(stage: Stage) {
     let lease = ms(400);
     let reader = first.lease(Lease::renewed(lease)).read().await.unwrap();
     let view = reader.view();
+
     let writer = reader.try_upgrade().await.unwrap();
     assert!(writer.token().get() > 0);
     assert!(matches!(view.state(), HoldState::Lost(_)), "the read hold is given up");
+
     let started = Instant::now();
     while started.elapsed() < ms(1_000) {
         assert!(is_busy(&second.try_read().await));
         assert_eq!(writer.state(), HoldState::Held);
         tokio::time::sleep(ms(50)).await;
     }
+
     let reader = writer.downgrade().await.unwrap();
     let writer = reader.try_upgrade().await.unwrap();
     assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
@@ -88,14 +95,17 @@ async fn two_readers_cannot_both_become_writers(stage: Stage) {
         tokio::join!(one.try_upgrade(), another.try_upgrade())
     })
     .await;
+
     let (Err(one), Err(another)) = (one, another) else {
         panic!("a writer overlaps a reader");
     };
-    let ((one, error), (another, other_error)) = (one.into_parts(), another.into_parts());
+    let (one, error) = one.into_parts();
+    let (another, other_error) = another.into_parts();
     for error in [error, other_error] {
         assert!(matches!(error, Error::Busy { .. }), "{error:?}");
         assert!(error.is_busy());
     }
+
     // Both still read.
     assert!(is_busy(&second.try_write().await));
     assert_eq!(another.unlock().await.unwrap(), Unlocked::Freed);
@@ -110,6 +120,7 @@ async fn a_reader_is_still_renewed_after_a_failed_upgrade(stage: Stage) {
     let other = second.read().await.unwrap();
     let (reader, _) = reader.try_upgrade().await.unwrap_err().into_parts();
     other.unlock().await.unwrap();
+
     tokio::time::sleep(ms(700)).await;
     assert!(is_busy(&second.try_write().await));
     let writer = reader.try_upgrade().await.unwrap();
@@ -124,10 +135,12 @@ async fn a_lost_hold_is_not_converted(stage: Stage) {
     let reader = first.clone().lease(lease).read().await.unwrap();
     assert!(operator.force_unlock("lost").await.unwrap());
     let writer = second.write().await.unwrap();
+
     let (reader, error) = reader.try_upgrade().await.unwrap_err().into_parts();
     assert_lost!(Err::<(), _>(error), LossReason::GoneOnServer);
     assert_eq!(reader.state(), HoldState::Lost(LossReason::GoneOnServer));
     drop(reader);
+
     assert!(operator.force_unlock("lost").await.unwrap());
     let other = first.read().await.unwrap();
     assert_lost!(writer.downgrade().await, GONE);
@@ -137,7 +150,8 @@ async fn a_lost_hold_is_not_converted(stage: Stage) {
 #[test(on = STAGES.in_virtual_time())]
 async fn a_converted_hold_keeps_its_max_hold(stage: Stage) {
     let (first, _) = two(&stage, "longest").await;
-    let (longest, started) = (ms(700), Instant::now());
+    let longest = ms(700);
+    let started = Instant::now();
     let reader = first.max_hold(longest).read().await.unwrap();
     let writer = reader.try_upgrade().await.unwrap();
     let reader = writer.downgrade().await.unwrap();

@@ -21,11 +21,13 @@ async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
     const READERS: usize = 50;
     const WRITES: usize = 5;
     let keepers = [stage.keeper().await, stage.keeper().await];
-    let (entered, over) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+    let entered = Arc::new(AtomicUsize::new(0));
+    let over = Arc::new(AtomicBool::new(false));
     let readers: Vec<_> = (0..READERS)
         .map(|number| {
             let lock = keepers[number % 2].rwlock("crowd");
-            let (entered, over) = (Arc::clone(&entered), Arc::clone(&over));
+            let entered = Arc::clone(&entered);
+            let over = Arc::clone(&over);
             spawn(async move {
                 // These readers overlap, so the lock is never free by chance.
                 while !over.load(Ordering::SeqCst) {
@@ -37,12 +39,15 @@ async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
             })
         })
         .collect();
+
     let watcher = stage.keeper().await;
     until("the crowd", async || entered.load(Ordering::SeqCst) > READERS).await;
+
     let lock = stage.keeper().await.rwlock("crowd");
     for write in 0..WRITES {
         let writing = spawn({
-            let (lock, entered) = (lock.clone(), Arc::clone(&entered));
+            let lock = lock.clone();
+            let entered = Arc::clone(&entered);
             async move {
                 let guard = lock.write().await.unwrap();
                 (entered.load(Ordering::SeqCst), guard)
@@ -59,15 +64,18 @@ async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
                     .any(|waiter| waiter.writes)
         })
         .await;
+
         let before = entered.load(Ordering::SeqCst);
         let (at_entry, guard) = soon("the writer", writing).await.unwrap();
         let passed = at_entry.saturating_sub(before);
         assert!(passed <= 2 * READERS, "{passed} readers came in before writer {write}");
         guard.unlock().await.unwrap();
+
         // Readers make progress between the writes.
         let seen = entered.load(Ordering::SeqCst);
         until("readers again", async || entered.load(Ordering::SeqCst) > seen).await;
     }
+
     over.store(true, Ordering::SeqCst);
     for reader in readers {
         soon("the end of a reader", reader).await.unwrap();
@@ -76,18 +84,21 @@ async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
 
 /// Starts writers in several keepers that lock back to back.
 fn writers(locks: &[RwLock], over: &Arc<AtomicBool>, writes: &Arc<AtomicUsize>) -> Vec<JoinHandle<()>> {
-    let writer = |lock: &RwLock| {
-        let (lock, over, writes) = (lock.clone(), Arc::clone(over), Arc::clone(writes));
-        spawn(async move {
-            while !over.load(Ordering::SeqCst) {
-                let guard = lock.write().await.unwrap();
-                writes.fetch_add(1, Ordering::SeqCst);
-                tokio::time::sleep(ms(20)).await;
-                guard.unlock().await.unwrap();
-            }
-        })
-    };
-    locks.iter().map(writer).collect()
+    locks
+        .iter()
+        .map(|lock| spawn_writer(lock.clone(), Arc::clone(over), Arc::clone(writes)))
+        .collect()
+}
+
+fn spawn_writer(lock: RwLock, over: Arc<AtomicBool>, writes: Arc<AtomicUsize>) -> JoinHandle<()> {
+    spawn(async move {
+        while !over.load(Ordering::SeqCst) {
+            let guard = lock.write().await.unwrap();
+            writes.fetch_add(1, Ordering::SeqCst);
+            tokio::time::sleep(ms(20)).await;
+            guard.unlock().await.unwrap();
+        }
+    })
 }
 
 /// A reader waits only for the writers that have arrived before it.
@@ -98,26 +109,32 @@ async fn writers_do_not_keep_a_reader_out(stage: Stage) {
         let lock = stage.keeper().await.rwlock("stream");
         locks.extend([lock.clone(), lock]);
     }
-    let (over, writes) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+
+    let over = Arc::new(AtomicBool::new(false));
+    let writes = Arc::new(AtomicUsize::new(0));
     let writing = writers(&locks, &over, &writes);
     let keeper = stage.keeper().await;
     let waiting = async || keeper.inspect("stream").await.unwrap().waiting.len();
     until("three writers that wait", async || waiting().await >= 3).await;
+
     let lock = keeper.rwlock("stream");
     for _ in 0..3 {
         let reading = spawn({
-            let (lock, writes) = (lock.clone(), Arc::clone(&writes));
+            let lock = lock.clone();
+            let writes = Arc::clone(&writes);
             async move {
                 let guard = lock.read().await.unwrap();
                 (writes.load(Ordering::SeqCst), guard)
             }
         });
+
         let before = writes.load(Ordering::SeqCst);
         let (at_entry, guard) = soon("the reader", reading).await.unwrap();
         let passed = at_entry.saturating_sub(before);
         assert!(passed <= locks.len(), "{passed} writers came in before the reader");
         guard.unlock().await.unwrap();
     }
+
     over.store(true, Ordering::SeqCst);
     for writer in writing {
         soon("the end of a writer", writer).await.unwrap();
@@ -134,6 +151,7 @@ async fn nobody_tries_past_a_writer_that_waits(stage: Stage) {
         async move { lock.write().await }
     });
     waits(&first, "past", 1).await;
+
     assert!(is_busy(&lock.try_read().await) && is_busy(&second.rwlock("past").try_read().await));
     assert!(is_busy(&lock.clone().max_wait(Duration::ZERO).read().await));
 
@@ -153,6 +171,7 @@ async fn a_writer_that_gives_up_lets_readers_in(stage: Stage) {
         async move { times_out(ms(600), lock.write()).await }
     });
     waits(&first, "given up", 1).await;
+
     times_out(ms(200), lock.clone().max_wait(ms(200)).read()).await;
     let waiting = spawn(async move { lock.read().await });
     writing.await.unwrap();
@@ -170,6 +189,7 @@ async fn a_dropped_wait_of_a_writer_lets_readers_in(stage: Stage) {
         async move { lock.write().await }
     });
     waits(&first, "dropped", 1).await;
+
     writing.abort();
     drop(soon("the reader behind", lock.read()).await.unwrap());
     waits(&first, "dropped", 0).await;
@@ -182,8 +202,10 @@ async fn a_waiting_reader_enters_after_the_writer(stage: Stage) {
     let (first, second, third) = (stage.keeper().await, stage.keeper().await, stage.keeper().await);
     let writer = first.rwlock("between").write().await.unwrap();
     let order = Arc::new(std::sync::Mutex::new(Vec::new()));
+
     let next = spawn({
-        let (lock, order) = (second.rwlock("between"), Arc::clone(&order));
+        let lock = second.rwlock("between");
+        let order = Arc::clone(&order);
         async move {
             let guard = lock.write().await.unwrap();
             order.lock().unwrap().push("writer");
@@ -191,6 +213,7 @@ async fn a_waiting_reader_enters_after_the_writer(stage: Stage) {
         }
     });
     waits(&first, "between", 1).await;
+
     let reader = spawn({
         let lock = third.rwlock("between").polling(Polling::every(ms(5)));
         let order = Arc::clone(&order);

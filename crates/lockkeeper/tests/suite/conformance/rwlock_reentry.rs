@@ -21,15 +21,18 @@ async fn a_scope_that_writes_may_read_and_write(stage: Stage) {
     let lock = keeper.rwlock("inside");
     let scope = Scope::new();
     let outer = scope.write(&lock).await.unwrap();
+
     let before = keeper.round_trips();
     let reading = scope.read(&lock).await.unwrap();
     let writing = scope.write(&lock).await.unwrap();
     assert_eq!(keeper.round_trips(), before, "no round trip");
     assert_eq!((reading.owner(), writing.token()), (outer.owner(), outer.token()));
+
     assert_eq!(writing.unlock().await.unwrap(), Unlocked::StillHeld);
     assert_eq!(outer.unlock().await.unwrap(), Unlocked::StillHeld);
     // The inner guard keeps the write hold.
     assert!(is_busy(&other.rwlock("inside").try_read().await));
+
     let writing = scope.write(&lock).await.unwrap();
     drop(reading);
     assert_eq!(writing.unlock().await.unwrap(), Unlocked::Freed);
@@ -43,10 +46,12 @@ async fn writing_in_a_scope_that_reads_reports_a_deadlock(stage: Stage) {
     let lock = keeper.rwlock("itself");
     let scope = Scope::new();
     let reading = scope.read(&lock).await.unwrap();
+
     let before = keeper.round_trips();
     let rejected = soon("an answer at once", scope.write(&lock)).await;
     assert_invalid(rejected, "holds its read lock; call try_upgrade");
     assert_eq!(keeper.round_trips(), before);
+
     let writer = reading.try_upgrade().await.unwrap();
     assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
 }
@@ -62,6 +67,7 @@ async fn a_scope_that_reads_is_not_stopped_by_a_writer_that_waits(stage: Stage) 
         !keeper.inspect("deep").await.unwrap().waiting.is_empty()
     })
     .await;
+
     assert!(is_busy(&lock.try_read().await), "a stranger is kept out");
     let inner = soon("the inner guard", scope.read(&lock)).await.unwrap();
     assert_eq!(outer.unlock().await.unwrap(), Unlocked::StillHeld);
@@ -78,6 +84,7 @@ async fn shared_holds_are_not_converted(stage: Stage) {
     let (inner, error) = inner.try_upgrade().await.unwrap_err().into_parts();
     assert_invalid(Err::<(), _>(&error), "other guards share the hold");
     assert_eq!(inner.state(), HoldState::Held);
+
     drop(outer);
     let writer = inner.try_upgrade().await.unwrap();
     writer.unlock().await.unwrap();
@@ -85,6 +92,7 @@ async fn shared_holds_are_not_converted(stage: Stage) {
     let (outer, inner) = (scope.write(&lock).await.unwrap(), scope.read(&lock).await.unwrap());
     let rejected = outer.downgrade().await;
     assert_invalid(rejected, "other guards share the hold");
+
     // A read guard that shares a write hold upgrades at once.
     let writer = inner.try_upgrade().await.unwrap();
     assert!(writer.token().get() > 0);
@@ -101,6 +109,7 @@ async fn another_scope_is_a_stranger(stage: Stage) {
         .write(&lock.clone().lease(Lease::fixed(Duration::from_secs(60))))
         .await
         .unwrap();
+
     let failed = scope.read(&longer).await;
     assert_invalid(failed, "could outlast");
 
@@ -117,6 +126,7 @@ fn threads_read_together_and_write_alone(pair: &Pair) {
     assert!(is_busy(&second.blocking_try_write()));
     assert_eq!(reader.name(), "threads");
     assert_eq!(reader.unlock().unwrap(), Unlocked::Freed);
+
     let writer = second.blocking_write().unwrap();
     assert!(is_busy(&first.blocking_try_read()) && is_busy(&first.blocking_try_write()));
 
@@ -134,6 +144,7 @@ fn a_thread_reenters(pair: &Pair) {
     thread::scope(|scope| {
         scope.spawn(|| assert!(is_busy(&lock.blocking_try_read()), "another thread is a stranger"));
     });
+
     assert_eq!(writer.unlock().unwrap(), Unlocked::StillHeld);
     assert_eq!(writing.unlock().unwrap(), Unlocked::StillHeld);
     assert!(is_busy(&other.blocking_try_read()));
@@ -146,6 +157,7 @@ fn a_thread_reenters(pair: &Pair) {
     }
     assert_eq!(reader.unlock().unwrap(), Unlocked::StillHeld);
     assert!(is_busy(&other.blocking_try_write()));
+
     // A movable guard no longer belongs to this thread, so the thread cannot re-enter.
     let movable = again.into_async();
     assert!(is_busy(&lock.blocking_try_write()));
@@ -159,10 +171,12 @@ fn a_thread_converts(pair: &Pair) {
     let (reader, stranger) = (lock.blocking_read().unwrap(), other.blocking_read().unwrap());
     let (reader, error) = reader.try_upgrade().unwrap_err().into_parts();
     assert!(matches!(error, Error::Busy { .. }), "{error:?}");
+
     stranger.unlock().unwrap();
     let writer = reader.try_upgrade().unwrap();
     assert!(writer.token().get() > 0);
     assert!(lock.blocking_read().is_ok(), "the thread writes now");
+
     let reader = writer.downgrade().unwrap();
     assert!(other.blocking_try_read().is_ok() && is_busy(&other.blocking_try_write()));
     assert!(lock.blocking_read().is_ok());
@@ -181,6 +195,7 @@ fn a_thread_waits_and_is_woken(pair: &Pair) {
         };
         writer.unlock().unwrap();
         assert!(matches!(waiting.join().unwrap(), Ok(Ok(Unlocked::Freed))));
+
         let reader = second.blocking_read().unwrap();
         let waiting = {
             let first = first.clone();

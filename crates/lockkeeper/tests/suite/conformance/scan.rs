@@ -22,8 +22,10 @@ async fn listed(keeper: &Keeper, pattern: &str) -> BTreeMap<String, Inspection> 
 }
 
 fn kinds(found: &BTreeMap<String, Inspection>) -> Vec<(&str, String)> {
-    let kind = |one: &Inspection| one.kind.unwrap().to_string();
-    found.iter().map(|(name, one)| (name.as_str(), kind(one))).collect()
+    found
+        .iter()
+        .map(|(name, one)| (name.as_str(), one.kind.unwrap().to_string()))
+        .collect()
 }
 
 #[test(on = STAGES.core())]
@@ -44,6 +46,7 @@ async fn every_kind_is_found_by_its_layout(stage: Stage) {
         .campaign()
         .await
         .unwrap();
+
     let second = other.fair_mutex("all:fair");
     let waiting = spawn(async move { second.lock().await });
     let barrier = other.barrier("all:barrier", 2);
@@ -72,6 +75,7 @@ async fn every_kind_is_found_by_its_layout(stage: Stage) {
     );
     assert_eq!(found["all:mutex"].holders[0].owner, mutex.owner());
     assert!(found["all:write"].holders[0].writes);
+
     assert_eq!(
         listed(&keeper, "*").await.keys().collect::<Vec<_>>(),
         found.keys().collect::<Vec<_>>()
@@ -108,6 +112,7 @@ async fn plain_and_fenced_mutexes_and_counting_semaphores_are_found(stage: Stage
     let counting = keeper.counting_semaphore("counting");
     assert!(counting.try_set_permits(3).await.unwrap());
     counting.acquire().await.unwrap();
+
     let found = listed(&keeper, "*").await;
     assert_eq!(
         kinds(&found),
@@ -130,18 +135,19 @@ async fn waiters_are_named_by_their_process(stage: Stage) {
         keeper.rwlock("write").read().await.unwrap(),
         keeper.semaphore("permits").acquire().await.unwrap(),
     );
+
     let mut waiting = tokio::task::JoinSet::new();
-    let (fair, rwlock) = (other.fair_mutex("fair"), other.rwlock("write"));
-    let (semaphore, latch, barrier) = (
-        other.semaphore("permits"),
-        other.latch("latch"),
-        other.barrier("barrier", 2),
-    );
+    let fair = other.fair_mutex("fair");
+    let rwlock = other.rwlock("write");
+    let semaphore = other.semaphore("permits");
+    let latch = other.latch("latch");
+    let barrier = other.barrier("barrier", 2);
     waiting.spawn(async move { drop(fair.lock().await) });
     waiting.spawn(async move { drop(rwlock.write().await) });
     waiting.spawn(async move { drop(semaphore.acquire_many(2).await) });
     waiting.spawn(async move { drop(latch.wait().await) });
     waiting.spawn(async move { drop(barrier.wait().await) });
+
     let mut names = vec!["fair", "write", "barrier"];
     if stage.has_sessions() {
         names.extend(["permits", "latch"]);
@@ -168,6 +174,7 @@ async fn a_pattern_that_is_none_is_rejected(stage: Stage) {
             })
         ));
     }
+
     // A pattern need not be a valid name.
     assert!(listed(&keeper, "a{b*").await.is_empty());
 }

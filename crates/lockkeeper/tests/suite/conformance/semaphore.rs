@@ -45,12 +45,14 @@ async fn several_are_taken_together_or_not_at_all(stage: Stage) {
     let four = semaphore.try_acquire_many(4).await.unwrap();
     let five = semaphore.try_acquire_many(5).await.unwrap();
     assert_eq!(counts(&semaphore).await, (1, 9, 10));
+
     assert!(matches!(semaphore.try_acquire_many(2).await, Err(Error::Busy { .. })));
     assert_eq!(
         counts(&semaphore).await,
         (1, 9, 10),
         "nothing is taken by a failed call"
     );
+
     drop((four, five));
     counts_become(&semaphore, (10, 0, 10)).await;
 }
@@ -77,6 +79,7 @@ async fn a_release_wakes_a_waiter(stage: Stage) {
             other.try_acquire().await,
             Err(Error::Busy { time_left, .. }) if time_left.is_some() != stage.has_sessions()
         ));
+
         let waiting = blocked(keeper, async move { other.acquire().await }).await;
         assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
         soon("the released permit", waiting)
@@ -94,6 +97,7 @@ async fn one_release_wakes_every_waiter_that_can_go(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let here = with_permits(&first, "herd", 6).await;
     let all = here.acquire_many(6).await.unwrap();
+
     let before = [&first, &second].map(Keeper::round_trips);
     let begun = Arc::new(AtomicI64::new(0));
     let waits: Vec<_> = (0..6)
@@ -106,6 +110,7 @@ async fn one_release_wakes_every_waiter_that_can_go(stage: Stage) {
             })
         })
         .collect();
+
     // Each keeper got a busy reply, and retried after subscribing.
     until("all to wait", async || {
         let asked = [&first, &second].map(Keeper::round_trips);
@@ -113,6 +118,7 @@ async fn one_release_wakes_every_waiter_that_can_go(stage: Stage) {
         if sleeps { Ok(()) } else { Err(asked) }
     })
     .await;
+
     assert_eq!(all.unlock().await.unwrap(), Unlocked::Freed);
     let mut permits = Vec::new();
     for wait in waits {
@@ -129,7 +135,8 @@ async fn a_waiter_for_many_permits_is_not_overtaken(stage: Stage) {
     let enough = Arc::new(AtomicBool::new(false));
     let greedy: Vec<_> = (0..6)
         .map(|_| {
-            let (semaphore, enough) = (semaphore.clone(), Arc::clone(&enough));
+            let semaphore = semaphore.clone();
+            let enough = Arc::clone(&enough);
             spawn(async move {
                 while !enough.load(Ordering::SeqCst) {
                     let permit = semaphore.acquire().await.unwrap();
@@ -139,11 +146,13 @@ async fn a_waiter_for_many_permits_is_not_overtaken(stage: Stage) {
             })
         })
         .collect();
+
     for _ in 0..5 {
         let both = soon("both permits", semaphore.acquire_many(2)).await.unwrap();
         assert_eq!(both.num_permits(), 2);
         both.unlock().await.unwrap();
     }
+
     enough.store(true, Ordering::SeqCst);
     for task in greedy {
         soon("a greedy one", task).await.unwrap();
@@ -154,6 +163,7 @@ async fn a_waiter_for_many_permits_is_not_overtaken(stage: Stage) {
 async fn concurrent_requests_for_several_permits_are_all_granted(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     drop(with_permits(&first, "wants", 2).await);
+
     let wants = [(&first, 2), (&second, 2), (&first, 1), (&second, 2), (&first, 1)];
     let tasks: Vec<_> = wants
         .map(|(keeper, permits)| {
@@ -166,6 +176,7 @@ async fn concurrent_requests_for_several_permits_are_all_granted(stage: Stage) {
         })
         .into_iter()
         .collect();
+
     for task in tasks {
         assert_eq!(soon("a want", task).await.unwrap().unwrap(), Unlocked::Freed);
     }
@@ -180,12 +191,14 @@ async fn permits_that_end_are_available_again(stage: Stage) {
     let kept = semaphore.acquire_many(3).await.unwrap();
     let ending = [short.acquire().await.unwrap(), short.acquire_many(2).await.unwrap()];
     assert_eq!(counts(&semaphore).await, (2, 6, 8));
+
     counts_become(&semaphore, (5, 3, 8)).await;
     for permit in &ending {
         assert!(matches!(permit.state(), HoldState::Lost(LossReason::DeadlinePassed)));
     }
     let more = semaphore.try_acquire_many(5).await.expect("what ended is available");
     assert_eq!(counts(&semaphore).await, (0, 8, 8));
+
     drop(ending);
     assert_eq!(more.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(kept.unlock().await.unwrap(), Unlocked::Freed);
@@ -198,10 +211,12 @@ async fn a_waiter_needs_no_message_when_a_permit_ends(stage: Stage) {
     let semaphore = with_permits(&first, "silent end", 1).await;
     let started = Instant::now();
     let ending = semaphore.clone().lease(Lease::fixed(ms(200))).acquire().await.unwrap();
+
     let permit = soon("the ended permit", second.semaphore("silent end").acquire())
         .await
         .unwrap();
     assert_just_expired(started, ms(200));
+
     assert_lost!(ending.unlock().await, LossReason::DeadlinePassed);
     assert_eq!(
         counts(&semaphore).await,
@@ -221,9 +236,11 @@ async fn an_expired_permit_is_reported_and_released_once(stage: Stage) {
         .acquire_many(2)
         .await
         .unwrap();
+
     counts_become(&semaphore, (3, 0, 3)).await;
     let reported = ending.unlock().await;
     assert!(matches!(reported, Err(Error::Lost { .. })), "{reported:?}");
+
     // The clean-up must not raise the number of permits above the total.
     let kept = semaphore.acquire_many(3).await.unwrap();
     assert_eq!(counts(&semaphore).await, (0, 3, 3));
@@ -241,6 +258,7 @@ async fn renewed_permits_outlive_their_lease_and_extended_ones_too(stage: Stage)
     let extended = semaphore.clone().lease(Lease::fixed(lease)).acquire().await.unwrap();
     extended.extend(Duration::from_secs(60)).await.unwrap();
     assert!(extended.remaining() > Duration::from_secs(50));
+
     tokio::time::sleep(lease * 3).await;
     assert_eq!([renewed.state(), extended.state()], [HoldState::Held, HoldState::Held]);
     assert_eq!(counts(&semaphore).await, (0, 3, 3));
@@ -253,6 +271,7 @@ async fn no_more_are_held_than_there_are(stage: Stage) {
     const PERMITS: u32 = 4;
     let keepers = [stage.keeper().await, stage.keeper().await];
     let semaphore = with_permits(&keepers[0], "limit", PERMITS).await;
+
     let inside = Arc::new(AtomicI64::new(0));
     let tasks: Vec<_> = (0..16_u32)
         .map(|number| {
@@ -277,6 +296,7 @@ async fn no_more_are_held_than_there_are(stage: Stage) {
             .expect("nobody starves")
             .unwrap();
     }
+
     assert_eq!(counts(&semaphore).await, (4, 0, 4));
 }
 
@@ -284,6 +304,7 @@ async fn no_more_are_held_than_there_are(stage: Stage) {
 async fn one_permit_loses_no_update(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await];
     drop(with_permits(&keepers[0], "counter", 1).await);
+
     let counter = Arc::new(AtomicI64::new(0));
     let tasks: Vec<_> = (0..20)
         .map(|number| {
@@ -307,6 +328,7 @@ async fn one_permit_loses_no_update(stage: Stage) {
             .expect("nobody starves")
             .unwrap();
     }
+
     assert_eq!(counter.load(Ordering::SeqCst), 200, "two holders");
 }
 
@@ -316,6 +338,7 @@ async fn a_dropped_wait_leaves_nothing(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let semaphore = with_permits(&first, "dropped", 1).await;
     let other = second.semaphore("dropped");
+
     for polls in 0..12 {
         let permit = semaphore.acquire().await.unwrap();
         let mut wait = Box::pin(other.acquire());
@@ -323,6 +346,7 @@ async fn a_dropped_wait_leaves_nothing(stage: Stage) {
             assert!(poll_immediate(&mut wait).await.is_none(), "two holders");
             tokio::task::yield_now().await;
         }
+
         // The grant may be in flight when the wait is dropped.
         permit.unlock().await.unwrap();
         drop(wait);

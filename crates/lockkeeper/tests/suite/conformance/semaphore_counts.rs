@@ -23,6 +23,7 @@ async fn without_permits_there_are_none(stage: Stage) {
         semaphore.try_acquire().await,
         Err(Error::Busy { time_left: None, .. })
     ));
+
     // A waiter continues once permits are set.
     let waiting = blocked(&keeper, async move { semaphore.acquire().await }).await;
     other.semaphore("unset").try_set_permits(1).await.unwrap();
@@ -40,20 +41,25 @@ async fn permits_are_set_once_and_changed_any_time(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = with_permits(&keeper, "set", 10).await;
     assert!(!semaphore.try_set_permits(15).await.unwrap());
+
     for (more, wanted) in [(5, 15), (-10, 5), (-10, -5), (15, 10)] {
         semaphore.add_permits(more).await.unwrap();
         assert_eq!(counts(&semaphore).await, (wanted, 0, wanted));
     }
+
     for wanted in [20, 20, 3] {
         semaphore.set_permits(wanted).await.unwrap();
         assert_eq!(counts(&semaphore).await, (wanted.into(), 0, wanted.into()));
     }
+
     let other = keeper.semaphore("set by set");
     other.set_permits(2).await.unwrap();
     assert_eq!(counts(&other).await, (2, 0, 2));
+
     let third = keeper.semaphore("set by add");
     third.add_permits(2).await.unwrap();
     assert_eq!(counts(&third).await, (2, 0, 2));
+
     let fourth = keeper.semaphore("set for a time");
     assert!(fourth.try_set_permits_for(2, HOUR).await.unwrap());
     assert!(!fourth.try_set_permits_for(3, HOUR).await.unwrap());
@@ -66,9 +72,11 @@ async fn lowering_below_the_held_count_makes_availability_negative(stage: Stage)
     let semaphore = with_permits(&keeper, "lowered", 5).await;
     let permit = semaphore.acquire_many(3).await.unwrap();
     assert_eq!(counts(&semaphore).await, (2, 3, 5));
+
     semaphore.set_permits(1).await.unwrap();
     assert_eq!(counts(&semaphore).await, (-2, 3, 1));
     assert!(matches!(semaphore.try_acquire().await, Err(Error::Busy { .. })));
+
     semaphore.set_permits(4).await.unwrap();
     assert_eq!(counts(&semaphore).await, (1, 3, 4));
     assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
@@ -80,6 +88,7 @@ async fn ids_are_redissons_and_counts_agree(stage: Stage) {
     let (first, second) = (stage.keeper().await, stage.keeper().await);
     let (here, there) = (with_permits(&first, "ids", 10).await, second.semaphore("ids"));
     let (one, six) = (here.acquire().await.unwrap(), there.acquire_many(6).await.unwrap());
+
     assert_eq!((one.num_permits(), six.num_permits()), (1, 6));
     let ids: BTreeSet<_> = one.ids().chain(six.ids()).collect();
     assert_eq!(ids.len(), 7, "every permit has an id of its own");
@@ -90,6 +99,7 @@ async fn ids_are_redissons_and_counts_agree(stage: Stage) {
         );
     }
     assert_eq!(counts(&here).await, (3, 7, 10));
+
     assert_eq!(six.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(one.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(counts(&there).await, (10, 0, 10));
@@ -100,6 +110,7 @@ async fn invalid_numbers_are_rejected_before_anything_is_sent(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.semaphore("numbers");
     let before = keeper.round_trips();
+
     assert_invalid(semaphore.acquire_many(0).await, "at least one permit");
     assert_invalid(
         semaphore.try_acquire_many(1001).await,
@@ -125,6 +136,7 @@ async fn invalid_numbers_are_rejected_before_anything_is_sent(stage: Stage) {
         })
     ));
     assert_eq!(keeper.round_trips(), before);
+
     assert!(semaphore.try_set_permits(i32::MAX.cast_unsigned()).await.unwrap());
     let most = semaphore.acquire_many(1000).await.unwrap();
     assert_eq!(semaphore.acquired_permits().await.unwrap(), 1000);
@@ -136,13 +148,16 @@ async fn draining_takes_what_is_available(stage: Stage) {
     let keeper = stage.keeper().await;
     let semaphore = keeper.semaphore("drained");
     assert_eq!(semaphore.drain_permits().await.unwrap(), 0);
+
     semaphore.try_set_permits(10).await.unwrap();
     let permit = semaphore.acquire_many(3).await.unwrap();
     assert_eq!(semaphore.drain_permits().await.unwrap(), 7);
     assert_eq!(semaphore.drain_permits().await.unwrap(), 0);
     assert_eq!(counts(&semaphore).await, (0, 3, 3));
+
     assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(counts(&semaphore).await, (3, 0, 3));
+
     semaphore.add_permits(-5).await.unwrap();
     assert_eq!(
         semaphore.drain_permits().await.unwrap(),
@@ -163,6 +178,7 @@ async fn a_removed_semaphore_costs_its_holders_their_permits(stage: Stage) {
 
     assert_lost!(held.unlock().await, GONE);
     drop(dropped);
+
     // Releasing permits does not recreate a removed semaphore.
     assert_eq!(counts(&semaphore).await, (0, 0, 0));
     assert!(semaphore.try_set_permits(2).await.unwrap());
@@ -178,6 +194,7 @@ async fn a_holder_learns_that_its_semaphore_was_removed(stage: Stage) {
         .acquire()
         .await
         .unwrap();
+
     assert!(semaphore.remove().await.unwrap());
     assert_eq!(soon("the loss", permit.lost()).await, LossReason::GoneOnServer);
     drop(permit);
@@ -192,8 +209,10 @@ async fn a_semaphore_with_a_ttl_leaves_nothing(stage: Stage) {
     assert!(semaphore.try_set_permits_for(2, ttl).await.unwrap());
     assert!(!semaphore.try_set_permits_for(2, ttl).await.unwrap());
     let permit = semaphore.acquire().await.unwrap();
+
     tokio::time::sleep(ttl - ms(1)).await;
     assert_eq!(counts(&semaphore).await, (1, 1, 2));
+
     tokio::time::sleep(ms(2)).await;
     assert_eq!(counts(&semaphore).await, (0, 0, 0));
     assert_lost!(permit.unlock().await, GONE);
@@ -206,6 +225,7 @@ async fn a_name_of_another_kind_is_rejected(stage: Stage) {
     let keeper = stage.keeper().await;
     let guard = keeper.mutex("other").lock().await.unwrap();
     let semaphore = keeper.semaphore("other");
+
     for rejected in [
         semaphore.acquire().await.map(drop),
         semaphore.try_acquire().await.map(drop),
@@ -222,6 +242,7 @@ async fn a_name_of_another_kind_is_rejected(stage: Stage) {
         );
     }
     guard.unlock().await.expect("the lock is as it was");
+
     let semaphore = with_permits(&keeper, "other", 2).await;
     let permit = semaphore.acquire().await.unwrap();
     for rejected in [
@@ -235,6 +256,7 @@ async fn a_name_of_another_kind_is_rejected(stage: Stage) {
             "{rejected:?}"
         );
     }
+
     assert_eq!(counts(&semaphore).await, (1, 1, 2));
     assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
 }
@@ -245,6 +267,7 @@ async fn inspection_reports_permits_and_holders(stage: Stage) {
     let semaphore = with_permits(&keeper, "told", 5).await;
     let found = keeper.inspect("told").await.unwrap();
     assert_eq!((found.kind, found.is_held()), (Some(ObjectKind::Semaphore), false));
+
     let permit = semaphore.acquire_many(2).await.unwrap();
     let found = keeper.inspect("told").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Semaphore));
@@ -252,6 +275,7 @@ async fn inspection_reports_permits_and_holders(stage: Stage) {
         (found.available_permits(), found.acquired_permits()),
         (Some(3), Some(2))
     );
+
     let holders: BTreeSet<_> = found.holders.iter().map(|holder| holder.owner.as_str()).collect();
     assert_eq!(holders, permit.ids().collect());
     for holder in &found.holders {

@@ -108,6 +108,7 @@ impl Stages {
             _ if topology.lacks().contains(&Capability::PlainLayout) => [None; 4],
             _ => [Some(Long), None, None, None],
         };
+
         match self.reach {
             Reach::Core => core,
             Reach::Usual => usual,
@@ -128,12 +129,14 @@ impl Stages {
             let others = Flavour::ALL.map(Topology::Model).into_iter();
             let others = others.chain([Topology::KubernetesModel]).chain(Topology::ALL);
             let others = others.map(|topology| (Some(topology), self.lane(topology, layout)));
+
             for (topology, lane) in [(None, Some(Lane::Model))].into_iter().chain(others) {
                 let Some(lane) = lane else { continue };
                 let mut name = topology.map_or_else(|| "embedded".to_owned(), Topology::name);
                 if layout != Layout::Redisson {
                     name = format!("{name}_{}", label(&layout));
                 }
+
                 let body = body.clone();
                 rows.push(Row::new(lane, name, move || {
                     case::run(topology, layout, &self.needs, &*body);

@@ -22,7 +22,8 @@ async fn hold(keeper: &Keeper, count: usize) -> Vec<MutexGuard> {
 
 /// Takes `count` holds, and closes while `relay` is silent. The releases must go on afterwards.
 async fn closes_within_its_timeout(keeper: Keeper, other: Keeper, count: usize, relay: &Relay) {
-    let (timeout, began) = (Duration::from_secs(1), Instant::now());
+    let timeout = Duration::from_secs(1);
+    let began = Instant::now();
     let guards = hold(&keeper, count).await;
     // Work for each hold is slow on a slow machine, but not slower than acquiring it.
     let allowance = began.elapsed().max(timeout);
@@ -47,8 +48,10 @@ async fn closes_within_its_timeout(keeper: Keeper, other: Keeper, count: usize, 
 async fn closing_keeps_its_timeout_on_the_embedded_engine() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
-    let (guards, began) = (hold(&keeper, 10_000).await, tokio::time::Instant::now());
+    let guards = hold(&keeper, 10_000).await;
+    let began = tokio::time::Instant::now();
     let margin = guards[0].view().margin();
+
     let report = keeper.close_within(margin + Duration::from_secs(1)).await;
     assert_eq!((report.freed.len(), report.unconfirmed.len()), (10_000, 0));
     // The margins run side by side, and `close` checks every 5 ms whether it is done.

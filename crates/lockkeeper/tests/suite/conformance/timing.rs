@@ -39,7 +39,8 @@ pub(super) async fn blocked<T: Send + 'static>(
     keeper: &Keeper,
     call: impl Future<Output = T> + Send + 'static,
 ) -> JoinHandle<T> {
-    let (before, task) = (keeper.stats().waiting, spawn(call));
+    let before = keeper.stats().waiting;
+    let task = spawn(call);
     until("a caller that waits", async || {
         task.is_finished() || keeper.stats().waiting > before
     })

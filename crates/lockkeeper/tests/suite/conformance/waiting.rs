@@ -26,12 +26,15 @@ async fn a_waiter_is_woken_by_the_release(stage: Stage) {
 #[test(on = STAGES.in_virtual_time())]
 async fn a_waiter_follows_a_release_without_delay(stage: Stage) {
     let (first, second) = stage.two("woken").await;
+
     // The plain layout has no signals. Its waiters retry after 100 ms, plus a tenth of jitter.
     let latest = ms(if stage.layout() == Layout::Plain { 110 } else { 0 });
     for _ in 0..5 {
-        let (guard, second) = (first.lock().await.unwrap(), second.clone());
+        let guard = first.lock().await.unwrap();
+        let second = second.clone();
         let waiting = spawn(async move { second.lock().await });
         tokio::time::sleep(ms(50)).await;
+
         let released = Instant::now();
         guard.unlock().await.unwrap();
         let guard = soon("the woken waiter", waiting).await.unwrap().unwrap();
@@ -63,7 +66,8 @@ async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
 
 #[test(on = STAGES.in_virtual_time())]
 async fn wait_and_lease_do_not_limit_each_other(stage: Stage) {
-    let ((first, second), started) = (stage.two("separate").await, Instant::now());
+    let (first, second) = stage.two("separate").await;
+    let started = Instant::now();
     let _guard = first.lease(Lease::fixed(ms(700))).lock().await.unwrap();
     let long_waiter = second.lease(Lease::fixed(ms(200))).max_wait(Duration::from_secs(5));
     let got = long_waiter.lock().await.expect("the wait is not capped by the lease");
@@ -78,10 +82,12 @@ async fn local_waiters_are_served_in_order(stage: Stage) {
     let mutex = stage.mutex(&keeper, "line");
     let guard = mutex.lock().await.unwrap();
     let order = std::sync::Arc::new(std::sync::Mutex::new(Vec::new()));
+
     // One task that polls all waits once, one after the other, fixes the order of arrival.
     let mut waits: Vec<_> = (0..20)
         .map(|number| {
-            let (mutex, order) = (mutex.clone(), std::sync::Arc::clone(&order));
+            let mutex = mutex.clone();
+            let order = std::sync::Arc::clone(&order);
             Box::pin(async move {
                 let guard = mutex.lock().await.unwrap();
                 order.lock().unwrap().push(number);
@@ -92,6 +98,7 @@ async fn local_waiters_are_served_in_order(stage: Stage) {
     for wait in &mut waits {
         assert!(std::future::poll_fn(|cx| std::task::Poll::Ready(wait.as_mut().poll(cx).is_pending())).await);
     }
+
     drop(guard);
     let all = async {
         let tasks: Vec<_> = waits.into_iter().map(tokio::spawn).collect();
@@ -108,12 +115,14 @@ async fn a_dropped_wait_leaves_the_queue(stage: Stage) {
     let keepers = [stage.keeper().await, stage.keeper().await];
     let [first, second] = keepers.each_ref().map(|keeper| stage.mutex(keeper, "left"));
     let guard = first.lock().await.unwrap();
+
     for keeper in &keepers {
         let mutex = stage.mutex(keeper, "left");
         let waiting = blocked(keeper, async move { mutex.lock().await }).await;
         let_others_run(keeper).await;
         cancel(waiting).await;
     }
+
     guard.unlock().await.unwrap();
     soon("the lock after others left", second.lock())
         .await
@@ -144,6 +153,7 @@ async fn dropping_futures_at_any_point_leaves_nothing(stage: Stage) {
                 }
             }
             drop(guard);
+
             let (third, fourth) = (first.clone(), second.clone());
             soon("the lock after cancelled calls", third.lock())
                 .await
@@ -166,6 +176,7 @@ async fn polling_gives_up_after_its_attempts(stage: Stage) {
     let (first, second) = stage.two("polled").await;
     let _guard = first.lock().await.unwrap();
     let polling = Polling::every(Duration::from_millis(20)).attempts(5);
+
     let started = Instant::now();
     let failed = soon("giving up", second.polling(polling).lock()).await;
     assert!(
@@ -196,11 +207,13 @@ async fn an_unpolled_grant_goes_to_the_next_waiter(stage: Stage) {
         async move { first.lock().await }
     });
     tokio::time::sleep(Duration::from_millis(50)).await;
+
     drop(guard);
     // The head of the queue is never polled. After the pickup timeout, the next waiter gets the lock.
     let next = soon("the grant for the next waiter", behind).await.unwrap().unwrap();
     next.unlock().await.unwrap();
     drop(soon("the lock for another process", second.lock()).await.unwrap());
+
     let late = soon("the sleeper, polled again", sleeper).await.unwrap();
     late.unlock().await.unwrap();
 }
