@@ -1,4 +1,6 @@
 //! Usage errors, help, completions and the manual. These tests need no server.
+//!
+//! Those that get as far as executing `run` or `elect` need Linux.
 
 use std::process::{Command, Output};
 
@@ -35,6 +37,7 @@ fn bad_usage_is_64_on_standard_error() {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn options_that_do_not_suit_several_names_are_bad_usage() {
     for (words, printed) in [
@@ -47,6 +50,7 @@ fn options_that_do_not_suit_several_names_are_bad_usage() {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn an_unreachable_server_is_69() {
     for words in [
@@ -206,6 +210,7 @@ fn a_store_is_either_unreachable_or_its_feature_is_named() {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn there_is_no_default_server() {
     for line in [

@@ -1,7 +1,7 @@
 //! Tests what happens to the command when SIGKILL ends the supervisor or its helper process, the guardian.
 
-use crate::processes::{children, eventually, guardian, parent, runs};
-use crate::stage::{LONG_LEASE, Running, Stage};
+use super::processes::{children, eventually, guardian, parent, runs};
+use super::stage::{LONG_LEASE, Running, Stage};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 

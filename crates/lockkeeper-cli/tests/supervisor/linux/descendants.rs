@@ -1,8 +1,8 @@
 //! The lock covers every process that the command starts, whatever its group or session.
 
-use crate::processes::{eventually, guardian, is_reaped, is_stopped, runs};
-use crate::screen::Screen;
-use crate::stage::{LONG_LEASE, Lease, Running, Stage};
+use super::processes::{eventually, guardian, is_reaped, is_stopped, runs};
+use super::screen::Screen;
+use super::stage::{LONG_LEASE, Lease, Running, Stage};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::time::{Duration, Instant};
@@ -197,7 +197,7 @@ fn the_keys_of_the_terminal_reach_them() {
     screen.expect("Stopped");
     // A shell cannot stop while the child that it has just forked is stopped before its `exec`.
     eventually("the worker's stop", || {
-        is_stopped(worker) || crate::processes::children(worker).into_iter().any(is_stopped)
+        is_stopped(worker) || super::processes::children(worker).into_iter().any(is_stopped)
     });
     screen.command("fg");
     eventually("both go on", || !is_stopped(main) && !is_stopped(worker));

@@ -1,7 +1,7 @@
 //! A lost lock stops the command.
 
-use crate::processes::{eventually, runs};
-use crate::stage::{LONG_LEASE, Lease, Stage, text};
+use super::processes::{eventually, runs};
+use super::stage::{LONG_LEASE, Lease, Stage, text};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid, chown};
 use std::fs::{self, Permissions};
@@ -83,7 +83,7 @@ fn the_guardian_kills_the_command_of_a_stalled_supervisor() {
         !processes.iter().any(|process| runs(*process))
     });
     assert!(
-        crate::processes::is_stopped(running.number()),
+        super::processes::is_stopped(running.number()),
         "the supervisor had no part in it"
     );
     running.signal(Signal::SIGCONT);

@@ -1,7 +1,7 @@
 //! Tests how the supervisor handles the signals that it receives.
 
-use crate::processes::{eventually, is_reaped, is_stopped};
-use crate::stage::{LONG_LEASE, Stage, text};
+use super::processes::{eventually, is_reaped, is_stopped};
+use super::stage::{LONG_LEASE, Stage, text};
 use nix::sys::signal::Signal;
 
 const ALL: [Signal; 8] = [

@@ -1,8 +1,8 @@
 //! A supervised command behaves as if it had been started directly.
 
-use crate::processes::{children, eventually, guardian, is_zombie, runs};
-use crate::stage::{LONG_LEASE, Stage, text};
-use crate::stand_in::{OWNER, TOKEN};
+use super::processes::{children, eventually, guardian, is_zombie, runs};
+use super::stage::{LONG_LEASE, Stage, text};
+use super::stand_in::{OWNER, TOKEN};
 use lockkeeper_cli::supervisor::Moment;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

@@ -1,8 +1,8 @@
 //! Job control on a real terminal.
 
-use crate::processes::{eventually, is_stopped, parent, runs};
-use crate::screen::Screen;
-use crate::stage::{LONG_LEASE, Lease, Stage};
+use super::processes::{eventually, is_stopped, parent, runs};
+use super::screen::Screen;
+use super::stage::{LONG_LEASE, Lease, Stage};
 
 const SUSPEND: &str = "\u{1a}";
 const INTERRUPT: &str = "\u{3}";

@@ -1,9 +1,9 @@
 //! Tests a supervised shell script that has started a service. A signal ends the script at once, but the service needs
 //! time to stop. The lock must stay held until the service has ended too.
 
-use crate::processes::{eventually, is_reaped, is_stopped, parent, runs};
-use crate::screen::Screen;
-use crate::stage::{LONG_LEASE, Running, Stage};
+use super::processes::{eventually, is_reaped, is_stopped, parent, runs};
+use super::screen::Screen;
+use super::stage::{LONG_LEASE, Running, Stage};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 

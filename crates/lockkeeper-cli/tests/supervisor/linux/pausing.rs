@@ -1,6 +1,6 @@
 //! Tests the pause that the supervisor makes after a command has exited, as `elect` does between two terms.
 
-use crate::stage::{LONG_LEASE, Running, Stage};
+use super::stage::{LONG_LEASE, Running, Stage};
 use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,6 @@
 //! A fixture that runs a terminal session on a pseudo-terminal.
 
-use crate::processes::{TIMEOUT, session_members};
+use super::processes::{TIMEOUT, session_members};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rustix::process::setsid;

@@ -1,7 +1,7 @@
 //! The fixture that starts a supervisor with a command and observes both.
 
-use crate::processes::eventually;
-use crate::stand_in;
+use super::processes::eventually;
+use super::stand_in;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs::{self, File};

@@ -1,8 +1,8 @@
 //! Tests SIGHUP on a terminal under the rules of `elect`, where it otherwise means "reload".
 
-use crate::processes::{eventually, runs};
-use crate::screen::Screen;
-use crate::stage::{LONG_LEASE, Stage};
+use super::processes::{eventually, runs};
+use super::screen::Screen;
+use super::stage::{LONG_LEASE, Stage};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
