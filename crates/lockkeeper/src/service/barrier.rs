@@ -70,7 +70,7 @@ impl BarrierParticipant {
         let WaitQueue { core, target, .. } = queue;
         let arrive = BarrierAction::Arrive {
             parties: parties.into(),
-            lease: lease.milliseconds,
+            lease_ms: lease.milliseconds,
             acts,
         };
         let heartbeat = Arc::new(BarrierHeartbeat {
@@ -223,7 +223,7 @@ impl BarrierHeartbeat {
     async fn participate(&self, report: &watch::Sender<RoundProgress>) -> Result<BarrierSeat, Error> {
         let core = &self.core;
         let target = &self.arrival.target;
-        let lease = self.lease.milliseconds;
+        let lease_ms = self.lease.milliseconds;
 
         // At its wait timeout the caller sets `should_leave`, and `run` then drops this future.
         let mut watch = Watch::new(core, target, None);
@@ -253,7 +253,7 @@ impl BarrierHeartbeat {
             report.send_replace(progress);
 
             if !matches!(state, ParticipantState::Full { .. }) {
-                operation.action = Action::Barrier(BarrierAction::Heartbeat { lease });
+                operation.action = Action::Barrier(BarrierAction::Heartbeat { lease_ms });
             }
 
             // The next request is due when this lease needs renewal, or just after the earliest lease of any
@@ -262,7 +262,7 @@ impl BarrierHeartbeat {
             tokio::select! {
                 biased;
                 () = self.should_open.wait(), if matches!(state, ParticipantState::Acting(_)) => {
-                    operation.action = Action::Barrier(BarrierAction::Open { lease });
+                    operation.action = Action::Barrier(BarrierAction::Open { lease_ms });
                 }
                 paused = watch.pause(seen, Busy::until(time_left_ms)) => paused?,
                 () = core.sleep_until(sent.plus(self.lease.renewal_period().min(expiry))) => {}
@@ -291,17 +291,17 @@ impl BarrierHeartbeat {
     async fn leave(&self) -> Option<RoundProgress> {
         let core = &self.core;
         let target = &self.arrival.target;
-        let lease = self.lease.milliseconds;
+        let lease_ms = self.lease.milliseconds;
 
         // Count this as a revocation, so that a closing keeper waits for it.
         let _running = core.revocations.begin();
 
         let leave = Operation::new(
             target,
-            Action::Barrier(BarrierAction::Leave { lease }),
+            Action::Barrier(BarrierAction::Leave { lease_ms }),
             &self.arrival.idempotency_key,
         );
-        let retry_deadline = RetryDeadline::until(core.latest_expiry(lease), core.clock_now());
+        let retry_deadline = RetryDeadline::until(core.latest_expiry(lease_ms), core.clock_now());
         let server = core.server_of(&target.name);
         let _slot = server.slot(RequestClass::Release).await;
 
@@ -318,7 +318,7 @@ impl BarrierHeartbeat {
             Err(FailureStreak { error, .. }) if error.is_transient() => None,
             Err(FailureStreak { error, .. }) => {
                 let error = error.into_error("leaving", target);
-                tracing::warn!(name = %target.name, %error, "cannot leave the barrier before the lease expires");
+                tracing::warn!(name = %target.name, %error, "cannot leave the barrier before the lease_ms expires");
                 None
             }
         }

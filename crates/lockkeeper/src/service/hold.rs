@@ -353,7 +353,7 @@ impl Hold {
             target: Arc::clone(self.target()),
             owner: self.owner().clone(),
             kind,
-            lease_ms: lease_ms,
+            lease_ms,
             longest_ms: self.longest_lease_ms(),
             requests: Arc::clone(&self.grant.attempt.step.requests),
         }

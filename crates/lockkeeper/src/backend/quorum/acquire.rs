@@ -236,7 +236,7 @@ async fn write_back_token(
     step: &Acquire,
     grants: &NodeGrants,
     token: u64,
-    granted_at: u64,
+    granted_at_us: u64,
 ) -> Result<(), StepError> {
     let mut broadcast = Broadcast::new();
     let mut tally = NodeTally::new(&call.quorum);
@@ -248,7 +248,7 @@ async fn write_back_token(
 
         let raise = Operation {
             served_ticket: step.ticket_role.ticket().cloned(),
-            ..Operation::new(&step.target, Action::RaiseToken { token, granted_at }, &step.owner)
+            ..Operation::new(&step.target, Action::RaiseToken { token, granted_at_us }, &step.owner)
         };
         let call = call.clone();
         broadcast.send(node, async move { call.on_node(node, raise.into()).await.map(drop) });

@@ -69,7 +69,7 @@ pub(crate) fn operations(spec: &ObjectSpec) -> Vec<Action> {
     match spec.kind {
         ObjectKind::Mutex => vec![Action::RaiseToken {
             token: 7,
-            granted_at: 7,
+            granted_at_us: 7,
         }],
         ObjectKind::Job => vec![
             Action::RaiseMark {
@@ -92,7 +92,10 @@ pub(crate) fn operations(spec: &ObjectSpec) -> Vec<Action> {
             Action::RemovePermits,
         ],
         ObjectKind::CountingSemaphore => vec![
-            Action::TrySetPermits { permits: 3, life: None },
+            Action::TrySetPermits {
+                permits: 3,
+                life_ms: None,
+            },
             Action::CountPermits,
             Action::AddPermits {
                 permits: 1,
@@ -103,17 +106,17 @@ pub(crate) fn operations(spec: &ObjectSpec) -> Vec<Action> {
         ],
         ObjectKind::Barrier => {
             let parties = 2;
-            let lease = 5_000;
+            let lease_ms = 5_000;
             let actions = [
                 BarrierAction::Query,
                 BarrierAction::Arrive {
                     parties,
-                    lease,
+                    lease_ms,
                     acts: true,
                 },
-                BarrierAction::Heartbeat { lease },
-                BarrierAction::Open { lease },
-                BarrierAction::Leave { lease },
+                BarrierAction::Heartbeat { lease_ms },
+                BarrierAction::Open { lease_ms },
+                BarrierAction::Leave { lease_ms },
                 BarrierAction::Reset { parties },
             ];
             actions.map(Action::Barrier).to_vec()

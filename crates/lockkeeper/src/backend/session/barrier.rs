@@ -210,7 +210,7 @@ impl CurrentRound {
         } else if self.barrier.broken {
             return ParticipantState::Broken;
         } else if self.barrier.acting.is_some() {
-            return ParticipantState::Full { time_left: None };
+            return ParticipantState::Full { time_left_ms: None };
         }
 
         let participant = &step.idempotency_key;
@@ -236,7 +236,10 @@ impl CurrentRound {
         draft.waiters.seats.insert(participant.clone(), local);
 
         if !is_last {
-            return ParticipantState::Waiting { seat, time_left: None };
+            return ParticipantState::Waiting {
+                seat,
+                time_left_ms: None,
+            };
         }
         self.barrier.acting = Some(participant.as_str().to_owned());
         ParticipantState::Acting(seat)
@@ -265,7 +268,10 @@ impl CurrentRound {
                 ParticipantState::Opened(seat)
             }
             _ if is_acting => ParticipantState::Acting(seat),
-            _ => ParticipantState::Waiting { seat, time_left: None },
+            _ => ParticipantState::Waiting {
+                seat,
+                time_left_ms: None,
+            },
         }
     }
 

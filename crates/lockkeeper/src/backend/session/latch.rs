@@ -68,7 +68,7 @@ fn apply(draft: &mut RecordDraft<'_>, operation: &Operation) -> DraftOutcome {
         Action::AwaitLatch { since } => {
             return Ok(Done(Outcome::Latch {
                 state: wait(draft, &operation.idempotency_key, count, since)?,
-                time_left: None,
+                time_left_ms: None,
                 version: Some(draft.stored_version()),
             }));
         }

@@ -17,13 +17,13 @@ const MAX_TTL_MS: u64 = 365 * 24 * 60 * 60 * 1000;
 /// Creates the semaphore with this many permits, unless it exists. Returns whether it was created.
 pub(super) async fn try_set(queue: &QueueRef, permits: u32, ttl: Option<Duration>) -> Result<bool, Error> {
     let permits = checked(permits)?;
-    let life = ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
-    if life.is_some_and(|ttl_ms| !(1..=MAX_TTL_MS).contains(&ttl_ms)) {
+    let life_ms = ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
+    if life_ms.is_some_and(|ttl_ms| !(1..=MAX_TTL_MS).contains(&ttl_ms)) {
         return Err(invalid("the time to live must be between a millisecond and a year"));
     }
 
     let set = queue
-        .operate(Action::TrySetPermits { permits, life }, "setting permits")
+        .operate(Action::TrySetPermits { permits, life_ms }, "setting permits")
         .await?;
     Ok(set.took_effect())
 }

@@ -92,7 +92,7 @@ impl BarrierContext<'_, '_> {
             ParticipantState::Broken
         } else if barrier.acting.as_ref().is_some_and(|acting| self.is_waiting(acting)) {
             ParticipantState::Full {
-                time_left: self.time_left(),
+                time_left_ms: self.time_left(),
             }
         } else {
             self.take_seat(&mut barrier, lease, acts)
@@ -294,7 +294,7 @@ impl BarrierContext<'_, '_> {
     fn waiting_state(&mut self, seat: BarrierSeat) -> ParticipantState {
         ParticipantState::Waiting {
             seat,
-            time_left: self.time_left(),
+            time_left_ms: self.time_left(),
         }
     }
 

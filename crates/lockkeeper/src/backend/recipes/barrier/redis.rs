@@ -92,7 +92,7 @@ impl Calls for BarrierSteps {
             (_, state) => Outcome::ParticipantState(match *state {
                 [WAITING, round, index, time_left] => ParticipantState::Waiting {
                     seat: BarrierSeat { round, index },
-                    time_left: Some(time_left),
+                    time_left_ms: Some(time_left),
                 },
                 [ACTING, round, index] => ParticipantState::Acting(BarrierSeat { round, index }),
                 [OPENED, round, index] => ParticipantState::Opened(BarrierSeat { round, index }),
@@ -100,7 +100,7 @@ impl Calls for BarrierSteps {
                 [LEFT] => ParticipantState::Left,
                 [OTHER_PARTIES, parties] => ParticipantState::OtherParties(parties),
                 [FULL, time_left] => ParticipantState::Full {
-                    time_left: Some(time_left),
+                    time_left_ms: Some(time_left),
                 },
                 _ => return None,
             }),

@@ -51,10 +51,10 @@ impl Steps for LatchSteps {
                     _ => LatchState::Gone,
                 };
 
-                let time_left = store.ttl(key).filter(|_| matches!(state, LatchState::Closed(_)));
+                let time_left_ms = store.ttl(key).filter(|_| matches!(state, LatchState::Closed(_)));
                 return Ok(Outcome::Latch {
                     state,
-                    time_left,
+                    time_left_ms,
                     // The waiter's next `since` is `version`, or without one the server time of this reply. But
                     // `end_latch` may date an end slightly after that time. The waiter then gets that date, or its next
                     // request would take this past end for a new one.

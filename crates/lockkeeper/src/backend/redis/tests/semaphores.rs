@@ -76,7 +76,7 @@ fn published(channel: &str, message: &str) -> (String, String) {
 }
 
 fn set(permits: u64) -> Action {
-    Action::TrySetPermits { permits, life: None }
+    Action::TrySetPermits { permits, life_ms: None }
 }
 
 fn add(permits: i64) -> Action {
@@ -180,12 +180,12 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
     };
     assert_eq!(stage.acquire(&late).await, Ok(Acquired::Busy(Busy::until(None))));
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "1");
-    let life = Some(60_000);
+    let life_ms = Some(60_000);
     assert_eq!(
         operate(
             &stage,
             &of(&COUNTING_SEMAPHORE, "y"),
-            Action::TrySetPermits { permits: 1, life }
+            Action::TrySetPermits { permits: 1, life_ms }
         )
         .await,
         Outcome::Number(1)

@@ -11,8 +11,8 @@ async fn only_the_holder_writes_a_token_back() {
         let (target, holder) = (target(layout, &format!("{layout:?}")), owner());
         let (first, _) = stage.granted(&asking(&target, &holder)).await;
         let raise = |by, lead| {
-            let (token, granted_at) = (first + lead, first);
-            stage.perform(Operation::new(&target, Action::RaiseToken { token, granted_at }, by))
+            let (token, granted_at_us) = (first + lead, first);
+            stage.perform(Operation::new(&target, Action::RaiseToken { token, granted_at_us }, by))
         };
         let (other, lead) = (owner(), 90_000_000);
         assert_eq!(raise(&other, 2 * lead).await.unwrap_err().cause, Cause::NotHeld);
@@ -33,8 +33,8 @@ async fn the_high_water_mark_follows_once_many_names_are_written_back_far_ahead(
     for number in 0..=MAX_NAMES_AHEAD as u64 {
         let (target, holder) = (target(Layout::Plain, &number.to_string()), owner());
         granted.push(stage.granted(&asking(&target, &holder)).await.0);
-        let (token, granted_at) = ((1 << 52) + number, 7);
-        let raise = Operation::new(&target, Action::RaiseToken { token, granted_at }, &holder);
+        let (token, granted_at_us) = ((1 << 52) + number, 7);
+        let raise = Operation::new(&target, Action::RaiseToken { token, granted_at_us }, &holder);
         stage.perform(raise).await.unwrap();
     }
     let ahead = granted.iter().position(|token| *token > 1 << 52);

@@ -103,7 +103,7 @@ const GRANTED: Acquired = Acquired::Granted {
 const FREED: Released = Released::Freed { receivers: 0 };
 
 fn set(permits: u64) -> Action {
-    Action::TrySetPermits { permits, life: None }
+    Action::TrySetPermits { permits, life_ms: None }
 }
 
 fn add(permits: i64) -> Action {
@@ -232,8 +232,8 @@ fn a_batch_renews_all_permits_of_its_live_holds_alone(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn both_keys_of_a_semaphore_with_a_ttl_expire_together(side: Side) {
     let stage = CounterStage::on(side, &SEMAPHORE);
-    let life = Some(5_000);
-    assert_eq!(stage.operate(Action::TrySetPermits { permits: 2, life }), 1);
+    let life_ms = Some(5_000);
+    assert_eq!(stage.operate(Action::TrySetPermits { permits: 2, life_ms }), 1);
     let held = stage.take(1, 60_000);
     stage.operate(add(1));
     stage.pass(4_999);

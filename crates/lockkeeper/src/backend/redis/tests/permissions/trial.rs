@@ -285,7 +285,14 @@ impl Trial {
                 // Uncontended, with a token from a quorum that is near the clock and one that is far ahead.
                 self.acquire(&target, &first, 5_000, IfBusy::GIVE_UP).await;
                 for token in [7, 1 << 52] {
-                    let raise = Operation::new(&target, Action::RaiseToken { token, granted_at: 7 }, &first);
+                    let raise = Operation::new(
+                        &target,
+                        Action::RaiseToken {
+                            token,
+                            granted_at_us: 7,
+                        },
+                        &first,
+                    );
                     self.step(Step::Operate(raise)).await;
                 }
                 self.release(&target, &first).await;
@@ -378,18 +385,26 @@ impl Trial {
             let operation = Operation::new(&target, Action::Barrier(action), idempotency_key);
             self.step(Step::Operate(operation)).await
         };
-        let (parties, lease) = (2, 9_000);
-        for last in [BarrierAction::Open { lease }, BarrierAction::Leave { lease }] {
+        let (parties, lease_ms) = (2, 9_000);
+        for last in [BarrierAction::Open { lease_ms }, BarrierAction::Leave { lease_ms }] {
             let (first, second) = (owner(), owner());
-            for (lease, acts, party) in [(5_000, false, &first), (9_000, true, &second)] {
-                act(BarrierAction::Arrive { parties, lease, acts }, party).await;
-                act(BarrierAction::Heartbeat { lease: 60_000 }, party).await;
+            for (lease_ms, acts, party) in [(5_000, false, &first), (9_000, true, &second)] {
+                act(
+                    BarrierAction::Arrive {
+                        parties,
+                        lease_ms,
+                        acts,
+                    },
+                    party,
+                )
+                .await;
+                act(BarrierAction::Heartbeat { lease_ms: 60_000 }, party).await;
             }
             act(BarrierAction::Query, &owner()).await;
             act(last, &second).await;
-            act(BarrierAction::Heartbeat { lease: 60_000 }, &first).await;
+            act(BarrierAction::Heartbeat { lease_ms: 60_000 }, &first).await;
         }
-        act(BarrierAction::Leave { lease }, &owner()).await;
+        act(BarrierAction::Leave { lease_ms }, &owner()).await;
         act(BarrierAction::Reset { parties }, &owner()).await;
         self.admin(&["DEL", target.key()]).await;
         self.admin(&["HSET", target.key(), "mode", "read"]).await;
@@ -408,8 +423,8 @@ impl Trial {
             _ => owner(),
         };
         let (first, second) = (ids(), ids());
-        for life in [None, Some(60_000)] {
-            act(Action::TrySetPermits { permits: 2, life }).await;
+        for life_ms in [None, Some(60_000)] {
+            act(Action::TrySetPermits { permits: 2, life_ms }).await;
             act(Action::SetPermits(3)).await;
             act(Action::CountPermits).await;
             for owner in [&first, &second, &first] {
@@ -446,7 +461,11 @@ impl Trial {
         }
         self.admin(&["HSET", target.key(), "mode", "read"]).await;
         act(Action::CountPermits).await;
-        act(Action::TrySetPermits { permits: 2, life: None }).await;
+        act(Action::TrySetPermits {
+            permits: 2,
+            life_ms: None,
+        })
+        .await;
         self.admin(&["DEL", target.key()]).await;
     }
 

@@ -204,10 +204,10 @@ impl Moves {
         let (target, owner) = self.target_and_owner();
         if [&MUTEX, &PLAIN_MUTEX].contains(&target.spec) {
             let token = [7, 4_000_000_000_000_000_u64][self.random.usize(0..2)];
-            let granted_at = token.saturating_sub([0, 1_000_000, 1_000_001][self.random.usize(0..3)]);
+            let granted_at_us = token.saturating_sub([0, 1_000_000, 1_000_001][self.random.usize(0..3)]);
             return Step::Operate(Operation::new(
                 &target,
-                Action::RaiseToken { token, granted_at },
+                Action::RaiseToken { token, granted_at_us },
                 &owner,
             ));
         }
@@ -238,7 +238,7 @@ impl Moves {
         let others = if self.random.u32(0..20) == 0 { 2 } else { 1 };
         let parties = number as u64 + others;
         // Most leases are long. An expired one breaks the barrier, which then never fills.
-        let lease = if self.random.u32(0..10) == 0 {
+        let lease_ms = if self.random.u32(0..10) == 0 {
             [1, 200][self.random.usize(0..2)]
         } else {
             [30_000, 45_000, 60_000][self.random.usize(0..3)]
@@ -246,12 +246,12 @@ impl Moves {
         let action = match self.random.u32(0..40) {
             0..22 => BarrierAction::Arrive {
                 parties,
-                lease,
+                lease_ms,
                 acts: self.random.bool(),
             },
-            22..27 => BarrierAction::Heartbeat { lease },
-            27..32 => BarrierAction::Open { lease },
-            32..34 => BarrierAction::Leave { lease },
+            22..27 => BarrierAction::Heartbeat { lease_ms },
+            27..32 => BarrierAction::Open { lease_ms },
+            32..34 => BarrierAction::Leave { lease_ms },
             34..38 => BarrierAction::Reset { parties },
             _ => BarrierAction::Query,
         };
@@ -291,7 +291,7 @@ impl Moves {
         let action = match self.random.u32(0..12) {
             0..3 => Action::TrySetPermits {
                 permits: self.random.u64(0..9),
-                life: self.life(),
+                life_ms: self.life(),
             },
             3 | 4 if target.spec == &SEMAPHORE => Action::SetPermits(self.random.u64(0..9)),
             3..7 => Action::AddPermits {

@@ -73,7 +73,7 @@ impl Moves {
                     target,
                     Action::RaiseToken {
                         token: 7,
-                        granted_at: 7,
+                        granted_at_us: 7,
                     },
                     &owner,
                 )
