@@ -6,9 +6,8 @@
 
 use std::time::Duration;
 
-use super::dispatching::DispatcherPause;
 use crate::base::clock::Moment;
-use crate::engine::{Channel, Rank};
+use crate::engine::{Channel, Rank, Seen};
 
 const TIMEOUT_PER_SIGNAL: Duration = Duration::from_millis(50);
 const MAX_SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,14 +38,11 @@ impl Countdown {
         }
     }
 
-    /// Counts the signals that would end `pause`, and moves its timer instead.
-    pub(super) fn count(&mut self, pause: &mut DispatcherPause, channel: &Channel, now: Moment) {
-        let Some(seen) = &mut pause.seen else {
-            return;
-        };
+    /// Counts the signals since `seen`. If there are any, returns the new end of the pause.
+    pub(super) fn count(&mut self, seen: &mut Seen, channel: &Channel, now: Moment) -> Option<Moment> {
         let arrived = channel.catch_up(seen);
         if arrived == 0 {
-            return;
+            return None;
         }
 
         self.signals = self.signals.saturating_sub(arrived);
@@ -56,6 +52,6 @@ impl Countdown {
             self.signals = 0;
         }
 
-        pause.until = Some(now.plus(signal_timeout(self.signals)).min(self.latest));
+        Some(now.plus(signal_timeout(self.signals)).min(self.latest))
     }
 }

@@ -34,8 +34,10 @@ impl DispatcherState {
         if let Some(countdown) = &mut self.countdown
             && let Some(pause) = &mut self.pause
             && let Some((_, channel)) = &self.subscription
+            && let Some(seen) = &mut pause.seen
+            && let Some(until) = countdown.count(seen, channel, now)
         {
-            countdown.count(pause, channel, now);
+            pause.until = Some(until);
         }
     }
 
