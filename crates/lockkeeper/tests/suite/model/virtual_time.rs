@@ -270,5 +270,6 @@ async fn a_waiter_for_permits_retries_no_sooner_than_it_must() {
     let (got, asked) = waiting.await.unwrap();
     got.unwrap();
     // Steps of the engine that both share: set, first attempt, the one after subscribing, release, the last attempt.
-    assert!(asked <= 5, "{asked}");
+    // Besides, the head of the ticket queue asks once a second to keep that queue.
+    assert!(asked <= 5 + 25, "{asked}");
 }

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::{Foreign, Move, Moves, Step};
+use super::{Foreign, Move, Moves, Owner, Step};
 use crate::engine::{
-    Acquire, Action, MUTEX, Operation, PLAIN_MUTEX, READER, Release, ReturnTicket, SEMAPHORE, Target, Ticket,
+    Acquire, Action, ELECTION, MUTEX, Operation, PLAIN_MUTEX, READER, Release, ReturnTicket, SEMAPHORE, Target, Ticket,
     TicketRole, WRITER,
 };
 
@@ -52,11 +52,14 @@ impl Moves {
     }
 
     fn ticket_move(&mut self, target: &Arc<Target>) -> Move {
+        // Two kinds of holders must not share an owner id in one hash.
         let index = self.random.usize(0..2);
         let owner = match target.spec {
             spec if spec == &SEMAPHORE => self.permits[index].clone(),
             spec if spec == &WRITER => self.owners[index].writing(),
-            _ => self.owners[index].clone(),
+            spec if spec == &READER => self.owners[index].clone(),
+            spec if spec == &ELECTION => Owner::from_text(&format!("{}:leads", self.owners[index].as_str())),
+            _ => Owner::from_text(&format!("{}0", self.owners[index].as_str())),
         };
 
         Move::Step(match self.random.u32(0..24) {

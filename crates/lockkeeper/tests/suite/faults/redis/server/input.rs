@@ -180,12 +180,13 @@ async fn strange_names_work_or_are_rejected(layout: Layout) {
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
         assert!(other.inspect(name).await.unwrap().is_held());
         let waiting = spawn(async move { second.lock().await });
-        // The lock and its channel. Also the queue and the process channel, or in the plain layout the grant record and
-        // the record of a waiter.
+        // The lock and its channel. Also the queue and the process channel, or in the plain layout the grant record,
+        // the record of a waiter and the ticket queue.
+        let expected = if layout == Layout::Plain { 5 } else { 4 };
         let keys = wait_until("a waiter", SOON, async || {
             let mut keys = bed.server().keys().await;
             keys.extend(bed.server().pubsub_channels().await);
-            if keys.len() == 4 { Ok(keys) } else { Err(keys) }
+            if keys.len() == expected { Ok(keys) } else { Err(keys) }
         })
         .await;
         let mut found = BTreeSet::new();
