@@ -26,8 +26,7 @@ pub(super) async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
         let subscription = master.listen(channel.name());
         let source = subscription.channel();
         let mut seen = source.count();
-        let mut messages_seen = source.messages();
-        let mut zeros_seen = source.zeros();
+        let mut relayed = MessageCounts::of(source);
 
         loop {
             // Each change of this wakes the waiters, so that they retry.
@@ -41,31 +40,75 @@ pub(super) async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
             }
             seen = source.count();
 
-            // Several messages may have arrived since the last pass of this loop. Waiters need the last one, and whether
-            // any of them was 0, which for example opens a latch. Those with a ticket also count the others.
-            let zeros = source.zeros();
-            let messages = source.messages();
-            let last = source.last_message();
-            let has_zero = zeros != zeros_seen;
-            let has_other = messages != messages_seen && last != Some(0);
-            for _ in u64::from(has_zero) + u64::from(has_other)..messages - messages_seen {
-                channel.signal();
-            }
-            if has_zero {
-                channel.message(Some(0));
-            }
-            if has_other {
-                channel.message(last);
-            }
-
+            relayed = relay_messages(source, &channel, relayed);
             while let Some(message) = source.next_notice() {
                 channel.notify(message);
             }
-            messages_seen = messages;
-            zeros_seen = zeros;
         }
 
         // Messages can be missed until the new master has confirmed the subscription.
         channel.set_live(false);
+    }
+}
+
+#[derive(Clone, Copy)]
+struct MessageCounts {
+    zeros: u64,
+    all: u64,
+}
+
+impl MessageCounts {
+    fn of(channel: &Channel) -> Self {
+        Self {
+            zeros: channel.zeros(),
+            all: channel.messages(),
+        }
+    }
+}
+
+/// Relays the messages that `source` has received since `relayed`, and returns its new counts.
+///
+/// There may be several. Waiters need the last one, and whether any was 0, which for example opens a latch. Those with
+/// a ticket also count the others.
+fn relay_messages(source: &Channel, channel: &Channel, relayed: MessageCounts) -> MessageCounts {
+    let received = MessageCounts::of(source);
+    let last = source.last_message();
+    let new_messages = received.all - relayed.all;
+    let has_zero = received.zeros != relayed.zeros;
+    let has_other = new_messages > 0 && last != Some(0);
+
+    for _ in u64::from(has_zero) + u64::from(has_other)..new_messages {
+        channel.signal();
+    }
+    if has_zero {
+        channel.message(Some(0));
+    }
+    if has_other {
+        channel.message(last);
+    }
+    received
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Channel, MessageCounts, relay_messages};
+
+    #[test]
+    fn each_message_of_a_burst_is_one_signal() {
+        for burst in [&[0][..], &[0, 0, 0], &[3, 2, 1], &[0, 0, 1, 1], &[1, 0]] {
+            let source = Channel::default();
+            let channel = Channel::default();
+            let before = MessageCounts::of(&source);
+            for &message in burst {
+                source.message(Some(message));
+            }
+
+            let relayed = relay_messages(&source, &channel, before);
+            relay_messages(&source, &channel, relayed);
+
+            assert_eq!(channel.count(), burst.len() as u64, "{burst:?}");
+            assert_eq!(channel.last_message(), burst.last().copied(), "{burst:?}");
+            assert_eq!(channel.zeros() > 0, burst.contains(&0), "{burst:?}");
+        }
     }
 }
