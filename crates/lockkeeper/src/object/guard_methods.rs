@@ -120,8 +120,8 @@ macro_rules! hold_methods {
             /// # Errors
             /// - [`Error::Lost`] if the hold was already lost, or if the server no longer has it after a forced unlock
             ///   or a data loss.
-            /// - [`Error::ReleaseUnconfirmed`] if the server did not reply while the hold lasted. The release is retried in
-            ///   the background until it is confirmed or the lease expires.
+            /// - [`Error::ReleaseUnconfirmed`] if the server did not reply while the hold lasted. The release is
+            ///   retried in the background until it is confirmed or the lease expires.
             ///
             /// # Cancelling
             /// The release continues in the background.
