@@ -40,14 +40,15 @@ pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspecti
     merged.waiting = queues.max_by_key(|queue| queue.len()).cloned().unwrap_or_default();
 
     // An owner holds the lock for as long as a majority has its key. So report the longest TTL that a majority reaches.
-    let mut holders: Vec<Holder> = views.into_iter().flat_map(|view| view.holders).collect();
+    let mut holders: Vec<Holder> = views.iter().flat_map(|view| view.holders.clone()).collect();
     holders.sort_unstable_by(|one, next| one.owner.cmp(&next.owner));
     for same_owner in holders.chunk_by(|one, next| one.owner == next.owner) {
         let holder = reached_by(majority, same_owner, |holder| holder.time_left.unwrap_or(Duration::MAX));
         merged.holders.extend(holder.cloned());
     }
 
-    merged.may_be_data = may_be_data(&merged);
+    // While a lock changes hands, most nodes can have a key and yet no owner a majority. That is no sign of data.
+    merged.may_be_data = may_be_data(&merged) && views.iter().any(|view| view.may_be_data);
     Ok(merged)
 }
 

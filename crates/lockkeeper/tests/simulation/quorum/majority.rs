@@ -252,6 +252,21 @@ async fn inspection_reports_what_a_majority_has_and_what_each_node_has(nodes: No
     assert_eq!(client.inspect("a").await.unwrap().nodes[1].holders, None);
 }
 
+#[test(paused)]
+async fn a_lock_that_is_split_between_owners_is_not_taken_for_data() {
+    let bed = THREE.bed();
+    let (first, second) = (bed.client(), bed.client());
+    let _first = first.mutex("a").lock().await.unwrap();
+    bed.node(1).remove("a");
+    bed.node(2).remove("a");
+    let _second = second.mutex("a").lock().await.unwrap();
+    bed.node(2).remove("a");
+
+    let found = first.inspect("a").await.unwrap();
+    assert_eq!(found.kind, Some(ObjectKind::Mutex));
+    assert!(!found.is_held() && !found.is_foreign(), "{found:?}");
+}
+
 #[test(paused, model = QUORUMS)]
 async fn closing_the_keeper_frees_all_nodes(nodes: Nodes) {
     let bed = nodes.bed();
