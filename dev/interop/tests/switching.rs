@@ -65,6 +65,7 @@ fn this_file_has_the_code_of_the_chapter() {
     let (_, watch) = include_str!("../../../crates/lockkeeper/src/guide/redisson.md")
         .split_once("# WATCH")
         .unwrap();
+    let (watch, _) = watch.split_once("\n# ShedLock").unwrap();
     let chapter = [chapter, watch].concat().replace("\nasync fn ", "\nfn ");
     let functions = Vec::from_iter(chapter.split("\nfn ").skip(1));
     assert_eq!(functions.len(), 6);
