@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkeeper_testkit::{RedisServer, wait_until};
+use lockkeeper_testkit::RedisServer;
 
 use super::Alteration;
 use super::moves::{Move, Moves, PROCESS, fair_waiters};
@@ -171,10 +171,14 @@ impl<'a> Walk<'a> {
             let since = |side: usize| pair[side].channel().count().saturating_sub(counts[side]);
             let expected = since(1);
             let what = format!("{expected} signals on {}", pair[1].channel().name());
-            wait_until(&what, LONG_TIMEOUT, async || {
-                if since(0) >= expected { Ok(()) } else { Err(since(0)) }
-            })
-            .await;
+
+            // A signal that never comes is a disagreement too, and may be all that shows a planted difference.
+            let all_arrived = async {
+                while since(0) < expected {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+            };
+            let _ = tokio::time::timeout(LONG_TIMEOUT, all_arrived).await;
             if since(0) != expected {
                 return Err(self.disagree(format!("redis sent {} instead of {what}", since(0))));
             }
