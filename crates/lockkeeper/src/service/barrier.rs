@@ -318,7 +318,7 @@ impl BarrierHeartbeat {
             Err(FailureStreak { error, .. }) if error.is_transient() => None,
             Err(FailureStreak { error, .. }) => {
                 let error = error.into_error("leaving", target);
-                tracing::warn!(name = %target.name, %error, "cannot leave the barrier before the lease_ms expires");
+                tracing::warn!(name = %target.name, %error, "cannot leave the barrier before the lease expires");
                 None
             }
         }
