@@ -43,7 +43,7 @@ async fn with_both(keeper: &Keeper, client: &mut Client, work: impl Future<Outpu
 }
 
 async fn sell_one(keeper: &Keeper) -> Result<Option<u64>, Error> {
-    let updates = keeper.optimistic().expect("one Redis master");
+    let updates = keeper.optimistic()?;
     let sale = updates.update(&["stock:1"], |values, changes| {
         let stock: u64 = str::from_utf8(values[0].as_ref()?).ok()?.parse().ok()?;
         let left = stock.checked_sub(1)?; // `None` if it is sold out
