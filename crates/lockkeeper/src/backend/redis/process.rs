@@ -85,8 +85,11 @@ fn parse_clients(clients: &str, own_id: ProcessId) -> ProcessList {
     for line in clients.lines() {
         let name = line.split(' ').find_map(|field| field.strip_prefix("name="));
         if let Some((id, process)) = name.and_then(parse_name) {
-            let is_listable = true;
-            list.processes.insert(id, KnownProcess { process, is_listable });
+            let known = KnownProcess {
+                process,
+                is_listable: true,
+            };
+            list.processes.insert(id, known);
         }
     }
 

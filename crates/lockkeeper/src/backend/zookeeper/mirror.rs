@@ -89,8 +89,11 @@ impl ChildMirrors {
     pub(super) fn note_listing(&self, path: &str, children: usize) {
         if children > SHORT_QUEUE && !self.is_long(path) {
             let mirror = Arc::default();
-            let is_recent = true;
-            lock(&self.lists).insert(path.to_owned(), LongList { mirror, is_recent });
+            let list = LongList {
+                mirror,
+                is_recent: true,
+            };
+            lock(&self.lists).insert(path.to_owned(), list);
             task::spawn(&Handle::current(), expire(Arc::downgrade(&self.lists), path.to_owned()));
         }
     }

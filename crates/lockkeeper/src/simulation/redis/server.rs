@@ -199,8 +199,11 @@ impl ModelServer {
             };
             if is_listed {
                 let process = client.process();
-                let is_listable = true;
-                list.processes.insert(client.id, KnownProcess { process, is_listable });
+                let known = KnownProcess {
+                    process,
+                    is_listable: true,
+                };
+                list.processes.insert(client.id, known);
             }
         }
 

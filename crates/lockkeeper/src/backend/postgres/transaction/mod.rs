@@ -208,8 +208,8 @@ impl TransactRequest {
 
         if change.if_empty {
             let name = name();
-            let if_empty = true;
-            self.conditions.push(first_call(ConditionRow::Empty { name, if_empty }));
+            let row = ConditionRow::Empty { name, if_empty: true };
+            self.conditions.push(first_call(row));
         }
         if let Some(expected) = change.if_record {
             let name = name();

@@ -79,7 +79,10 @@ local function take_turn(role, no_grant, available, wanted)
   end
 
   -- Each waiter ahead counts as one permit, and only the head reserves all of its own.
-  local reserved = ahead == 0 and 0 or permits_of(head) + ahead - 1
+  local reserved = 0
+  if ahead ~= 0 then
+    reserved = permits_of(head) + ahead - 1
+  end
 
   local binds = first and math.abs(now - first) >= ${BINDS_AFTER_US}
   local may_pass = not binds or available >= reserved + wanted
