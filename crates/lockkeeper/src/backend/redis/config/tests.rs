@@ -33,6 +33,7 @@ fn assert_rejected(url: &str, advice: &str) {
             ..
         }
     ));
+
     let shown = format!("{error} {error:?}");
     assert!(shown.contains(advice), "{url}: {shown}");
     assert!(!shown.contains("hunter2") && !shown.contains("user7"), "{url}: {shown}");
@@ -42,6 +43,7 @@ fn assert_rejected(url: &str, advice: &str) {
 fn a_url_is_read_in_full() {
     let config = config("redis://al%69ce:p%40ss%2Fw@[::1]:7000/3\n");
     let redis = config.driver_settings();
+
     assert_eq!(
         (redis.username(), redis.password(), redis.db()),
         (Some("alice"), Some("p@ss/w"), 3)
@@ -69,10 +71,12 @@ fn parameters_are_read() {
     let url = "rediss://host?tls-ca=/etc/my%20ca.pem&tls-cert=/c&tls-key=/k&tls-server-name=redis.internal\
                &response-timeout=250ms&connect-timeout=1m&client-name=my%20job%0A&durable=true";
     let config = config(url);
+
     assert_eq!(config.options.response_timeout, Duration::from_millis(250));
     assert_eq!(config.options.connect_timeout, Duration::from_secs(60));
     assert_eq!(config.options.client_name, "my_job_");
     assert!(config.durable && !self::config("redis://host?durable=false&response-timeout=2s").durable);
+
     let tls = config.options.tls.unwrap();
     assert_eq!(tls.ca, Some("/etc/my ca.pem".into()));
     let identity = tls.identity.unwrap();
@@ -158,6 +162,7 @@ fn an_unknown_parameter_is_named_unless_it_may_be_part_of_a_password() {
         "redis://user7:hunter2@host?durable=true&time_out=hunter2",
         "\"time_out\"",
     );
+
     for url in [
         "redis://u:p?secret=x@host",
         "redis://u:p?secret=x&y=z@host",
@@ -257,6 +262,7 @@ fn the_hosts_of_a_quorum_share_the_parameters_and_keep_their_ports() {
     let Ok(Deployment::Quorum(config)) = Deployment::from_url(url) else {
         panic!("not a quorum")
     };
+
     let servers: Vec<_> = config.nodes.iter().map(RedisConfig::server).collect();
     assert_eq!(servers, ["localhost:7001", "two:6379", "[::1]:7003"]);
     assert!(config.nodes.iter().all(|node| node.database == 4 && node.durable));
@@ -277,6 +283,7 @@ fn the_nodes_of_a_quorum_may_have_urls_of_their_own() {
         Vec::from_iter(nodes.iter().map(describe)),
         expected.map(|(server, durable, tls)| (server.to_owned(), durable, tls))
     );
+
     let longest = Some(Duration::from_secs(120));
     assert!(nodes.iter().all(|node| node.quorum_quarantine == longest));
 }
@@ -320,15 +327,19 @@ fn a_remote_server_without_credentials_is_rejected_only_on_request() {
         "redis://localhost.example",
         "redis+sentinel://localhost,two.example/master",
     ] {
-        let (lax, strict) = (config(url), format!("{url}?require-auth=true"));
+        let lax = config(url);
+        let strict = format!("{url}?require-auth=true");
         assert!(!lax.is_local() && !lax.options.has_credentials(), "{url}");
+
         let check = |builder: crate::KeeperBuilder, url: &str| builder.redis_deployment(Deployment::from_url(url)?);
         check(Keeper::builder(), url).unwrap();
         assert_rejected(&strict, "no credentials");
+
         check(Keeper::builder().password("hunter2"), &strict).unwrap();
         let function = |_| async { Ok(Credentials::password("hunter2")) };
         check(Keeper::builder().credentials(function), &strict).unwrap();
     }
+
     let with_certificate = config("rediss://cache.example?tls-cert=/c.pem&tls-key=/k.pem");
     assert!(with_certificate.options.has_credentials());
 }
@@ -358,6 +369,7 @@ fn every_parameter_is_documented() {
         .flat_map(|cell| cell.split(','))
         .filter_map(|parameter| parameter.trim_matches([' ', '`']).split('=').next())
         .collect();
+
     let of_zookeeper = crate::backend::session::url::UrlSyntax::ZOOKEEPER.parameters;
     let of_postgres = &crate::backend::postgres::OWN_PARAMETERS[..];
     assert_eq!(

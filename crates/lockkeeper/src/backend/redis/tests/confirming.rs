@@ -19,12 +19,14 @@ impl Replicated {
             .proxied_links()
             .start()
             .await;
+
         let keeper = Keeper::start();
         let url = format!("{}?replicas=1&response-timeout=800ms", group.nodes()[0].url());
         let config = RedisConfig::from_url(&url).unwrap();
         let engine = RedisEngine::connect(config, Arc::new(SystemClock), keeper.handle().clone())
             .await
             .unwrap();
+
         Self {
             group,
             engine,
@@ -59,6 +61,7 @@ async fn a_retry_on_another_connection_is_no_confirmation() {
         let stage = Replicated::new().await;
         let target = target(layout, "repeated");
         let acquire = asking(&target, &owner());
+
         stage.group.cut_link(1);
         for _ in 0..3 {
             // Two at a time, so that connections change.
@@ -67,10 +70,12 @@ async fn a_retry_on_another_connection_is_no_confirmation() {
         }
         assert!(acquire.requests.is_open(), "it is to be undone");
         assert_eq!(acquire.requests.open_until(), None, "nothing more can come of it");
+
         stage.group.restore_link(1).await;
         // On a busy machine the replica may confirm too late.
         let confirmed = wait_until("a confirmation", LONG_TIMEOUT, async || stage.acquire(&acquire).await).await;
         assert!(matches!(confirmed, Acquired::Granted { .. }), "{confirmed:?}");
+
         // A busy reply needs no confirmation.
         stage.group.cut_link(1);
         let other = stage.acquire(&asking(&target, &owner())).await;

@@ -15,6 +15,7 @@ fn shown(error: &Error) -> String {
 async fn a_server_that_is_down_is_unreachable_at_once() {
     let keeper = Keeper::start();
     let port = lockkeeper_testkit::free_address().port();
+
     let error = connecting(&format!("redis://:hunter2@127.0.0.1:{port}"), &keeper)
         .await
         .unwrap_err();
@@ -47,6 +48,7 @@ async fn a_server_that_is_silent_is_unreachable_within_the_timeout() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("redis://{}?connect-timeout=200ms", silent.local_addr().unwrap());
     let config = RedisConfig::from_url(&url).unwrap();
+
     let connecting = RedisEngine::connect(config, Arc::new(SystemClock), keeper.handle().clone());
     let error = tokio::time::timeout(Duration::from_secs(2), connecting)
         .await
@@ -63,6 +65,7 @@ async fn a_wrong_password_is_reported_without_showing_it() {
         .start();
     let keeper = Keeper::start();
     let address = server.address();
+
     for login in ["", ":wrong-hunter2@", "nobody:bobs-hunter2@", "bob:wrong-hunter2@"] {
         let error = connecting(&format!("redis://{login}{address}"), &keeper)
             .await
@@ -80,6 +83,7 @@ async fn a_wrong_password_is_reported_without_showing_it() {
         );
         assert!(!shown(&error).contains("hunter2"), "{login}: {error}");
     }
+
     for login in [":right-hunter2@", "default:right-hunter2@", "bob:bobs%2Dhunter2@"] {
         let engine = connecting(&format!("redis://{login}{address}"), &keeper).await.unwrap();
         assert!(!format!("{engine:?}").contains("hunter2"));
@@ -98,6 +102,7 @@ async fn a_database_that_is_not_there_is_refused() {
 async fn a_server_with_too_many_clients_reports_it() {
     let server = RedisServer::start();
     let keeper = Keeper::start();
+
     // Set the limit from the one allowed connection. Connections that have just closed may still count.
     let mut full = server.connection().await;
     let mut timeout = redis::cmd("CONFIG");
@@ -108,6 +113,7 @@ async fn a_server_with_too_many_clients_reports_it() {
         .query_async(&mut full)
         .await
         .unwrap();
+
     let error = connecting(&server.url(), &keeper).await.unwrap_err();
     assert!(
         matches!(
@@ -133,7 +139,9 @@ async fn every_way_to_the_server_works() {
             keeper: Keeper::start(),
             server: RedisServer::start(),
         };
-        let (target, owner) = (target(Layout::Redisson, "a"), owner());
+
+        let target = target(Layout::Redisson, "a");
+        let owner = owner();
         stage.granted(&asking(&target, &owner)).await;
         stage.release(&target, &owner).await.unwrap();
     }
@@ -142,12 +150,14 @@ async fn every_way_to_the_server_works() {
 #[test(wire)]
 async fn connections_are_named_and_speak_resp3() {
     let stage = Stage::new().await;
-    let (target, owner) = (target(Layout::Redisson, "a"), owner());
+    let target = target(Layout::Redisson, "a");
+    let owner = owner();
     stage.granted(&asking(&target, &owner)).await;
     let subscription = stage.engine.listen(target.channel());
     tokio::time::timeout(LONG_TIMEOUT, subscription.channel().becomes_live())
         .await
         .unwrap();
+
     let clients = stage.server.client_list().await;
     let ours: Vec<_> = clients
         .iter()

@@ -33,19 +33,23 @@ fn step(name: &str) -> Step {
 async fn a_pair_is_two_requests_on_one_connection_of_the_callers_runtime() {
     let _stopped = stop_timers();
     let stage = Stage::new().await;
-    let (target, owner) = (target(Layout::Redisson, "a"), owner());
+    let target = target(Layout::Redisson, "a");
+    let owner = owner();
     // The keeper's own.
     ours_become(&stage, 1).await;
+
     for _ in 0..2 {
         stage.granted(&asking(&target, &owner)).await;
         stage.release(&target, &owner).await.unwrap();
     }
     ours_become(&stage, 2).await;
+
     let cycle = async {
         stage.granted(&asking(&target, &owner)).await;
         stage.release(&target, &owner).await.unwrap();
     };
     assert_eq!(stage.counting(cycle).await.1, 2);
+
     stage
         .engine
         .perform(StepOrigin::Background, step("b"), LIMIT)
@@ -81,6 +85,7 @@ async fn runtimes_that_ended_leave_nothing_behind() {
             "only the last one, until the next comes"
         );
     }
+
     ours_become(&stage, 1).await;
     stage.granted(&asking(&target(Layout::Redisson, "a"), &owner())).await;
 }
@@ -94,9 +99,11 @@ async fn without_a_runtime_the_keepers_does_the_work() {
             self.0.unpark();
         }
     }
+
     let stage = Stage::new().await;
     let engine = Arc::clone(&stage.engine);
     let (sender, receiver) = mpsc::channel();
+
     let caller = thread::spawn(move || {
         let mut call = engine.perform(StepOrigin::Caller, step("a"), LIMIT);
         let waker = Waker::from(Arc::new(Unpark(thread::current())));
@@ -108,6 +115,7 @@ async fn without_a_runtime_the_keepers_does_the_work() {
         };
         drop(sender.send(outcome));
     });
+
     let outcome = tokio::task::spawn_blocking(move || receiver.recv_timeout(LONG_TIMEOUT))
         .await
         .unwrap()
@@ -116,6 +124,7 @@ async fn without_a_runtime_the_keepers_does_the_work() {
         outcome.unwrap().reply,
         Reply::Acquired(Acquired::Granted { .. })
     ));
+
     assert!(caller.join().is_ok());
     ours_become(&stage, 1).await;
 }

@@ -37,8 +37,10 @@ async fn a_request_outside_of_its_window_does_nothing() {
         .await
         .unwrap();
     let timeout = 10_000_000;
+
     for layout in BOTH {
-        let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
+        let target = target(layout, &format!("{layout:?}"));
+        let owner = owner();
         let now = server_time(&stage).await;
         for (use_by, status) in [
             (now - 1, status::LATE),
@@ -51,6 +53,7 @@ async fn a_request_outside_of_its_window_does_nothing() {
             let told = ScriptReply::parse(&reply).unwrap();
             assert_eq!(told.status, status);
             assert!(told.server_time >= now);
+
             let exists: bool = stage.ask(&["EXISTS", target.name.as_str()]).await;
             let record: bool = stage.ask(&["DEL", target.clock_key()]).await;
             assert_eq!((exists, record), (status == status::DONE, status == status::DONE));
@@ -83,10 +86,12 @@ async fn one_late_reply_corrects_a_wrong_estimate() {
         .await
         .unwrap();
     let stage = Stage { engine, keeper, server };
-    let (target, owner) = (target(Layout::Redisson, "a"), owner());
+    let target = target(Layout::Redisson, "a");
+    let owner = owner();
 
     let ask = || stage.acquire_on(StepOrigin::Background, asking(&target, &owner));
     ask().await.unwrap();
+
     // Only the client's clock advances.
     clock.0.fetch_add(3_600_000_000_000, Ordering::Relaxed);
     let late = asking(&target, &owner);
@@ -107,7 +112,8 @@ async fn one_late_reply_corrects_a_wrong_estimate() {
 #[test(wire)]
 async fn every_answer_brings_its_times() {
     let stage = Stage::new().await;
-    let (target, owner) = (target(Layout::Redisson, "a"), owner());
+    let target = target(Layout::Redisson, "a");
+    let owner = owner();
     let acquire = asking(&target, &owner);
     let steps = [
         Step::Acquire(acquire.clone()),
@@ -116,6 +122,7 @@ async fn every_answer_brings_its_times() {
         Step::Release(Release::new(&target, &owner)),
         Step::ForceRelease(ForceRelease(Arc::clone(&target))),
     ];
+
     let mut first_sent = None;
     for step in steps {
         let (ours, theirs) = (SystemClock.now(), server_time(&stage).await);
@@ -124,6 +131,7 @@ async fn every_answer_brings_its_times() {
         assert!((theirs..=server_time(&stage).await).contains(&answer.server_time_us.unwrap()));
         first_sent.get_or_insert(answer.sent);
     }
+
     assert_eq!(acquire.requests.first_sent(), first_sent);
     assert_eq!(acquire.requests.open_until(), None);
 }

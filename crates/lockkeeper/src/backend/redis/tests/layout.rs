@@ -17,8 +17,10 @@ fn is_about(ttl: i64, wanted: i64) -> bool {
 #[test(wire)]
 async fn redissons_lock_is_a_hash_of_its_owner_and_its_grant_record() {
     let stage = Stage::new().await;
-    let (target, owner) = (target(Layout::Redisson, "x"), owner());
+    let target = target(Layout::Redisson, "x");
+    let owner = owner();
     let (token, _) = stage.granted(&asking(&target, &owner)).await;
+
     let fields: BTreeMap<String, String> = stage.ask(&["HGETALL", "x"]).await;
     let record = (format!("{}:token", owner.as_str()), format!("{token} 1 {token}"));
     assert_eq!(
@@ -47,16 +49,20 @@ async fn redissons_lock_is_a_hash_of_its_owner_and_its_grant_record() {
 #[test(wire)]
 async fn the_plain_lock_is_a_string_that_peers_understand() {
     let stage = Stage::new().await;
-    let (target, owner) = (target(Layout::Plain, "x"), owner());
+    let target = target(Layout::Plain, "x");
+    let owner = owner();
     stage.granted(&asking(&target, &owner)).await;
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, owner.as_str());
     assert!(is_about(ttl(&stage, "x").await, 30_000));
+
     let peer: Option<String> = stage.ask(&["SET", "x", "peer", "NX", "PX", "10000"]).await;
     assert_eq!(peer, None);
+
     assert_eq!(
         stage.release(&target, &owner).await,
         Ok(Released::Freed { receivers: 0 })
     );
+
     let peer: Option<String> = stage.ask(&["SET", "x", "peer", "NX", "PX", "10000"]).await;
     assert_eq!(peer.as_deref(), Some("OK"));
     assert!(stage.busy(&target).await.is_some_and(|left| left <= 10_000));
@@ -69,17 +75,20 @@ async fn only_a_release_publishes_zero_on_the_lock_channel() {
     let mut subscriber = client.get_async_pubsub().await.unwrap();
     subscriber.psubscribe("*").await.unwrap();
     let mut messages = subscriber.on_message();
+
     for (layout, name, channel) in [
         (Layout::Redisson, "x", "redisson_lock__channel:{x}"),
         (Layout::Redisson, "{x}:y", "redisson_lock__channel:{x}:y"),
         (Layout::Plain, "z", "lockkeeper_channel:{z}"),
     ] {
-        let (target, owner) = (target(layout, name), owner());
+        let target = target(layout, name);
+        let owner = owner();
         for forced in [false, true] {
             stage.granted(&asking(&target, &owner)).await;
             stage.granted(&asking(&target, &owner)).await;
             stage.renew(vec![renewing(&target, &owner)]).await.unwrap();
             assert_eq!(stage.release(&target, &super::owner()).await, Ok(Released::NotThere));
+
             if forced {
                 assert_eq!(stage.force_release(&target).await, Ok(true));
                 assert_eq!(stage.force_release(&target).await, Ok(false));
@@ -90,6 +99,7 @@ async fn only_a_release_publishes_zero_on_the_lock_channel() {
                 );
                 assert_eq!(stage.release(&target, &owner).await, Ok(Released::NotThere));
             }
+
             // Messages arrive in order, so an unwanted one would arrive first.
             let message = tokio::time::timeout(LONG_TIMEOUT, messages.next())
                 .await
@@ -101,6 +111,7 @@ async fn only_a_release_publishes_zero_on_the_lock_channel() {
             );
         }
     }
+
     stage.ask::<u64>(&["PUBLISH", "end", "end"]).await;
     let message = tokio::time::timeout(LONG_TIMEOUT, messages.next())
         .await
@@ -113,10 +124,12 @@ async fn only_a_release_publishes_zero_on_the_lock_channel() {
 async fn every_key_has_a_ttl() {
     let stage = Stage::new().await;
     for layout in BOTH {
-        let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
+        let target = target(layout, &format!("{layout:?}"));
+        let owner = owner();
         stage.granted(&asking(&target, &owner)).await;
         stage.renew(vec![renewing(&target, &owner)]).await.unwrap();
     }
+
     for key in stage.server.keys().await {
         assert!(ttl(&stage, &key).await > 0, "{key}");
     }

@@ -27,6 +27,7 @@ async fn values_are_shown_and_changes_are_made_together() {
     let stage = Stage::new().await;
     stage.ask::<()>(&["SET", "a", "1", "PX", "50000"]).await;
     stage.ask::<()>(&["SET", "gone", "x"]).await;
+
     let outcome = stage
         .engine
         .updates()
@@ -40,6 +41,7 @@ async fn values_are_shown_and_changes_are_made_together() {
         })
         .await;
     assert_eq!(outcome.unwrap(), "done");
+
     let kept: i64 = stage.ask(&["PTTL", "a"]).await;
     let short: i64 = stage.ask(&["PTTL", "short"]).await;
     assert!((45_000..=50_000).contains(&kept) && (35_000..=40_000).contains(&short));
@@ -70,6 +72,7 @@ async fn a_change_in_between_is_seen_and_decided_anew() {
     let stage = Stage::new().await;
     let mut meddler = meddler(&stage);
     let mut shown = Vec::new();
+
     let outcome = stage
         .engine
         .updates()
@@ -83,6 +86,7 @@ async fn a_change_in_between_is_seen_and_decided_anew() {
             seen + 1
         })
         .await;
+
     assert_eq!(outcome.unwrap(), 21);
     assert_eq!(shown, [0, 10, 20]);
     assert_eq!(stage.ask::<u64>(&["GET", "a"]).await, 21);
@@ -92,6 +96,7 @@ async fn a_change_in_between_is_seen_and_decided_anew() {
 async fn a_conflict_every_time_is_reported_and_nothing_is_written() {
     let stage = Stage::new().await;
     let mut meddler = meddler(&stage);
+
     let outcome = stage
         .engine
         .updates()
@@ -104,6 +109,7 @@ async fn a_conflict_every_time_is_reported_and_nothing_is_written() {
             changes.set("b", "ours");
         })
         .await;
+
     assert!(
         matches!(outcome, Err(Error::AttemptsExhausted { attempts: 4, .. })),
         "{outcome:?}"
@@ -116,6 +122,7 @@ async fn a_conflict_every_time_is_reported_and_nothing_is_written() {
 async fn no_update_is_lost_among_many() {
     let stage = Stage::new().await;
     let updates = stage.engine.updates().clone().attempts(1000);
+
     let workers: Vec<_> = (0..6)
         .map(|_| {
             let updates = updates.clone();
@@ -136,6 +143,7 @@ async fn no_update_is_lost_among_many() {
         worker.await.unwrap();
     }
     assert_eq!(stage.ask::<u64>(&["GET", "stock"]).await, 120);
+
     wait_until(
         "one connection for the keeper, and four kept",
         LONG_TIMEOUT,
@@ -155,6 +163,7 @@ async fn no_update_is_lost_among_many() {
 async fn another_kind_of_key_is_reported() {
     let stage = Stage::new().await;
     stage.ask::<u64>(&["RPUSH", "list\n", "x"]).await;
+
     let decide = |_: &[_], _: &mut Changes| -> u8 { panic!("there is nothing to show") };
     let error = stage
         .engine
@@ -162,6 +171,7 @@ async fn another_kind_of_key_is_reported() {
         .update(&["a", "list\n"], decide)
         .await
         .unwrap_err();
+
     let Error::WrongKind { name, wanted, found } = error else {
         panic!("{error:?}")
     };
@@ -174,6 +184,7 @@ async fn a_full_server_refuses_the_whole() {
     let stage = Stage::new().await;
     stage.ask::<()>(&["SET", "gone", "x"]).await;
     stage.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
+
     let decide = |_: &[_], changes: &mut Changes| {
         changes.delete("gone");
         changes.set("a", "1");
@@ -211,6 +222,7 @@ async fn a_dropped_update_leaves_nothing_watched() {
             let _: () = meddler.incr("watched", 1).unwrap();
             changes.set("watched", "x");
         });
+
         let before = watching.load(Ordering::Relaxed);
         tokio::select! {
             outcome = update => panic!("{outcome:?}"),
@@ -220,6 +232,7 @@ async fn a_dropped_update_leaves_nothing_watched() {
                 }
             } => {}
         }
+
         // This would fail if the old `WATCH` were still active.
         stage.ask::<u64>(&["INCR", "watched"]).await;
         let once = updates.clone().attempts(1);
@@ -232,8 +245,10 @@ async fn a_kept_connection_that_was_cut_is_replaced() {
     let stage = Stage::new().await;
     let write = |_: &[_], changes: &mut Changes| changes.set("a", "1");
     stage.engine.updates().update(&["a"], write).await.unwrap();
+
     stage.ask::<u64>(&["CLIENT", "KILL", "TYPE", "normal"]).await;
     stage.engine.updates().update(&["a"], write).await.unwrap();
+
     stage.server.kill();
     let outcome = stage.engine.updates().update(&["a"], write).await;
     assert!(

@@ -194,11 +194,13 @@ async fn slow_script(connection: &mut MultiplexedConnection) -> Option<&'static 
 async fn no_planted_key_makes_a_script_run_long() {
     let stage = Stage::new().await;
     let mut connection = stage.server.connection().await;
+
     let timeout = MOST_WORK.as_micros().to_string();
     // Identify a slow script through the slow log, instead of failing on BUSY replies.
     for (setting, value) in [("slowlog-log-slower-than", &*timeout), ("lua-time-limit", "0")] {
         let () = stage.ask(&["CONFIG", "SET", setting, value]).await;
     }
+
     let mut found = Vec::new();
     for planted in PLANTED {
         let mut last: Option<String> = None;
@@ -210,12 +212,14 @@ async fn no_planted_key_makes_a_script_run_long() {
                 if !samples::keys(&target).contains(&key) {
                     continue;
                 }
+
                 if let Some(last) = &last {
                     // Renaming is faster than rebuilding the value, if it still exists.
                     let mut rename = redis::cmd("RENAME");
                     let moved: redis::RedisResult<()> = rename.arg(last).arg(&key).query_async(&mut connection).await;
                     drop(moved);
                 }
+
                 for step in samples::steps(&target, &samples::owner(kind)) {
                     plant(&mut connection, planted.make, &key, kind).await;
                     let before = work(&mut connection).await;
@@ -224,6 +228,7 @@ async fn no_planted_key_makes_a_script_run_long() {
                     if taken < MOST_WORK {
                         continue;
                     }
+
                     let script = slow_script(&mut connection).await;
                     found.push(format!(
                         "{} under {key}, for {kind:?}: {taken:?} in {script:?}",
@@ -233,8 +238,10 @@ async fn no_planted_key_makes_a_script_run_long() {
                 last = Some(key);
             }
         }
+
         let () = stage.ask(&["FLUSHALL"]).await;
     }
+
     assert!(found.is_empty(), "{} runs:\n{}", found.len(), found.join("\n"));
 }
 
@@ -244,15 +251,18 @@ async fn a_queue_of_dead_waiters_is_dropped_in_batches() {
     let stage = Stage::new().await;
     let mut connection = stage.server.connection().await;
     let target = Arc::new(Target::new(&FAIR_MUTEX, Name::new("line").unwrap()));
+
     let dead = "fill(2500, 'RPUSH', function(i) return 'dead:' .. i end)";
     plant(&mut connection, dead, target.fair_queue_key(), &FAIR_MUTEX).await;
     let ends = "fill(2500, 'ZADD', function(i) return '1', 'dead:' .. i end)";
     plant(&mut connection, ends, &target.timeout_key(), &FAIR_MUTEX).await;
+
     for left in [1_500, 500] {
         let tried = stage.acquire(&asking(&target, &owner())).await;
         assert_eq!(tried, Ok(Acquired::Busy(Busy::until(Some(0)))));
         assert_eq!(stage.ask::<u64>(&["LLEN", target.fair_queue_key()]).await, left);
     }
+
     stage.granted(&asking(&target, &owner())).await;
 }
 
@@ -263,13 +273,16 @@ async fn the_queue_length_is_limited() {
     let embedded = EmbeddedEngine::new();
     let mut connection = stage.server.connection().await;
     let target = Arc::new(Target::new(&FAIR_MUTEX, Name::new("line").unwrap()));
+
     let first = asking(&target, &owner());
     stage.granted(&first).await;
     embedded.perform_now(first).unwrap();
+
     let fill = "fill(10000, 'RPUSH', function(i) return 'waiter:' .. i end)";
     plant(&mut connection, fill, target.fair_queue_key(), &FAIR_MUTEX).await;
     let waiters = (1..=10_000).map(|number| format!("waiter:{number}")).collect();
     embedded.put_foreign(target.fair_queue_key(), Foreign::Queue(waiters), None);
+
     let late = Acquire {
         if_busy: IfBusy {
             entry: Some(EntryRequest { grace_ms: 2_000 }),
@@ -277,6 +290,7 @@ async fn the_queue_length_is_limited() {
         },
         ..asking(&target, &owner())
     };
+
     let reported = stage.perform(late.clone()).await.unwrap();
     let expected = embedded.perform_now(late).unwrap();
     for answer in [reported, expected] {

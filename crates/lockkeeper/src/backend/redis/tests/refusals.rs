@@ -26,7 +26,8 @@ async fn refusal(stage: &Stage, name: &str) -> (Refusal, Effect, String) {
 async fn a_full_server_grants_nothing_but_renews_and_releases() {
     let stage = Stage::new().await;
     for layout in BOTH {
-        let (held, owner) = (target(layout, &format!("{layout:?}")), owner());
+        let held = target(layout, &format!("{layout:?}"));
+        let owner = owner();
         let first = stage.granted(&asking(&held, &owner)).await;
         stage.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
 
@@ -49,12 +50,14 @@ async fn a_full_server_grants_nothing_but_renews_and_releases() {
         let entry = renewing(&held, &owner);
         assert_eq!(stage.renew(vec![entry]).await.unwrap(), [Ok(Renewed::Held)]);
         assert!(stage.ask::<u64>(&["PTTL", held.name.as_str()]).await > 25_000);
+
         assert_eq!(
             stage.granted(&asking(&held, &owner)).await,
             first,
             "a repeat needs no memory"
         );
         assert_eq!(stage.release(&held, &owner).await, Ok(Released::Freed { receivers: 0 }));
+
         stage.ask::<()>(&["CONFIG", "SET", "maxmemory", "0"]).await;
         stage.granted(&asking(&free, &super::owner())).await;
         assert_eq!(stage.force_release(&free).await, Ok(true));
@@ -65,9 +68,11 @@ async fn a_full_server_grants_nothing_but_renews_and_releases() {
 #[test(wire)]
 async fn a_set_is_reported_and_left_alone() {
     let stage = Stage::new().await;
-    let (target, owner) = (target(Layout::Plain, "a"), owner());
+    let target = target(Layout::Plain, "a");
+    let owner = owner();
     stage.ask::<()>(&["SADD", "a", "x"]).await;
     let before: Vec<u8> = stage.ask(&["DUMP", "a"]).await;
+
     assert_eq!(stage.acquire(&asking(&target, &owner)).await, Err(wrong_kind("set")));
     assert_eq!(stage.release(&target, &owner).await, Err(wrong_kind("set")));
     assert_eq!(stage.force_release(&target).await, Err(wrong_kind("set")));
@@ -108,6 +113,7 @@ async fn server_states_have_distinct_errors() {
         .await;
     let (class, effect, _) = refusal(&stage, "a").await;
     assert_eq!((class, effect), (Refusal::NotReady, Effect::None));
+
     stage.ask::<()>(&["REPLICAOF", "NO", "ONE"]).await;
     stage.granted(&asking(&target(Layout::Redisson, "a"), &owner())).await;
 }
@@ -116,14 +122,17 @@ async fn server_states_have_distinct_errors() {
 async fn a_server_busy_with_somebodys_script_is_not_ready() {
     let stage = Stage::new().await;
     stage.granted(&asking(&target(Layout::Redisson, "a"), &owner())).await;
+
     stage.ask::<()>(&["CONFIG", "SET", "lua-time-limit", "50"]).await;
     let mut connection = stage.server.connection().await;
     let endless = tokio::spawn(async move {
         let script = redis::cmd("EVAL").arg("while true do end").arg(0).to_owned();
         script.query_async::<redis::Value>(&mut connection).await
     });
+
     let (class, effect, _) = refusal(&stage, "b").await;
     assert_eq!((class, effect), (Refusal::NotReady, Effect::None));
+
     stage.ask::<()>(&["SCRIPT", "KILL"]).await;
     assert!(endless.await.unwrap().is_err());
     stage.granted(&asking(&target(Layout::Redisson, "c"), &owner())).await;
@@ -156,6 +165,7 @@ fn user(without: &str, rest: &str) -> String {
         "unsubscribe",
         "ping",
     ];
+
     let granted: Vec<_> = needed
         .iter()
         .filter(|command| **command != without)
@@ -175,7 +185,9 @@ async fn a_missing_permission_is_reported_and_nothing_is_written() {
         .start();
     let address = server.address();
     let mut stage = Stage::through(server, &format!("redis://whole:hunter2@{address}"), |config| config).await;
-    let (held, owner) = (target(Layout::Redisson, "held"), owner());
+
+    let held = target(Layout::Redisson, "held");
+    let owner = owner();
     stage.granted(&asking(&held, &owner)).await;
     stage.renew(vec![renewing(&held, &owner)]).await.unwrap();
     let whole = Arc::clone(&stage.engine);
@@ -185,6 +197,7 @@ async fn a_missing_permission_is_reported_and_nothing_is_written() {
             .await
             .unwrap();
     };
+
     as_user(&mut stage, "noset").await;
     let (class, _, text) = refusal(&stage, "a").await;
     assert_eq!(class, Refusal::Permission, "{text}");
@@ -218,10 +231,12 @@ async fn a_missing_permission_is_reported_and_nothing_is_written() {
     as_user(&mut stage, "noload").await;
     let (class, effect, _) = refusal(&stage, "a").await;
     assert_eq!((class, effect), (Refusal::ScriptMissing, Effect::None));
+
     stage.engine = whole;
     stage
         .granted(&asking(&target(Layout::Redisson, "a"), &super::owner()))
         .await;
+
     as_user(&mut stage, "noload").await;
     stage
         .granted(&asking(&target(Layout::Redisson, "b"), &super::owner()))

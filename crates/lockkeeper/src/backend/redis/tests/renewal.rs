@@ -19,6 +19,7 @@ async fn a_big_batch_is_split_and_its_results_are_in_order() {
             stage.granted(&asking(target, owner)).await;
         }
     }
+
     let entries: Vec<_> = holds
         .iter()
         .enumerate()
@@ -28,20 +29,24 @@ async fn a_big_batch_is_split_and_its_results_are_in_order() {
             ..renewing(target, owner)
         })
         .collect();
+
     let results = stage.renew(entries.clone()).await.unwrap();
     for (result, (target, _, gone)) in results.iter().zip(&holds) {
         let wanted = if *gone { Renewed::Gone } else { Renewed::Held };
         assert_eq!(*result, Ok(wanted), "{}", target.name);
     }
+
     // Each layout needs three calls, for 125 short and 100 long leases. A lost hold is asked for again, unless it leads
     // its batch.
     let lost = holds.iter().filter(|(.., gone)| *gone).count() as u64;
     let (renewed, requests) = stage.counting(stage.renew(entries.clone())).await;
     assert_eq!(renewed.unwrap(), results);
     assert!((lost..=lost + 6).contains(&requests), "{requests}");
+
     let held = entries.iter().zip(&holds).filter(|(_, (.., gone))| !gone);
     let held = held.map(|(entry, _)| entry.clone()).collect();
     assert!(stage.counting(stage.renew(held)).await.1 <= 6);
+
     for entry in &entries {
         assert_eq!(entry.requests.open_until(), None);
     }
@@ -57,6 +62,7 @@ async fn a_thousand_holds_take_ten_scripts() {
         stage.granted(&asking(&entry.target, &entry.owner)).await;
     }
     stage.renew(entries.clone()).await.unwrap();
+
     let before = stage.server.calls("evalsha").await;
     assert!(
         stage
@@ -91,11 +97,13 @@ async fn a_lock_that_turned_into_another_kind_is_not_renewed() {
         let words = ["HSET", target.name.as_str(), "mode", "read", "java:1", "1"];
         stage.ask::<u64>(&words).await;
     }
+
     let entries = both.iter().map(|(target, owner)| renewing(target, owner)).collect();
     assert_eq!(
         stage.renew(entries).await.unwrap(),
         [Ok(Renewed::Gone), Ok(Renewed::Gone)]
     );
+
     for (target, _) in &both {
         let left = stage.ask::<i64>(&["PTTL", target.name.as_str()]).await;
         assert!((1..=20_000).contains(&left), "nothing was lengthened: {left}");

@@ -77,6 +77,7 @@ async fn the_vectors_of_reading() {
 
     assert_eq!(stage.release(&read, &b).await, FREED);
     stage.left_about("rw", 10).await;
+
     // Release the second hold as Redisson would. The engine releases the first.
     stage.ask::<u64>(&["HINCRBY", "rw", a.as_str(), "-1"]).await;
     stage.ask::<u64>(&["DEL", &key(&a, 2)]).await;
@@ -90,6 +91,7 @@ async fn the_vectors_of_writing() {
     let stage = Stage::new().await;
     let (read, write) = sides("rw");
     let (a, b) = (owner(), owner());
+
     let (first, block) = stage.granted(&for_seconds(&write, &a.writing(), 30)).await;
     assert!(first > 0 && block == 1);
     let ow = format!("{}:write", a.as_str());
@@ -102,10 +104,12 @@ async fn the_vectors_of_writing() {
     stage.ask::<bool>(&["PEXPIRE", "rw", "60000"]).await;
     stage.read_again("rw", &a, 1, 5).await;
     stage.busy_about(&asking(&read, &b), 60).await;
+
     // Its read unlock in between must not cut the write hold.
     assert_eq!(stage.release(&read, &a).await, FREED);
     stage.left_about("rw", 60).await;
     stage.read_again("rw", &a, 1, 20).await;
+
     // Unlike Redisson, the release wakes readers and cuts the hash's TTL to the read hold's.
     let mut received = listening(&stage).await;
     assert_eq!(
@@ -148,6 +152,7 @@ async fn next_of(messages: &mut (impl futures_util::Stream<Item = redis::Msg> + 
 async fn messages_are_redissons_and_no_others() {
     let stage = Stage::new().await;
     let mut received = listening(&stage).await;
+
     for (name, channel) in [("x", "redisson_rwlock:{x}"), ("{x}:y", "redisson_rwlock:{x}:y")] {
         let (read, write) = sides(name);
         let (one, two) = (owner(), owner());
@@ -155,12 +160,14 @@ async fn messages_are_redissons_and_no_others() {
             let reported: (String, String) = next_of(received).await;
             assert_eq!(reported, (channel.to_owned(), message.to_owned()));
         };
+
         stage.granted(&asking(&read, &one)).await;
         stage.granted(&asking(&read, &two)).await;
         stage.renew(vec![renewing(&read, &one)]).await.unwrap();
         assert_eq!(stage.release(&read, &one).await, FREED, "others read");
         assert_eq!(stage.release(&read, &two).await, Ok(Released::Freed { receivers: 1 }));
         said(&mut received, "0").await;
+
         stage.granted(&asking(&write, &one.writing())).await;
         assert_eq!(stage.release(&read, &one).await, Ok(Released::NotThere));
         assert_eq!(
@@ -168,15 +175,19 @@ async fn messages_are_redissons_and_no_others() {
             Ok(Released::Freed { receivers: 1 })
         );
         said(&mut received, "1").await;
+
         stage.granted(&asking(&read, &one)).await;
         assert_eq!(stage.force_release(&write).await, Ok(false));
         assert_eq!(stage.force_release(&read).await, Ok(true));
         said(&mut received, "0").await;
+
         stage.granted(&asking(&write, &one.writing())).await;
         assert_eq!(stage.convert(&read, &one.writing()).await, Ok(READING));
         said(&mut received, "1").await;
+
         stage.ask::<()>(&["FLUSHALL"]).await;
     }
+
     stage.ask::<u64>(&["PUBLISH", "end", "end"]).await;
     assert_eq!(next_of(&mut received).await.0, "end");
 }
@@ -207,6 +218,7 @@ async fn every_key_has_a_ttl_and_one_slot() {
         let (read, write) = sides(name);
         let one = owner();
         stage.granted(&asking(&write, &one.writing())).await;
+
         for target in [&read, &write] {
             let asking = Acquire {
                 ticket_role: TicketRole::Joins(samples::ticket(&owner())),
@@ -214,6 +226,7 @@ async fn every_key_has_a_ttl_and_one_slot() {
             };
             assert!(matches!(stage.acquire(&asking).await, Ok(Acquired::Busy(_))));
         }
+
         let mut seen = BTreeSet::new();
         // The downgrade deletes the grant record, so the keys are read before it too.
         for is_downgraded in [false, true] {
@@ -227,6 +240,7 @@ async fn every_key_has_a_ttl_and_one_slot() {
             }
         }
         assert_eq!(seen.len(), 5, "{seen:?}");
+
         stage.ask::<()>(&["FLUSHALL"]).await;
     }
 }
@@ -245,8 +259,10 @@ async fn a_full_server_renews_and_frees() {
     let (one, two) = (owner(), owner());
     stage.granted(&asking(&read, &one)).await;
     stage.granted(&asking(&read, &two)).await;
+
     let used: String = stage.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
     assert_eq!(used, "OK");
+
     let refused = stage.acquire(&asking(&read, &owner())).await;
     assert!(matches!(
         refused,
@@ -255,12 +271,14 @@ async fn a_full_server_renews_and_frees() {
             ..
         })
     ));
+
     let patient = Acquire {
         ticket_role: TicketRole::Joins(samples::ticket(&owner())),
         ..asking(&write, &owner().writing())
     };
     // The reply is "busy" even if the writer cannot register as waiting.
     assert!(matches!(stage.acquire(&patient).await, Ok(Acquired::Busy(_))));
+
     assert_eq!(
         stage
             .renew(vec![renewing(&read, &one), renewing(&read, &two)])
@@ -268,9 +286,11 @@ async fn a_full_server_renews_and_frees() {
             .unwrap(),
         [Ok(Renewed::Held), Ok(Renewed::Held)]
     );
+
     for owner in [&one, &two] {
         assert_eq!(stage.release(&read, owner).await, FREED);
     }
+
     stage.ask::<()>(&["CONFIG", "SET", "maxmemory", "0"]).await;
     stage.granted(&asking(&write, &one.writing())).await;
     stage.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
@@ -292,6 +312,7 @@ async fn a_batch_renews_readers_by_their_own_keys() {
             _ => continue,
         };
         stage.granted(&for_seconds(&target, &owner, 10)).await;
+
         if number % 7 == 3 {
             let key = if target.spec == &READER {
                 target.hold_key(&owner)
@@ -300,8 +321,10 @@ async fn a_batch_renews_readers_by_their_own_keys() {
             };
             stage.ask::<u64>(&["DEL", &key]).await;
         }
+
         entries.push((number, renewing(&target, &owner)));
     }
+
     let asked = entries.iter().map(|(_, entry)| entry.clone()).collect();
     let answers = stage.renew(asked).await.unwrap();
     for ((number, entry), answer) in entries.iter().zip(answers) {
@@ -321,6 +344,7 @@ async fn two_hundred_readers_of_many_names_take_two_scripts() {
         entries.push(entry);
     }
     stage.renew(entries.clone()).await.unwrap();
+
     let before = stage.server.calls("evalsha").await;
     let answers = stage.renew(entries).await.unwrap();
     assert!(answers.iter().all(|answer| *answer == Ok(Renewed::Held)));

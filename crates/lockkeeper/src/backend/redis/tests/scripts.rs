@@ -17,25 +17,32 @@ async fn a_server_that_forgot_the_scripts_is_given_them_unseen() {
     let _stopped = stop_timers();
     let stage = Stage::new().await;
     for layout in BOTH {
-        let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
+        let target = target(layout, &format!("{layout:?}"));
+        let owner = owner();
         let forget = || stage.ask::<()>(&["SCRIPT", "FLUSH"]);
+
         forget().await;
         let acquire = asking(&target, &owner);
         let (first, requests) = stage.counting(stage.granted(&acquire)).await;
         assert_eq!(requests, 3 + stage.connections_made(layout));
         assert_eq!(acquire.requests.open_until(), None);
+
         forget().await;
         assert_eq!(stage.granted(&asking(&target, &owner)).await, first);
+
         forget().await;
         let results = stage.renew(vec![renewing(&target, &owner)]).await.unwrap();
         assert_eq!(results, [Ok(Renewed::Held)]);
+
         forget().await;
         assert_eq!(stage.inspect(&target).await.holders.len(), 1);
+
         forget().await;
         assert_eq!(
             stage.release(&target, &owner).await,
             Ok(Released::Freed { receivers: 0 })
         );
+
         forget().await;
         assert_eq!(stage.force_release(&target).await, Ok(false));
     }
@@ -45,8 +52,10 @@ async fn a_server_that_forgot_the_scripts_is_given_them_unseen() {
 #[test(wire)]
 async fn a_restarted_server_is_used_again() {
     let stage = Stage::new().await;
-    let (target, owner) = (target(Layout::Redisson, "a"), owner());
+    let target = target(Layout::Redisson, "a");
+    let owner = owner();
     let (first, _) = stage.granted(&asking(&target, &owner)).await;
+
     stage.server.restart_empty();
     let again = lockkeeper_testkit::wait_until("a grant", LONG_TIMEOUT, async || {
         match stage.acquire(&asking(&target, &super::owner())).await {
@@ -56,6 +65,7 @@ async fn a_restarted_server_is_used_again() {
     })
     .await;
     assert!(again > first);
+
     let results = stage.renew(vec![renewing(&target, &owner)]).await.unwrap();
     assert_eq!(results, [Ok(Renewed::Gone)]);
 }

@@ -26,6 +26,7 @@ impl Subscriber {
     /// Returns the messages since the last call, in order. Publishes a marker to find their end.
     async fn received(&mut self, stage: &Stage) -> Vec<(String, String)> {
         let _: u64 = stage.ask(&["PUBLISH", "mark", "mark"]).await;
+
         let mut received = Vec::new();
         let mut messages = self.0.on_message();
         loop {
@@ -98,11 +99,13 @@ async fn a_latch_publishes_zero_only_when_it_reaches_zero() {
         let target = of(&LATCH, name);
         assert_eq!(operate(&stage, &target, Action::SetCount(2)).await, Outcome::Number(1));
         assert_eq!(messages_seen.received(&stage).await, [published(channel, "1")]);
+
         assert_eq!(operate(&stage, &target, Action::SetCount(9)).await, Outcome::Number(0));
         assert_eq!(operate(&stage, &target, Action::CountDown).await, Outcome::Number(1));
         assert_eq!(stage.ask::<String>(&["GET", name]).await, "1");
         assert_eq!(stage.ask::<i64>(&["PTTL", name]).await, -1, "as Redisson leaves it");
         assert_eq!(messages_seen.received(&stage).await, []);
+
         let last = owner();
         for _ in 0..2 {
             // The retry of the last count-down neither counts nor signals.
@@ -111,10 +114,12 @@ async fn a_latch_publishes_zero_only_when_it_reaches_zero() {
         }
         assert_eq!(messages_seen.received(&stage).await, [published(channel, "0")]);
         assert!(!stage.ask::<bool>(&["EXISTS", name]).await);
+
         assert_eq!(operate(&stage, &target, Action::CountDown).await, Outcome::Number(0));
         assert_eq!(operate(&stage, &target, Action::RemoveLatch).await, Outcome::Number(0));
         assert_eq!(messages_seen.received(&stage).await, []);
         assert!(!stage.ask::<bool>(&["EXISTS", name]).await, "no key below zero");
+
         operate(&stage, &target, Action::SetCount(3)).await;
         assert_eq!(operate(&stage, &target, Action::RemoveLatch).await, Outcome::Number(1));
         assert_eq!(
@@ -122,6 +127,7 @@ async fn a_latch_publishes_zero_only_when_it_reaches_zero() {
             [published(channel, "1"), published(channel, "1")]
         );
     }
+
     for key in stage.server.keys().await {
         assert_ne!(stage.ask::<i64>(&["PTTL", &key]).await, -1, "{key} never ends");
     }
@@ -134,9 +140,11 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
     let mut messages_seen = Subscriber::new(&stage).await;
     let target = of(&COUNTING_SEMAPHORE, "x");
     let channel = "redisson_sc:{x}";
+
     operate(&stage, &target, add(5)).await;
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "5");
     assert_eq!(messages_seen.received(&stage).await, [published(channel, "5")]);
+
     let taker = owner();
     let two = Acquire {
         permits: 2,
@@ -150,19 +158,23 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
             "a repeat takes nothing more"
         );
     }
+
     let idempotency_key = owner();
     for _ in 0..2 {
         operate_as(&stage, &target, add(1), idempotency_key.clone()).await;
     }
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "4");
     assert_eq!(messages_seen.received(&stage).await, [published(channel, "4")]);
+
     assert_eq!(operate(&stage, &target, Action::DrainPermits).await, Outcome::Number(4));
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "0");
+
     // Values below one are not published, because Redisson's listener cannot handle them.
     operate(&stage, &target, add(-3)).await;
     operate(&stage, &target, add(2)).await;
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "-1");
     assert_eq!(messages_seen.received(&stage).await, []);
+
     // Revoking an acquire returns its permits once, and a late request acquires nothing.
     assert_ne!(stage.release(&target, &taker).await.unwrap(), Released::NotThere);
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "1");
@@ -171,6 +183,7 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
     assert_eq!(messages_seen.received(&stage).await, [published(channel, "1")]);
     let one = Acquire { permits: 1, ..two };
     assert_eq!(stage.acquire(&one).await, Ok(Acquired::Busy(Busy::until(None))));
+
     // The same if the release comes before the request that it undoes.
     let early = owner();
     assert_eq!(stage.release(&target, &early).await, Ok(Released::NotThere));
@@ -180,6 +193,7 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
     };
     assert_eq!(stage.acquire(&late).await, Ok(Acquired::Busy(Busy::until(None))));
     assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "1");
+
     let life_ms = Some(60_000);
     assert_eq!(
         operate(
@@ -190,6 +204,7 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
         .await,
         Outcome::Number(1)
     );
+
     operate(&stage, &of(&COUNTING_SEMAPHORE, "y"), add(1)).await;
     assert!(
         stage.ask::<i64>(&["PTTL", "y"]).await > 50_000,
@@ -206,12 +221,15 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     let target = of(&SEMAPHORE, "s");
     let channel = "redisson_sc:{s}";
     let value = async || stage.ask::<String>(&["GET", "s"]).await;
+
     assert_eq!(operate(&stage, &target, set(3)).await, Outcome::Number(1));
     assert_eq!(operate(&stage, &target, set(9)).await, Outcome::Number(0));
     assert_eq!(messages_seen.received(&stage).await, [published(channel, "3")]);
+
     let short = ids(1);
     stage.granted(&leased(&target, &short, 1_000)).await;
     assert_eq!(value().await, "2");
+
     // Two Redisson permits without an expiry.
     let java = ids(2);
     for id in bytes(&java) {
@@ -222,6 +240,7 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     let _: i64 = stage.ask(&["DECRBY", "s", "2"]).await;
     let left = stage.busy_as(&target, &ids(1)).await;
     assert!(left.is_some_and(|left| (1..=1_000).contains(&left)), "{left:?}");
+
     let next = ids(1);
     let granted = wait_until("the end of the short one", LONG_TIMEOUT, async || {
         matches!(
@@ -236,6 +255,7 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
         [published(channel, "1")],
         "expired permits are reported"
     );
+
     let mut members: Vec<Vec<u8>> = {
         let mut command = redis::cmd("ZRANGE");
         stage.server.query(command.arg("{s}:timeout").arg(0).arg(-1)).await
@@ -252,6 +272,7 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     // Only one of the remaining permits expires, in 30 seconds.
     let left = stage.busy_as(&target, &ids(1)).await;
     assert!(left.is_some_and(|left| left > 25_000 && left <= 30_000), "{left:?}");
+
     assert_eq!(stage.release(&target, &short).await, Ok(Released::NotThere));
     assert!(matches!(
         stage.release(&target, &next).await,
@@ -262,6 +283,7 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
         (value().await, messages_seen.received(&stage).await),
         ("1".to_owned(), vec![published(channel, "1")])
     );
+
     stage.granted(&leased(&target, &ids(1), 30_000)).await;
     let _: i64 = stage
         .ask(&["ZREMRANGEBYSCORE", "{s}:timeout", "0", "900000000000000"])
@@ -271,12 +293,14 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
         None,
         "only what never ends is left"
     );
+
     let inspection = stage.inspect(&target).await;
     assert_eq!(
         (inspection.kind, inspection.holders.len()),
         (Some(ObjectKind::Semaphore), 2)
     );
     assert!(inspection.holders.iter().all(|holder| holder.time_left.is_none()));
+
     assert!(matches!(
         stage.release(&target, &java).await,
         Ok(Released::Freed { .. })
@@ -295,6 +319,7 @@ async fn any_next_step_reclaims_expired_permits() {
     let (kept, ended) = (ids(3), ids(3));
     stage.granted(&leased(&target, &kept, 30_000)).await;
     stage.granted(&leased(&target, &ended, 1)).await;
+
     wait_until("three have ended", LONG_TIMEOUT, async || {
         operate(&stage, &target, Action::CountPermits).await
             == Outcome::Permits {
@@ -304,6 +329,7 @@ async fn any_next_step_reclaims_expired_permits() {
     })
     .await;
     assert_eq!(stage.ask::<String>(&["GET", "s"]).await, "4", "a read changes nothing");
+
     let mut messages_seen = Subscriber::new(&stage).await;
     assert_eq!(
         stage.release(&target, &kept).await,
@@ -314,6 +340,7 @@ async fn any_next_step_reclaims_expired_permits() {
         messages_seen.received(&stage).await,
         [published("redisson_sc:{s}", "10")]
     );
+
     assert_eq!(stage.release(&target, &ended).await, Ok(Released::NotThere));
     assert_eq!(stage.ask::<String>(&["GET", "s"]).await, "10", "never twice");
 }
@@ -324,13 +351,16 @@ async fn without_memory_nothing_new_is_taken_and_holders_continue() {
     let (target, counter) = (of(&SEMAPHORE, "s"), of(&COUNTING_SEMAPHORE, "c"));
     operate(&stage, &target, set(5)).await;
     operate(&stage, &counter, set(5)).await;
-    let (held, taker) = (ids(2), owner());
+
+    let held = ids(2);
+    let taker = owner();
     stage.granted(&leased(&target, &held, 20_000)).await;
     let taking = Acquire {
         permits: 2,
         ..asking(&counter, &taker)
     };
     stage.granted(&taking).await;
+
     let _: () = stage.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
     for refused in [
         stage.acquire(&leased(&target, &ids(1), 20_000)).await,
@@ -341,10 +371,12 @@ async fn without_memory_nothing_new_is_taken_and_holders_continue() {
             "{refused:?}"
         );
     }
+
     assert_eq!(
         stage.renew(vec![renewing(&target, &held)]).await.unwrap(),
         [Ok(Renewed::Held)]
     );
+
     assert!(matches!(
         stage.release(&target, &held).await,
         Ok(Released::Freed { .. })
@@ -362,8 +394,10 @@ async fn without_memory_nothing_new_is_taken_and_holders_continue() {
 async fn a_number_is_reported_by_its_known_kind() {
     let stage = Stage::new().await;
     let kind = async |name: &str| stage.inspect(&of(&COUNTING_SEMAPHORE, name)).await.kind;
+
     let _: () = stage.ask(&["SET", "java", "3"]).await;
     assert_eq!(kind("java").await, Some(ObjectKind::Number));
+
     operate(&stage, &of(&COUNTING_SEMAPHORE, "plain"), set(3)).await;
     operate(&stage, &of(&SEMAPHORE, "leased"), set(3)).await;
     operate(&stage, &of(&LATCH, "latch"), Action::SetCount(3)).await;
@@ -375,6 +409,7 @@ async fn a_number_is_reported_by_its_known_kind() {
             Some(ObjectKind::Latch)
         )
     );
+
     let _: () = stage
         .ask(&["ZADD", "{java}:timeout", &NEVER.to_string(), "0123456789abcdef"])
         .await;
@@ -392,6 +427,7 @@ async fn names_with_tags_keep_their_keys_together() {
     let target = of(&SEMAPHORE, "{slots}:7");
     operate(&stage, &target, set(1)).await;
     stage.granted(&asking(&target, &ids(1))).await;
+
     let keys: BTreeSet<_> = stage.server.keys().await.into_iter().collect();
     assert!(
         keys.contains("{slots}:7") && keys.contains("{slots}:7:timeout"),

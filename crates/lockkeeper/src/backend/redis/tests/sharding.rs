@@ -18,7 +18,8 @@ struct Client {
 
 impl Client {
     fn of(url: &str) -> Self {
-        let (keeper, config) = (Keeper::start(), RedisConfig::from_url(url).unwrap());
+        let keeper = Keeper::start();
+        let config = RedisConfig::from_url(url).unwrap();
         Self {
             engine: RedisEngine::new(config, Arc::new(SystemClock), keeper.handle().clone()),
             _keeper: keeper,
@@ -40,7 +41,7 @@ impl Client {
     /// Acquires `count` free names, a hundred at a time.
     async fn burst(&self, count: usize) -> Vec<Renew> {
         let new = |owner: Owner| renewing(&target(Layout::Redisson, owner.as_str()), &owner);
-        let holds = Vec::from_iter((0..count).map(|_| new(owner())));
+        let holds: Vec<_> = (0..count).map(|_| new(owner())).collect();
         let acquire = async |hold: &Renew| {
             let result = self.ask(Acquire::new(&hold.target, &hold.owner, 3_600_000)).await;
             assert!(matches!(result, Ok(Acquired::Granted { .. })), "{result:?}");
@@ -79,6 +80,7 @@ async fn each_shard_gets_its_own_names(restriction: Restriction) {
     let client = Client::of(redis.url());
     let holds = client.burst(1_000).await;
     client.assert_excluded_by(&holds).await;
+
     let expected = match restriction {
         Restriction::ChecksSlots => Sharding::BySlot,
         _ => Sharding::ByProxy,
@@ -93,10 +95,12 @@ async fn a_renewal_finds_each_hold_without_a_probe(restriction: Restriction) {
     holds[7].owner = owner();
     let mut expected = vec![Ok(Renewed::Held); holds.len()];
     expected[7] = Ok(Renewed::Gone);
+
     let client = Client::of(redis.url());
     for _ in 0..2 {
         assert_eq!(client.ask(holds.clone()).await.unwrap(), expected);
     }
+
     let is_spread = client.engine.server.is_spread();
     assert_eq!(is_spread, restriction != Restriction::ChecksSlots);
 }
@@ -137,11 +141,13 @@ async fn replicas_are_rejected_behind_a_proxy_after_a_failed_probe() {
     RedisFeature::MinReplicasInScripts.require();
     let redis = ManagedRedis::start(Restriction::RoutesByFirstKey).await;
     let client = Client::of(&format!("{}?replicas=1", redis.url()));
+
     for (replicas, expected) in [(1, Refusal::Durability), (0, Refusal::Unsupported)] {
         for server in redis.servers() {
             let setting = ("SET", "min-replicas-to-write", replicas);
             let () = server.query(redis::cmd("CONFIG").arg(setting)).await;
         }
+
         let error = client
             .ask(asking(&target(Layout::Redisson, "a"), &owner()))
             .await

@@ -49,14 +49,18 @@ async fn messages_reach_their_channel_and_nothing_stays_subscribed() {
     let again = stage.engine.listen("a");
     assert!(again.channel().is_live());
     channels_become(&stage, &["a", "b"]).await;
+
     let quiet = b.channel().count();
     is_delivered(&stage, a.channel()).await;
     assert_eq!(b.channel().count(), quiet);
+
     drop(a);
     is_delivered(&stage, again.channel()).await;
+
     drop(again);
     channels_become(&stage, &["b"]).await;
     is_delivered(&stage, b.channel()).await;
+
     drop(b);
     channels_become(&stage, &[]).await;
 }
@@ -69,6 +73,7 @@ async fn a_lock_that_is_freed_wakes_its_waiters() {
         stage.granted(&asking(&target, &owner)).await;
         let subscription = subscribed(&stage, target.channel()).await;
         let seen = subscription.channel().count();
+
         assert_eq!(
             stage.release(&target, &owner).await,
             Ok(Released::Freed { receivers: 1 })
@@ -85,14 +90,17 @@ async fn probes_are_sent_only_while_a_caller_waits() {
         stage.server.calls("ping").await >= 2
     })
     .await;
+
     // A probe that takes longer than a heartbeat replaces the connection.
     live(subscription.channel()).await;
     drop(subscription);
     channels_become(&stage, &[]).await;
+
     let before = stage.server.calls("ping").await;
     // An absence cannot be awaited, so sleep for more than two heartbeats.
     tokio::time::sleep(PING_INTERVAL * 5 / 2).await;
     assert_eq!(stage.server.calls("ping").await, before);
+
     let subscription = subscribed(&stage, "b").await;
     is_delivered(&stage, subscription.channel()).await;
 }
@@ -115,6 +123,7 @@ async fn a_half_dead_link_is_noticed_and_replaced() {
     wait_until("the channel to be doubted", LONG_TIMEOUT, async || !channel.is_live()).await;
     // The first interval has had traffic, the second ends with a ping, and the third without its reply.
     assert_in_time!(began.elapsed() < PING_INTERVAL * 5, "{:?}", began.elapsed());
+
     hole.remove();
     live(channel).await;
     is_delivered(&stage, channel).await;
@@ -125,6 +134,7 @@ async fn a_cut_connection_is_reported_and_every_channel_is_resubscribed() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
     let stage = Stage::through(server, &proxy.url(), |config| config).await;
+
     let mut subscriptions = Vec::new();
     for number in 0..300 {
         subscriptions.push(stage.engine.listen(&format!("channel{number}")));
@@ -132,6 +142,7 @@ async fn a_cut_connection_is_reported_and_every_channel_is_resubscribed() {
     for subscription in &subscriptions {
         live(subscription.channel()).await;
     }
+
     for _ in 0..3 {
         let counts: Vec<_> = subscriptions
             .iter()
@@ -143,6 +154,7 @@ async fn a_cut_connection_is_reported_and_every_channel_is_resubscribed() {
             live(subscription.channel()).await;
         }
     }
+
     is_delivered(&stage, subscriptions[123].channel()).await;
     subscriptions.truncate(1);
     channels_become(&stage, &["channel0"]).await;
@@ -153,9 +165,11 @@ async fn a_server_that_was_away_is_listened_to_again() {
     let stage = Stage::new().await;
     let subscription = subscribed(&stage, "a").await;
     let seen = subscription.channel().count();
+
     stage.server.kill();
     changed(subscription.channel(), seen).await;
     assert!(!subscription.channel().is_live());
+
     // Subscribe while the server is down.
     let later = stage.engine.listen("b");
     stage.server.restart_empty();
@@ -174,12 +188,15 @@ async fn a_refused_subscription_does_not_spoil_the_next() {
         .start();
     let url = format!("redis://bob:hunter2@{}", server.address());
     let stage = Stage::through(server, &url, |config| config).await;
+
     let refused = stage.engine.listen("forbidden");
     let allowed = subscribed(&stage, "allowed").await;
     is_delivered(&stage, allowed.channel()).await;
+
     let next = subscribed(&stage, "allowed2").await;
     is_delivered(&stage, next.channel()).await;
     assert!(!refused.channel().is_live());
+
     // The subscription is retried. Changing a user's channels disconnects its subscribers, so this also reconnects.
     stage.ask::<()>(&["ACL", "SETUSER", "bob", "&forbidden"]).await;
     live(refused.channel()).await;
@@ -191,6 +208,7 @@ async fn a_refused_subscription_does_not_spoil_the_next() {
 async fn channels_that_come_and_go_quickly_end_as_wanted() {
     let stage = Stage::new().await;
     let other = subscribed(&stage, "other").await;
+
     for round in 0..200 {
         let subscription = stage.engine.listen("a");
         if round % 3 == 0 {
@@ -201,8 +219,10 @@ async fn channels_that_come_and_go_quickly_end_as_wanted() {
             tokio::task::yield_now().await;
         }
     }
+
     let last = subscribed(&stage, "a").await;
     is_delivered(&stage, last.channel()).await;
+
     drop(last);
     channels_become(&stage, &["other"]).await;
     is_delivered(&stage, other.channel()).await;
@@ -213,9 +233,11 @@ async fn an_engine_that_is_gone_leaves_no_connection() {
     let stage = Stage::new().await;
     let subscription = subscribed(&stage, "a").await;
     stage.granted(&asking(&target(Layout::Redisson, "a"), &owner())).await;
+
     let Stage { engine, keeper, server } = stage;
     drop(engine);
     is_delivered_on(&server, subscription.channel()).await;
+
     drop(subscription);
     wait_until("the connections to be closed", LONG_TIMEOUT, async || {
         let clients = server.client_list().await;

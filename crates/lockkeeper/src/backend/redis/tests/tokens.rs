@@ -8,18 +8,23 @@ use crate::engine::{Action, Cause, Operation};
 async fn only_the_holder_writes_a_token_back() {
     let stage = Stage::new().await;
     for layout in BOTH {
-        let (target, holder) = (target(layout, &format!("{layout:?}")), owner());
+        let target = target(layout, &format!("{layout:?}"));
+        let holder = owner();
         let (first, _) = stage.granted(&asking(&target, &holder)).await;
         let raise = |by, lead| {
             let (token, granted_at_us) = (first + lead, first);
             stage.perform(Operation::new(&target, Action::RaiseToken { token, granted_at_us }, by))
         };
-        let (other, lead) = (owner(), 90_000_000);
+
+        let other = owner();
+        let lead = 90_000_000;
         assert_eq!(raise(&other, 2 * lead).await.unwrap_err().cause, Cause::NotHeld);
         raise(&holder, lead).await.unwrap();
         assert_eq!(stage.inspect(&target).await.token.unwrap().get(), first + lead);
+
         stage.release(&target, &holder).await.unwrap();
         assert_eq!(stage.granted(&asking(&target, &other)).await.0, first + lead + 1);
+
         let elsewhere = super::target(layout, &format!("other{layout:?}"));
         assert!(stage.granted(&asking(&elsewhere, &other)).await.0 < first + lead);
     }
@@ -31,12 +36,15 @@ async fn the_high_water_mark_follows_once_many_names_are_written_back_far_ahead(
     let stage = Stage::new().await;
     let mut granted = Vec::new();
     for number in 0..=MAX_NAMES_AHEAD as u64 {
-        let (target, holder) = (target(Layout::Plain, &number.to_string()), owner());
+        let target = target(Layout::Plain, &number.to_string());
+        let holder = owner();
         granted.push(stage.granted(&asking(&target, &holder)).await.0);
-        let (token, granted_at_us) = ((1 << 52) + number, 7);
+        let token = (1 << 52) + number;
+        let granted_at_us = 7;
         let raise = Operation::new(&target, Action::RaiseToken { token, granted_at_us }, &holder);
         stage.perform(raise).await.unwrap();
     }
+
     let ahead = granted.iter().position(|token| *token > 1 << 52);
     assert_eq!(ahead, Some(MAX_NAMES_AHEAD));
     let entries: usize = stage.ask(&["ZCARD", target(Layout::Plain, "a").clock_key()]).await;
@@ -47,10 +55,12 @@ async fn the_high_water_mark_follows_once_many_names_are_written_back_far_ahead(
 async fn a_late_release_leaves_the_next_holder_and_its_record_alone() {
     let stage = Stage::new().await;
     for layout in BOTH {
-        let (target, former, holder) = (target(layout, &format!("{layout:?}")), owner(), owner());
+        let target = target(layout, &format!("{layout:?}"));
+        let (former, holder) = (owner(), owner());
         stage.granted(&asking(&target, &former)).await;
         assert_eq!(stage.force_release(&target).await, Ok(true));
         let tokens = stage.granted(&asking(&target, &holder)).await;
+
         assert_eq!(stage.release(&target, &former).await, Ok(Released::NotThere));
         assert_eq!(stage.granted(&asking(&target, &holder)).await, tokens);
     }

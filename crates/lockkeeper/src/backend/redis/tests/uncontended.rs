@@ -57,16 +57,19 @@ async fn of_other_process(stage: &Stage, step: Acquire) -> Acquired {
 async fn a_pair_takes_two_requests_and_few_commands() {
     let _stopped = stop_timers();
     let stage = stage().await;
+
     // The scripts themselves count as commands.
     for (layout, scripts, commands) in [(Layout::Redisson, 1, 11), (Layout::Plain, 2, 12)] {
         let step = asking(&target(layout, &format!("{layout:?}")), &owner());
         stage.ask::<()>(&["CONFIG", "RESETSTAT"]).await;
+
         let pair = async {
             stage.granted(&step).await;
             unlock(&stage, &step).await
         };
         assert_eq!(stage.counting(pair).await, (FREED, 2));
         assert_eq!(stage.server.calls("evalsha").await, scripts);
+
         let mut total = 0;
         for command in "evalsha time exists zcount zscore zadd pexpire hset hdel publish set getrange del".split(' ') {
             total += stage.server.calls(command).await;
@@ -88,6 +91,7 @@ async fn a_retry_of_a_small_grant_gets_the_same_token() {
         {
             assert!((1..=30_000).contains(&stage.ask::<i64>(&["PTTL", key]).await));
         }
+
         assert_eq!(stage.granted(&step).await, granted);
     }
 }
@@ -108,19 +112,24 @@ async fn the_general_script_decides_what_is_unusual() {
     for layout in BOTH {
         let stage = stage().await;
         let acquire = async |name| stage.acquire(&asking(&target(layout, name), &owner())).await;
+
         stage.ask::<()>(&["RPUSH", "list", "x"]).await;
         let list = StepError::none(Cause::WrongKind(ObjectKind::Other("list")));
         assert_eq!(acquire("list").await, Err(list.clone()));
+
         stage.engine.forget_contention();
         assert_eq!(
             unlock(&stage, &asking(&target(layout, "list"), &owner())).await,
             Err(list)
         );
+
         stage.ask::<()>(&["ZADD", CLOCK_KEY, "5000000000000000", "ahead"]).await;
         assert_eq!(acquire("ahead").await, Ok(Acquired::granted(5_000_000_000_000_001, 1)));
+
         let peer_token = ["SET", "redisson_lock_token:{fenced}", "6000000000000000"];
         stage.ask::<()>(&peer_token).await;
         assert_eq!(acquire("fenced").await, Ok(Acquired::granted(6_000_000_000_000_001, 1)));
+
         stage.ask::<()>(&["ZADD", CLOCK_KEY, "7000000000000000", ""]).await;
         assert_eq!(acquire("free").await, Ok(Acquired::granted(7_000_000_000_000_001, 1)));
     }
@@ -131,22 +140,27 @@ async fn the_general_script_decides_what_is_unusual() {
 async fn only_the_first_attempt_pays_for_a_declined_script() {
     let _stopped = stop_timers();
     let stage = stage().await;
-    let (clock, config) = (Arc::new(HandClock::default()), stage.engine.server.config.clone());
+    let clock = Arc::new(HandClock::default());
+    let config = stage.engine.server.config.clone();
     let engine = RedisEngine::connect(config, clock.clone(), tokio::runtime::Handle::current()).await;
     let engine: &dyn Engine = &*engine.unwrap();
     let requests_for = async |name: &str| {
-        let (before, step) = (engine.round_trips(), asking(&target(Layout::Redisson, name), &owner()));
+        let before = engine.round_trips();
+        let step = asking(&target(Layout::Redisson, name), &owner());
         // The two clocks drift apart, which a long timeout tolerates.
         let timeout = Duration::from_secs(600);
         engine.ask(StepOrigin::Background, step, timeout).await.unwrap();
         engine.round_trips() - before
     };
+
     assert_eq!(requests_for("busy").await, 1);
     assert_eq!(requests_for("busy").await, 2);
+
     for _ in 0..3 {
         clock.advance(Duration::from_millis(900));
         assert_eq!(requests_for("busy").await, 1);
     }
+
     clock.advance(Duration::from_secs(1));
     assert_eq!(requests_for("busy").await, 2);
 
@@ -171,9 +185,11 @@ async fn a_queued_waiter_unknown_to_the_holder_gets_the_lock() {
     let stage = stage().await;
     let hold = asking(&target(Layout::Redisson, "a"), &owner());
     stage.granted(&hold).await;
+
     let subscription = stage.engine.listen(&hold.target.process_channel("waiter"));
     subscription.channel().becomes_live().await;
     of_other_process(&stage, waiting(&hold.target, "waiter:1")).await;
+
     assert_eq!(unlock(&stage, &hold).await, FREED);
     assert_eq!(stage.inspect(&hold.target).await.holders[0].owner.as_str(), "waiter:1");
     let is_told = async || matches!(subscription.channel().next_notice(), Some(Notice::Granted(..)));
@@ -185,10 +201,12 @@ async fn a_fair_waiter_unknown_to_the_holder_is_woken() {
     let stage = stage().await;
     let hold = asking(&target(Layout::Redisson, "a"), &owner());
     stage.granted(&hold).await;
+
     let fair = Arc::new(Target::new(&FAIR_MUTEX, hold.target.name.clone()));
     let subscription = stage.engine.listen(&fair.waiter_channel("waiter:1"));
     subscription.channel().becomes_live().await;
     of_other_process(&stage, waiting(&fair, "waiter:1")).await;
+
     // The holder yields to any client that has received a message.
     assert_eq!(unlock(&stage, &hold).await, Ok(Released::Freed { receivers: 1 }));
 }
@@ -199,6 +217,7 @@ async fn a_poller_unknown_to_the_holder_starts_the_count_for_a_yield() {
         let stage = stage().await;
         let hold = asking(&target(layout, "a"), &owner());
         stage.granted(&hold).await;
+
         let polling = Acquire {
             if_busy: IfBusy {
                 polls_for_ms: Some(60_000),
@@ -209,6 +228,7 @@ async fn a_poller_unknown_to_the_holder_starts_the_count_for_a_yield() {
         of_other_process(&stage, polling).await;
         let yield_record = async || stage.ask::<String>(&["GET", hold.target.yield_key()]).await;
         assert!(yield_record().await.starts_with("0 "));
+
         assert_eq!(unlock(&stage, &hold).await, FREED);
         assert!(!yield_record().await.starts_with("0 "));
     }
@@ -220,8 +240,10 @@ async fn a_full_server_refuses_acquires_and_performs_releases() {
         let stage = stage().await;
         let step = asking(&target(layout, "a"), &owner());
         stage.granted(&step).await;
+
         stage.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
         assert_eq!(unlock(&stage, &step).await, FREED);
+
         let error = stage.acquire(&step).await.unwrap_err();
         assert!(matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _)) && error.effect == Effect::None);
         assert!(!stage.ask::<bool>(&["EXISTS", "a"]).await);
@@ -236,6 +258,7 @@ async fn a_native_release_needs_only_hdel(forbidden: &str) {
     stage
         .ask::<()>(&["ACL", "SETUSER", "default", &format!("-{forbidden}")])
         .await;
+
     let released = unlock(&stage, &step).await;
     assert_eq!(stage.ask::<i64>(&["PTTL", "a"]).await > 0, forbidden == "hdel");
     match released {
@@ -250,8 +273,10 @@ async fn a_native_release_needs_only_hdel(forbidden: &str) {
 #[test(wire)]
 async fn an_unknown_error_for_hdel_is_not_taken_for_a_lost_hold() {
     let server = RedisServer::start();
+
     // A proxy that loses the reply to a successful `HDEL`, and says so in its own words.
-    let (listener, upstream) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), server.address());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let upstream = server.address();
     let url = format!("redis://{}", listener.local_addr().unwrap());
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
@@ -271,9 +296,11 @@ async fn an_unknown_error_for_hdel_is_not_taken_for_a_lost_hold() {
             });
         }
     });
+
     let stage = Stage::through(server, &url, |config| config).await;
     let hold = asking(&target(Layout::Redisson, "a"), &owner());
     stage.granted(&hold).await;
+
     let released = unlock(&stage, &hold).await;
     assert_eq!(released.map_err(|error| error.effect), Err(Effect::Possible));
 }
@@ -285,10 +312,12 @@ async fn a_busy_name_waits_for_replicas_only_once() {
     let stage = stage().await;
     let step = asking(&target(Layout::Redisson, "a"), &owner());
     stage.granted(&step).await;
+
     let url = format!("{}?replicas=1", stage.server.url());
     let config = RedisConfig::from_url(&url).unwrap();
     let engine = RedisEngine::connect(config, Arc::new(SystemClock), tokio::runtime::Handle::current()).await;
     let engine: &dyn Engine = &*engine.unwrap();
+
     let refused = engine.ask(StepOrigin::Background, asking(&step.target, &owner()), 6 * LONG_TIMEOUT);
     assert!(matches!(refused.await.unwrap().reply, Acquired::Busy(_)));
     assert_eq!(stage.server.calls("wait").await, 1);

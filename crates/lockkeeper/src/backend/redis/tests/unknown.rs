@@ -40,6 +40,7 @@ async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
         let outcome = acquire_within(&stage, &acquire, timeout).await;
         assert_in_time!(began.elapsed() < LIMIT);
         assert!(is_unreachable(&outcome, Effect::Possible), "{outcome:?}");
+
         let Some(crate::engine::UseBy::At(use_by)) = acquire.requests.open_until() else {
             panic!("the request is no longer in flight")
         };
@@ -63,6 +64,7 @@ async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
         })
         .await;
         assert_eq!(stage.server.keys().await, keys);
+
         assert!(matches!(
             stage.granted(&asking(&target(layout, "a"), &owner())).await,
             (_, 1)
@@ -76,9 +78,11 @@ async fn a_lost_reply_is_unknown_and_the_same_owner_gets_the_same_tokens() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
     let stage = Stage::through(server, &proxy.url(), |config| config).await;
+
     for layout in BOTH {
         let warm = target(layout, &format!("warm{layout:?}"));
         stage.granted(&asking(&warm, &owner())).await;
+
         let acquire = asking(&target(layout, &format!("{layout:?}")), &owner());
         let lost = proxy.on(Matcher::command("EVALSHA")).swallow_reply_then_reset();
         let outcome = stage.acquire(&acquire).await;
@@ -103,12 +107,14 @@ async fn a_retried_request_changes_nothing() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
     let stage = Stage::through(server, &proxy.url(), |config| config).await;
+
     for layout in BOTH {
         let target = target(layout, &format!("{layout:?}"));
         stage
             .granted(&asking(&self::target(layout, &format!("warm{layout:?}")), &owner()))
             .await;
         let owner = owner();
+
         proxy.on(Matcher::command("EVALSHA")).repeat_request();
         let (first, block) = stage.granted(&asking(&target, &owner)).await;
         assert_eq!(
@@ -116,6 +122,7 @@ async fn a_retried_request_changes_nothing() {
             Some(first + u64::from(block) - 1)
         );
         assert_eq!(stage.inspect(&target).await.holders[0].holds, 1);
+
         stage.release(&target, &owner).await.unwrap();
     }
 }
@@ -123,8 +130,10 @@ async fn a_retried_request_changes_nothing() {
 #[test(timed)]
 async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
     let stage = Stage::new().await;
-    let (target, owner) = (target(Layout::Redisson, "a"), owner());
+    let target = target(Layout::Redisson, "a");
+    let owner = owner();
     stage.granted(&asking(&target, &owner)).await;
+
     stage.server.kill();
     let began = Instant::now();
     // The first call may still use the connection that was just closed.
@@ -138,6 +147,7 @@ async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
     })
     .await;
     assert_in_time!(began.elapsed() < Duration::from_secs(2), "at once, not after the limit");
+
     // A short timeout also holds during the reconnect backoff.
     for _ in 0..20 {
         let began = Instant::now();
@@ -145,6 +155,7 @@ async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
         assert!(is_unreachable(&outcome, Effect::None), "{outcome:?}");
         assert_in_time!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
     }
+
     stage.server.restart_empty();
     wait_until("a grant", LONG_TIMEOUT, async || {
         stage.acquire(&asking(&target, &owner)).await
@@ -160,14 +171,17 @@ async fn many_callers_share_one_attempt_to_connect() {
     stage
         .granted(&asking(&target(Layout::Redisson, "warm"), &owner()))
         .await;
+
     let before = proxy.connections();
     assert_eq!(proxy.reset_all(), 2);
+
     let stage = &stage;
     let calls = (0..100).map(|number| async move {
         let acquire = asking(&target(Layout::Redisson, &format!("lock{number}")), &owner());
         wait_until("a grant", LONG_TIMEOUT, async || stage.acquire(&acquire).await).await
     });
     futures_util::future::join_all(calls).await;
+
     let made = proxy.connections() - before;
     assert!(made < 5, "{made}: more than one only if it takes long");
 }
@@ -180,9 +194,11 @@ async fn a_connection_that_is_silent_for_too_long_is_replaced() {
     let timeout = Duration::from_millis(500);
     let url = format!("{}?response-timeout={timeout:?}", proxy.url());
     let stage = Stage::through(server, &url, |config| config).await;
+
     let warm = target(Layout::Redisson, "warm");
     let warm_up = async || acquire_within(&stage, &asking(&warm, &owner()), timeout).await;
     wait_until("a connection", LONG_TIMEOUT, warm_up).await;
+
     let hole = proxy.on(Matcher::command("EVALSHA")).black_hole();
     let mut unanswered = 0;
     let began = Instant::now();
@@ -195,6 +211,7 @@ async fn a_connection_that_is_silent_for_too_long_is_replaced() {
         hole.remove();
         assert_in_time!(began.elapsed() < LONG_TIMEOUT, "the connection is never replaced");
     }
+
     assert!((1..=2).contains(&unanswered), "{unanswered}");
 }
 
@@ -203,6 +220,7 @@ async fn the_timeout_covers_connecting_too() {
     let stage = Stage::new().await;
     stage.server.freeze();
     let timeout = Duration::from_millis(100);
+
     // The foreground connection does not exist yet. The kernel accepts it, but no reply follows.
     for _ in 0..3 {
         let began = Instant::now();
@@ -210,6 +228,7 @@ async fn the_timeout_covers_connecting_too() {
         assert!(is_unreachable(&outcome, Effect::None), "{outcome:?}");
         assert_in_time!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
     }
+
     stage.server.thaw();
     wait_until("a grant", LONG_TIMEOUT, async || {
         stage.acquire(&asking(&target(Layout::Redisson, "a"), &owner())).await
@@ -223,6 +242,7 @@ async fn dropped_calls_do_not_disturb_the_others() {
     let stage = Stage::new().await;
     let target = target(Layout::Redisson, "a");
     stage.granted(&asking(&target, &owner())).await;
+
     for round in 0..200_u64 {
         let impatient = asking(&self::target(Layout::Redisson, &format!("dropped{round}")), &owner());
         let call = stage
@@ -232,11 +252,13 @@ async fn dropped_calls_do_not_disturb_the_others() {
         let dropped = tokio::time::timeout(Duration::from_micros(round * 3), call)
             .await
             .is_err();
+
         let mine = self::target(Layout::Redisson, &format!("mine{round}"));
         let owner = owner();
         stage.granted(&asking(&mine, &owner)).await;
         let held = stage.inspect(&mine).await;
         assert_eq!(held.holders[0].owner, owner.as_str());
+
         if dropped && impatient.requests.first_sent().is_some() {
             assert!(impatient.requests.open_until().is_some());
         }
@@ -246,16 +268,20 @@ async fn dropped_calls_do_not_disturb_the_others() {
 /// Otherwise each attempt to reach one full shard would renew the holds on all others.
 #[test(wire)]
 async fn a_broken_connection_is_reported_but_a_failed_handshake_is_not() {
-    let (server, keeper) = (RedisServer::start(), Keeper::start());
+    let server = RedisServer::start();
+    let keeper = Keeper::start();
     let proxy = Proxy::start(server.address());
     let config = RedisConfig::from_url(&proxy.url()).unwrap();
     let engine = RedisEngine::new(config, Arc::new(SystemClock), keeper.handle().clone());
     let disconnections = engine.disconnections().unwrap();
+
     let cut = proxy.on(Matcher::command("TIME")).swallow_reply_then_reset();
     engine.reach().await.unwrap_err();
     cut.remove();
+
     let _pooled = Pool::new(&engine.server, keeper.handle(), 1).open().await.unwrap();
     assert_eq!(disconnections.notified().now_or_never(), None);
+
     proxy.reset_all();
     tokio::time::timeout(LONG_TIMEOUT, disconnections.notified())
         .await

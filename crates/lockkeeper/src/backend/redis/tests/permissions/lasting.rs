@@ -33,16 +33,20 @@ async fn a_command_that_is_allowed_only_for_other_keys_is_refused() {
 #[test(wire)]
 async fn a_full_server_hands_off_nothing_without_an_expiry() {
     let Some(stage) = recent_stage().await else { return };
-    let (target, holder) = (target(Layout::Redisson, "a"), owner());
+    let target = target(Layout::Redisson, "a");
+    let holder = owner();
     stage.granted(&asking(&target, &holder)).await;
+
     let mut waiter = stage.server.connection().await;
     let subscribe = redis::cmd("SUBSCRIBE").arg(target.process_channel("waiter")).take();
     subscribe.exec_async(&mut waiter).await.unwrap();
     stage
         .ask::<()>(&["ZADD", target.queue_key(), "1", "30000 1 waiter:1"])
         .await;
+
     stage.ask::<()>(&["ACL", "SETUSER", "default", "-pexpire"]).await;
     stage.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
+
     let error = stage.release(&target, &holder).await.unwrap_err();
     assert!(stage.ask::<i64>(&["PTTL", "a"]).await > 0);
     assert!(format!("{error:?}").contains("'pexpire'"), "{error:?}");

@@ -20,11 +20,13 @@ use crate::engine::{MUTEX, PLAIN_MUTEX};
 #[test(stores)]
 async fn each_object_works_with_these_commands_and_with_none_less() {
     RedisFeature::SubcommandRules.require();
+
     let mut idle = Vec::new();
     for needs in &*OBJECT_NEEDS {
         let trial = Trial::of(needs).await;
         let refused = trial.everything().await;
         assert!(refused.is_empty(), "{}: {refused:?}", needs.object);
+
         for command in &needs.commands {
             trial.set_user(&[&format!("-{command}")]).await;
             let refused = trial.everything().await;
@@ -33,9 +35,11 @@ async fn each_object_works_with_these_commands_and_with_none_less() {
             }
             trial.set_user(&[&format!("+{command}")]).await;
         }
+
         let refused = trial.everything().await;
         assert!(refused.is_empty(), "{}: {refused:?}", needs.object);
     }
+
     assert_eq!(idle, [], "nothing was refused without these");
 }
 
@@ -43,6 +47,7 @@ async fn each_object_works_with_these_commands_and_with_none_less() {
 #[test(stores)]
 async fn a_forbidden_command_is_named_and_leaves_nothing_half_written() {
     needs!(Need::CCompiler);
+
     // The probe runs one command.
     let mut tried = BTreeSet::from(["probe"]);
     for needs in &*OBJECT_NEEDS {
@@ -55,6 +60,7 @@ async fn a_forbidden_command_is_named_and_leaves_nothing_half_written() {
         }
         tried.extend(trial.forbidding.unwrap().scripts.into_inner().unwrap().into_keys());
     }
+
     let all = crate::backend::redis::loading::all();
     assert_eq!(tried, all.iter().map(|script| script.name()).collect());
 }
@@ -69,6 +75,7 @@ async fn each_object_works_with_these_patterns_and_with_none_less() {
             trial.set_user(&rules.split(' ').collect::<Vec<_>>()).await;
             trial.everything().await
         };
+
         for start in keys(&needs.object) {
             let refused = without(Some(&start), None).await;
             let object = format!("{start}{PREFIX}").replace(ANY_TAG, CLOCK_TAG);
@@ -80,6 +87,7 @@ async fn each_object_works_with_these_patterns_and_with_none_less() {
                 needs.object
             );
         }
+
         for channel in channels(&needs.object) {
             let refused = without(None, Some(&channel)).await;
             assert!(
@@ -90,6 +98,7 @@ async fn each_object_works_with_these_patterns_and_with_none_less() {
                 needs.object
             );
         }
+
         assert!(without(None, None).await.is_empty());
     }
 }
@@ -102,6 +111,7 @@ fn the_guide_has_the_same_tables() {
         let commands = format!("`+{}", commands.join(" +"));
         assert!(guide.contains(&commands), "{commands}");
     }
+
     let patterns = |sign: char, starts: BTreeSet<String>| {
         let patterns: Vec<_> = starts.iter().map(|start| format!("{sign}{start}{PREFIX}*")).collect();
         match patterns.as_slice() {
@@ -109,18 +119,20 @@ fn the_guide_has_the_same_tables() {
             patterns => format!("`{}`", patterns.join(" ")),
         }
     };
+
     let of_base = BASE
         .iter()
         .map(|(purpose, commands)| format!("| {purpose} | `+{}` |\n", commands.join(" +")));
     let of_objects = OBJECT_NEEDS.iter().map(|needs| {
-        let (keys, channels) = (keys(&needs.object), channels(&needs.object));
-        let (keys, channels) = (patterns('~', keys), patterns('&', channels));
+        let keys = patterns('~', keys(&needs.object));
+        let channels = patterns('&', channels(&needs.object));
         format!(
             "| {} | `+{}` | {keys} | {channels} |\n",
             needs.object,
             needs.commands.join(" +")
         )
     });
+
     let missing: Vec<_> = of_base.chain(of_objects).filter(|row| !guide.contains(row)).collect();
     assert!(
         missing.is_empty(),
@@ -164,6 +176,7 @@ async fn the_guides_whole_user_works() {
         .next()
         .unwrap();
     let rules: Vec<_> = rules.split_whitespace().collect();
+
     let trial = Trial::of(&OBJECT_NEEDS[0]).await;
     trial.set_user(&[&["reset", "on", ">hunter2"], &*rules].concat()).await;
     assert!(trial.everything().await.is_empty());
@@ -193,12 +206,14 @@ async fn each_base_permission_is_needed() {
     let needs = &OBJECT_NEEDS[0];
     let trial = Trial::of(needs).await;
     let url = format!("redis://u:hunter2@{}", trial.stage.server.address());
+
     // Only Redis 6 can forbid `HELLO`.
     let commands = BASE.iter().flat_map(|(_, commands)| *commands);
     for command in commands.filter(|command| **command != "hello") {
         trial.set_user(&[&format!("-{command}")]).await;
         trial.admin(&["SCRIPT", "FLUSH"]).await;
         trial.admin(&["ACL", "LOG", "RESET"]).await;
+
         let keeper = Keeper::start();
         let config = RedisConfig::from_url(&url).unwrap();
         let connected = RedisEngine::connect(config, Arc::new(SystemClock), keeper.handle().clone()).await;
@@ -212,12 +227,14 @@ async fn each_base_permission_is_needed() {
                     .await
                     .unwrap();
             }
+
             if *command == "unsubscribe" {
                 drop(subscription);
             } else {
                 until_refused(&trial, command).await;
             }
         }
+
         until_refused(&trial, command).await;
         assert_eq!(connected.is_err(), *command == "time", "{command}");
         trial.set_user(&[&format!("+{command}")]).await;

@@ -92,6 +92,7 @@ impl Trial {
             forbidding.step(&self.stage.server, &step).await;
             return false;
         }
+
         self.stage.engine.forget_contention();
         match self.stage.perform(step).await {
             Err(StepError {
@@ -109,6 +110,7 @@ impl Trial {
     pub(super) async fn everything(&self) -> Refused {
         self.admin(&["FLUSHDB"]).await;
         self.admin(&["ACL", "LOG", "RESET"]).await;
+
         for kind in specs(&self.needs.object) {
             match kind {
                 spec if spec == &LATCH => self.latch().await,
@@ -131,6 +133,7 @@ impl Trial {
                 }
             }
         }
+
         if specs(&self.needs.object).is_empty() {
             if self.needs.object == LISTING {
                 let everything = Pattern::new("*").unwrap();
@@ -139,6 +142,7 @@ impl Trial {
             }
             self.checks().await;
         }
+
         self.refused().await
     }
 
@@ -149,6 +153,7 @@ impl Trial {
                 .unwrap()
                 .to_lowercase()
         };
+
         log.iter()
             .filter(|entry| field(entry, "username") == "u")
             .map(|entry| (field(entry, "reason"), field(entry, "object")))
@@ -191,6 +196,7 @@ impl Trial {
             }))
             .await;
         }
+
         for id in &waiters {
             self.step(samples::return_ticket(target, id)).await;
         }
@@ -226,9 +232,11 @@ impl Trial {
     async fn held(&self, kind: &'static ObjectSpec, name: &str) {
         let target = self.target(kind, name);
         let (first, second, third) = (owner(), owner(), owner());
+
         // A token ahead of the clock gets an entry in the clock key, and removes the old one.
         self.admin(&["SET", target.peer_token_key(), "4000000000000000"]).await;
         self.admin(&["ZADD", target.clock_key(), "7", "old"]).await;
+
         self.acquire(&target, &first, 5_000, WAITS).await;
         self.acquire(&target, &first, 60_000, WAITS).await;
         for if_busy in [WAITS, WAITS, IfBusy::GIVE_UP] {
@@ -236,13 +244,16 @@ impl Trial {
             self.acquire(&target, &third, 5_000, if_busy).await;
         }
         self.queue_up(&target).await;
+
         // Cover extending the TTL, capping it at the longest lease, and extending with another longest lease.
         self.renew(&target, &first, 30_000, 30_000).await;
         self.renew(&target, &first, 1_000, 2_000).await;
         self.renew(&target, &first, 30_000, 60_000).await;
         self.renew(&target, &second, 30_000, 30_000).await;
+
         self.release(&target, &owner()).await;
         self.release(&target, &third).await;
+
         // A fenced mutex hands off to waiters of an ordinary mutex.
         let next = owner();
         let queue_entry = format!("1000 1 {}", next.as_str());
@@ -250,9 +261,11 @@ impl Trial {
         let listener = self.listener(&target.process_channel(next.process())).await;
         self.release(&target, &first).await;
         drop(listener);
+
         self.acquire(&target, &third, 5_000, WAITS).await;
         self.acquire(&target, &second, 5_000, WAITS).await;
         self.release(&target, &second).await;
+
         self.force(&target).await;
         self.force(&target).await;
         self.admin(&["DEL", target.key()]).await;
@@ -268,11 +281,13 @@ impl Trial {
             stray.extend(&words[1..]);
             self.admin(&["DEL", target.key()]).await;
             self.admin(&stray).await;
+
             self.acquire(&target, &first, 5_000, IfBusy::GIVE_UP).await;
             self.renew(&target, &first, 5_000, 5_000).await;
             self.release(&target, &first).await;
             self.force(&target).await;
         }
+
         self.admin(&["DEL", target.key()]).await;
     }
 
@@ -280,6 +295,7 @@ impl Trial {
     async fn special(&self, kind: &'static ObjectSpec) {
         let target = self.target(kind, "special");
         let (first, second) = (owner(), owner());
+
         match kind {
             spec if [&MUTEX, &PLAIN_MUTEX].contains(&spec) => {
                 // Uncontended, with a token from a quorum that is near the clock and one that is far ahead.
@@ -296,6 +312,7 @@ impl Trial {
                     self.step(Step::Operate(raise)).await;
                 }
                 self.release(&target, &first).await;
+
                 // A release that meets a poller.
                 self.acquire(&target, &first, 5_000, IfBusy::GIVE_UP).await;
                 let polling = Acquire {
@@ -316,6 +333,7 @@ impl Trial {
                 self.acquire(&target, &waiter, 5_000, WAITS).await;
                 self.release(&target, &second).await;
                 self.release(&target, &waiter).await;
+
                 // A dead waiter ahead, and one that is not the head while the lock is free.
                 self.admin(&["RPUSH", target.fair_queue_key(), "dead:1", "alive:2"])
                     .await;
@@ -331,6 +349,7 @@ impl Trial {
                 self.acquire(&target, &second, 9_000, WAITS).await;
                 self.acquire(&writing, &owner(), 5_000, WAITS).await;
                 self.acquire(&target, &owner(), 5_000, WAITS).await;
+
                 self.release(&target, &second).await;
                 self.convert(&writing, &second, &first).await;
                 self.acquire(&target, &owner(), 5_000, WAITS).await;
@@ -347,6 +366,7 @@ impl Trial {
             let operation = Operation::new(&target, action, &owner());
             self.step(Step::Operate(operation)).await
         };
+
         for last in [Action::CountDown, Action::RemoveLatch] {
             for action in [
                 Action::SetCount(2),
@@ -359,6 +379,7 @@ impl Trial {
                 act(action).await;
             }
         }
+
         self.admin(&["DEL", target.key()]).await;
         self.admin(&["HSET", target.key(), "mode", "read"]).await;
         act(Action::SetCount(2)).await;
@@ -385,7 +406,9 @@ impl Trial {
             let operation = Operation::new(&target, Action::Barrier(action), idempotency_key);
             self.step(Step::Operate(operation)).await
         };
-        let (parties, lease_ms) = (2, 9_000);
+        let parties = 2;
+        let lease_ms = 9_000;
+
         for last in [BarrierAction::Open { lease_ms }, BarrierAction::Leave { lease_ms }] {
             let (first, second) = (owner(), owner());
             for (lease_ms, acts, party) in [(5_000, false, &first), (9_000, true, &second)] {
@@ -400,12 +423,15 @@ impl Trial {
                 .await;
                 act(BarrierAction::Heartbeat { lease_ms: 60_000 }, party).await;
             }
+
             act(BarrierAction::Query, &owner()).await;
             act(last, &second).await;
             act(BarrierAction::Heartbeat { lease_ms: 60_000 }, &first).await;
         }
+
         act(BarrierAction::Leave { lease_ms }, &owner()).await;
         act(BarrierAction::Reset { parties }, &owner()).await;
+
         self.admin(&["DEL", target.key()]).await;
         self.admin(&["HSET", target.key(), "mode", "read"]).await;
         act(BarrierAction::Query, &owner()).await;
@@ -423,10 +449,12 @@ impl Trial {
             _ => owner(),
         };
         let (first, second) = (ids(), ids());
+
         for life_ms in [None, Some(60_000)] {
             act(Action::TrySetPermits { permits: 2, life_ms }).await;
             act(Action::SetPermits(3)).await;
             act(Action::CountPermits).await;
+
             for owner in [&first, &second, &first] {
                 self.acquire(&target, owner, 50_000, WAITS).await;
             }
@@ -434,10 +462,12 @@ impl Trial {
                 self.renew(&target, &first, 60_000, 60_000).await;
                 self.renew(&target, &first, 1_000, 2_000).await;
             }
+
             act(Action::SetPermits(1)).await;
             self.queue_up(&target).await;
             self.release(&target, &first).await;
             self.release(&target, &first).await;
+
             for permits in [5, -1] {
                 act(Action::AddPermits {
                     permits,
@@ -445,6 +475,7 @@ impl Trial {
                 })
                 .await;
             }
+
             // One expired permit, and one without an expiry.
             let ends = target.permits_key();
             self.admin(&["ZADD", &ends, "1", "dead", "922337203685477", "java"])
@@ -453,12 +484,14 @@ impl Trial {
             self.acquire(&target, &ids(), 50_000, WAITS).await;
             self.admin(&["ZADD", &ends, "1", "dead"]).await;
             self.release(&target, &second).await;
+
             act(Action::DrainPermits).await;
             self.acquire(&target, &ids(), 50_000, WAITS).await;
             act(Action::RemovePermits).await;
             act(Action::RemovePermits).await;
             self.admin(&["DEL", target.key(), &ends]).await;
         }
+
         self.admin(&["HSET", target.key(), "mode", "read"]).await;
         act(Action::CountPermits).await;
         act(Action::TrySetPermits {
@@ -472,6 +505,7 @@ impl Trial {
     async fn checks(&self) {
         let name = Name::new(&format!("{PREFIX}seen")).unwrap();
         let target = self.target(&FAIR_MUTEX, "seen");
+
         for words in [
             ["HSET", "u:1", "1"].as_slice(),
             &["HSET", "mode", "read", "u:1", "1"],
@@ -484,6 +518,7 @@ impl Trial {
             self.admin(&command).await;
             self.admin(&["ZADD", &target.permits_key(), "1", "id"]).await;
             self.admin(&["ZADD", target.queue_key(), "1", "1000 1 u:3"]).await;
+
             self.step(Step::Inspect(Inspect::of(name.clone()))).await;
             self.admin(&["RPUSH", target.fair_queue_key(), "u:2"]).await;
             self.step(Step::Inspect(Inspect::of(name.clone()))).await;
@@ -499,12 +534,14 @@ pub(super) fn rules_without(needs: &ObjectCommands, key: Option<&str>, channel: 
         .chain(needs.commands.iter().map(String::as_str))
         .map(|command| format!("+{command}"))
         .collect();
+
     let patterns = |sign: char, starts: BTreeSet<String>, without: Option<&str>| {
         let kept = starts.iter().filter(|start| Some(&***start) != without);
         kept.map(|start| format!("{sign}{start}{PREFIX}*"))
             .collect::<Vec<_>>()
             .join(" ")
     };
+
     format!(
         "on >hunter2 resetkeys ~lockkeeper_probe:* {} resetchannels {} -@all {}",
         patterns('~', keys(&needs.object), key),
