@@ -26,26 +26,30 @@ const VERSION_3: &str =
 
 #[test(wire, multi_thread)]
 async fn holders_and_waiters_outlive_an_upgrade_until_their_version_is_retired() {
-    let (server, name) = (PostgresServer::shared().await, PostgresServer::fresh_schema());
-    let (relay, client) = (server.relay(), server.client().await);
+    let server = PostgresServer::shared().await;
+    let name = PostgresServer::fresh_schema();
+    let relay = server.relay();
+    let client = server.client().await;
     let url = format!(
         "{}?lockkeeper-schema={name}&connect-timeout=30s",
         PostgresServer::url_of(&[relay.address()])
     );
+
     let mutex = |keeper: &Keeper| keeper.mutex("a").lease(Lease::renewed(HOUR)).max_wait(LONG_TIMEOUT);
     let upgrade = async |migrations: &[&[&str]]| {
         let statement = script(&name, migrations).unwrap();
         wait_until("the upgrade", LONG_TIMEOUT, async || client.try_sql(&statement).await).await;
     };
-    let (holder, other) = (
-        Keeper::connect(&url).await.unwrap(),
-        Keeper::connect(&url).await.unwrap(),
-    );
-    let (guard, wanted) = (mutex(&holder).lock().await.unwrap(), mutex(&other));
+
+    let holder = Keeper::connect(&url).await.unwrap();
+    let other = Keeper::connect(&url).await.unwrap();
+    let guard = mutex(&holder).lock().await.unwrap();
+    let wanted = mutex(&other);
     let mut waiter = tokio::spawn(async move { wanted.lock().await });
     server
         .wait_for_rows(&format!("SELECT state FROM {name}.holders"), &["holding", "waiting"])
         .await;
+
     // Its reply comes after that for the waiter's entry.
     other.mutex("b").lock().await.unwrap().unlock().await.unwrap();
     let queue = format!("SELECT state, token FROM {name}.holders");
@@ -56,8 +60,10 @@ async fn holders_and_waiters_outlive_an_upgrade_until_their_version_is_retired()
     upgrade(&MIGRATIONS).await;
     guard.extend(HOUR).await.unwrap();
     other.mutex("b").lock().await.unwrap().unlock().await.unwrap();
+
     relay.cut();
     wait_until("a new connection", LONG_TIMEOUT, async || guard.extend(HOUR).await).await;
+
     let newcomer = Keeper::connect(&url).await.unwrap();
     assert!(
         matches!(mutex(&newcomer).try_lock().await, Err(Error::Busy { .. })),
@@ -66,6 +72,7 @@ async fn holders_and_waiters_outlive_an_upgrade_until_their_version_is_retired()
     assert!((&mut waiter).now_or_never().is_none(), "two holders");
     assert_eq!((server.sql(&queue).await, guard.state()), (before, HoldState::Held));
     assert_eq!(server.sql(&format!("SELECT is_called FROM {name}.calls")).await, ["t"]);
+
     guard.unlock().await.unwrap();
     waiter.await.unwrap().unwrap().unlock().await.unwrap();
 
@@ -91,7 +98,8 @@ async fn holders_and_waiters_outlive_an_upgrade_until_their_version_is_retired()
 /// The owner has `CREATEROLE`, as on a rented server, and has granted all rights to the application.
 #[test(stores, multi_thread)]
 async fn any_login_of_the_owner_upgrades_unless_it_is_a_superuser() {
-    let (server, name) = (PostgresServer::shared().await, PostgresServer::fresh_schema());
+    let server = PostgresServer::shared().await;
+    let name = PostgresServer::fresh_schema();
     let setup = format!(
         "CREATE ROLE {name} CREATEROLE; CREATE ROLE {name}_app; CREATE ROLE {name}_deployer NOINHERIT IN ROLE {name};
         CREATE SCHEMA AUTHORIZATION {name}; SET SESSION AUTHORIZATION {name}; {}
@@ -99,6 +107,7 @@ async fn any_login_of_the_owner_upgrades_unless_it_is_a_superuser() {
         script(&name, &MIGRATIONS).unwrap()
     );
     server.sql(&setup).await;
+
     let upgrade = script(&name, &[MIGRATIONS[0], &[VERSION_2]]).unwrap();
     for (login, expected) in [
         (name.clone(), Ok(())),

@@ -44,7 +44,10 @@ async fn a_session_disowns_an_entry_that_it_has_removed(place: Where) {
 #[test(timed = [Real(Etcd), Real(ZooKeeper), Real(Postgres)])]
 async fn a_mark_expires_by_the_clock_of_the_servers(place: Where) {
     let subject = Subject::start(place).await;
-    let (session, name, ttl) = (subject.open().await, promises::name("mark"), Duration::from_secs(2));
+    let session = subject.open().await;
+    let name = promises::name("mark");
+    let ttl = Duration::from_secs(2);
+
     let began = Instant::now();
     session.add_mark(&name, 7, ttl).await.unwrap();
     let has_expired = async || mark_in(&session.read(&name).await.unwrap()).is_none();
@@ -71,27 +74,33 @@ async fn a_store_inspects_a_long_queue_like_its_model(flavour: Flavour) {
     let mut answers = Vec::new();
     for place in [Real(flavour), Model(flavour)] {
         let subject = Subject::start(place).await;
-        let (session, name) = (subject.open().await, promises::name("long"));
+        let session = subject.open().await;
+        let name = promises::name("long");
         for number in 0..20 {
             promises::add(&*session, &name, &format!("o{number}"), Role::Mutex).await;
         }
+
         let entries = subject.open().await.inspect(&name).await.unwrap().entries;
         answers.push(Vec::from_iter(entries.iter().map(|entry| entry.time_left.is_some())));
     }
+
     assert_eq!(answers[0], answers[1]);
 }
 
 async fn compare(flavour: Flavour, seed: u64) {
     let (real, model) = (answers(Real(flavour), seed).await, answers(Model(flavour), seed).await);
     if let Some(step) = (0..real.len()).find(|&step| real[step] != model[step]) {
-        let (before, real, model) = (real[step.saturating_sub(5)..step].join("\n"), &real[step], &model[step]);
+        let before = real[step.saturating_sub(5)..step].join("\n");
+        let (real, model) = (&real[step], &model[step]);
         panic!("LOCKKEEPER_SEED={seed}, after\n{before}\nstore: {real}\nmodel: {model}");
     }
 }
 
 async fn answers(place: Where, seed: u64) -> Vec<String> {
     let subject = Subject::start(place).await;
-    subject.model().inspect(|model| model.steady());
+    if let Some(model) = subject.model() {
+        model.steady();
+    }
     walk::run(&subject, seed).await
 }
 
@@ -119,6 +128,7 @@ async fn a_planted_defect_breaks_its_promise(flavour: Flavour) {
     ] {
         let subject = Subject::start(Model(flavour)).await;
         subject.model().unwrap().plant(defect);
+
         let checked = AssertUnwindSafe(promises::check_all(&subject)).catch_unwind().await;
         let panic = checked.expect_err(promise);
         let message = panic.downcast_ref::<String>().unwrap();

@@ -18,10 +18,12 @@ use crate::engine::Cursor;
 
 pub(super) async fn check_all(subject: &Subject) {
     let (one, other) = (subject.open().await, subject.open().await);
+
     // A read that may lag takes one of several states at random.
     for round in 0..8 {
         a_read_includes_what_it_must(&*one, &*other, &name(&format!("read{round}"))).await;
     }
+
     a_key_is_never_used_again(&*one, &*other).await;
     a_later_entry_is_not_taken_for_an_earlier_one(subject, &one, &*other).await;
     tokens_rise([&*one, &*other]).await;
@@ -66,14 +68,17 @@ async fn a_read_includes_what_it_must(one: &dyn Session, other: &dyn Session, na
         };
         owners(&one.commit_one(change).await.unwrap()).concat()
     };
+
     add(one, name, "a", Role::Mutex).await;
     assert_eq!(read(true, false).await, "a", "a read missed an own write");
+
     add(other, name, "b", Role::Mutex).await;
     add(other, name, "c", Role::Mutex).await;
     let (first, second) = (read(true, false).await, read(true, false).await);
     assert!(first.starts_with('a') && second.starts_with(&first) && "abc".starts_with(&second));
     assert_eq!(read(false, false).await, "abc");
     assert_eq!(read(true, false).await, "abc", "a read went back");
+
     add(other, name, "d", Role::Mutex).await;
     assert_eq!(read(false, true).await, "abcd");
 }
@@ -110,6 +115,7 @@ async fn a_later_entry_is_not_taken_for_an_earlier_one(subject: &Subject, one: &
             assert!(!is_applied, "a late change hit a later entry: {change:?}");
         }
         assert_eq!(remove(&**one, &old).await, 0, "a late removal hit a later entry");
+
         if role == Role::Permit {
             // A group of callers may remove an entry that is gone, and add the next one, in one transaction.
             remove(&**one, &new).await;
@@ -120,6 +126,7 @@ async fn a_later_entry_is_not_taken_for_an_earlier_one(subject: &Subject, one: &
             assert!(!one.commit(&[both]).await.unwrap().is_applied);
             continue;
         }
+
         // The watch ends, because its entry is gone.
         Arc::clone(one).watch(&seen, vec![old]).await.unwrap();
         assert_eq!(remove(&**one, &new).await, 1);
@@ -127,14 +134,17 @@ async fn a_later_entry_is_not_taken_for_an_earlier_one(subject: &Subject, one: &
 }
 
 async fn a_moved_entry_ends_with_its_new_session(subject: &Subject, other: &dyn Session) {
-    let (driver, name) = (subject.driver(), name("moved"));
+    let driver = subject.driver();
+    let name = name("moved");
     if driver.max_waiting_timeout().is_none() {
         return;
     }
+
     let old = Arc::clone(&driver).open(HOUR).await.unwrap();
     let new = driver.open(HOUR).await.unwrap();
     let entry = add(&*old, &name, "a", Role::Candidate).await;
     add(other, &name, "b", Role::Candidate).await;
+
     let moving = [NameChange::moving(&name, &entry.owner, from_ref(&entry), None)];
     assert!(new.commit(&moving).await.unwrap().is_applied);
     let repeat = new.commit(&moving).await.unwrap();
@@ -145,6 +155,7 @@ async fn a_moved_entry_ends_with_its_new_session(subject: &Subject, other: &dyn 
     assert_eq!(owners(&found), ["a", "b"], "two holders after a move");
     let place = |entry: &Entry| (entry.position, entry.token.unwrap().first);
     assert_eq!(place(&found.entries[0]), place(&entry));
+
     remove(other, &found.entries[1]).await;
     new.close().await.unwrap();
     assert!(other.read(&name).await.unwrap().entries.is_empty());
@@ -153,7 +164,8 @@ async fn a_moved_entry_ends_with_its_new_session(subject: &Subject, other: &dyn 
 
 /// The name is unused between the grants, and they take their tokens as the engine does.
 async fn tokens_rise(sessions: [&dyn Session; 2]) {
-    let (name, mut last) = (name("tokens"), 0);
+    let name = name("tokens");
+    let mut last = 0;
     let roles = [Role::Mutex, Role::Writer, Role::Candidate, Role::Mutex, Role::Writer];
     for (role, session) in roles.into_iter().cycle().zip(sessions.into_iter().cycle()).take(20) {
         let snapshot = session.commit_one(adding(&name, "a", role)).await.unwrap();
@@ -166,14 +178,17 @@ async fn tokens_rise(sessions: [&dyn Session; 2]) {
 }
 
 async fn an_excerpt_has_the_same_blockers(one: &dyn Session, other: &dyn Session) {
-    let (name, count) = (name("long"), SHORT_QUEUE + 4);
+    let name = name("long");
+    let count = SHORT_QUEUE + 4;
     for index in 0..count {
         let role = if index % 5 < 3 { Role::Reader } else { Role::Writer };
         add(one, &name, &format!("o{index}"), role).await;
         assert_eq!(other.is_crowded(&name).await.unwrap(), index >= SHORT_QUEUE, "{index}");
     }
+
     let whole = other.read(&name).await.unwrap();
     assert_eq!(whole.entries.len(), count);
+
     for Entry { owner, .. } in &whole.entries {
         let ends = |snapshot: &Snapshot| {
             let own = snapshot.entry_of(owner);
@@ -185,6 +200,7 @@ async fn an_excerpt_has_the_same_blockers(one: &dyn Session, other: &dyn Session
             ];
             ends.map(|entry| entry.map(|entry| entry.key.clone()))
         };
+
         let excerpt = one.commit_one(NameChange::for_owner(&name, owner)).await.unwrap();
         assert_eq!(ends(&excerpt), ends(&whole));
     }
@@ -192,9 +208,14 @@ async fn an_excerpt_has_the_same_blockers(one: &dyn Session, other: &dyn Session
 
 async fn a_listing_has_every_name(session: &dyn Session) {
     let wanted: BTreeSet<_> = (0..40).map(|index| format!("list:{index}")).collect();
-    let changes = Vec::from_iter(wanted.iter().map(|text| adding(&name(text), "a", Role::Mutex)));
+    let changes: Vec<_> = wanted
+        .iter()
+        .map(|text| adding(&name(text), "a", Role::Mutex))
+        .collect();
     assert!(session.commit(&changes).await.unwrap().is_applied);
-    let (mut found, mut cursor) = (BTreeSet::new(), Some(Cursor::default()));
+
+    let mut found = BTreeSet::new();
+    let mut cursor = Some(Cursor::default());
     for _ in 0..wanted.len() {
         let Some(from) = cursor.take() else { break };
         let (names, next) = session.list("list:", from).await.unwrap();
@@ -205,6 +226,7 @@ async fn a_listing_has_every_name(session: &dyn Session) {
 
     let first = name("list:0");
     assert!(!session.delete_empty_parents(&first).await.unwrap());
+
     let entry = session.read(&first).await.unwrap().entries.remove(0);
     remove(session, &entry).await;
     session.delete_empty_parents(&first).await.unwrap();
@@ -222,9 +244,11 @@ async fn a_watch_reports_only_what_happened(one: &Arc<dyn Session>, other: &dyn 
             queue.push(add(other, &name, owner, Role::Mutex).await);
         }
         let own = add(&**one, &name, "own", Role::Mutex).await;
+
         let watch = async |entries: &[&Entry], removed: &Entry| {
             let seen = one.read(&name).await.unwrap();
             let mut watch = Arc::clone(one).watch(&seen, entries.iter().copied().cloned().collect());
+
             let mut early = None;
             for _ in 0..if is_running { 3 } else { 0 } {
                 early = early.or(poll_immediate(&mut watch).await);
@@ -234,39 +258,47 @@ async fn a_watch_reports_only_what_happened(one: &Arc<dyn Session>, other: &dyn 
                 one.read(&name).await.unwrap();
             }
             assert!(matches!(early, None | Some(Ok(WatchEvent::Changed))), "{early:?}");
+
             remove(other, removed).await;
             match early {
                 Some(event) => (seen, event.unwrap()),
                 None => (seen, watch.await.unwrap()),
             }
         };
+
         watch(&[], &queue[1]).await;
         let (_, event) = watch(&[&queue[2], &own], &queue[2]).await;
         assert!(!matches!(event, WatchEvent::FirstRemoved { none_ahead: true, .. }));
         if let (seen, WatchEvent::FirstRemoved { revision, .. }) = watch(&[&queue[0], &own], &queue[0]).await {
             assert!(revision.map_or(own.token.is_some(), |revision| revision > seen.revision));
         }
+
         let last = add(&**one, &name, "last", Role::Mutex).await;
         assert!(matches!(watch(&[&own, &last], &last).await.1, WatchEvent::Changed));
     }
 }
 
 async fn calls_without_a_session_work(subject: &Subject, session: &dyn Session) {
-    let (driver, name) = (subject.driver(), name("plain"));
+    let driver = subject.driver();
+    let name = name("plain");
     let access = match driver.without_session().await.unwrap() {
         Some(access) => access,
         None => Arc::clone(&driver).open(crate::base::lease::MAX_LEASE).await.unwrap(),
     };
+
     let mut change = adding(&name, "a", Role::Candidate);
     change.add[0].text = Some("web-7 é".into());
     let added = session.commit_one(change).await.unwrap().entries.remove(0);
+
     let before = driver.round_trips();
     assert_eq!(owners(&access.read(&name).await.unwrap()), ["a"]);
     assert!(driver.round_trips() > before);
+
     let found = access.inspect(&name).await.unwrap().entries.remove(0);
     assert_eq!((found.text.as_deref(), found.token), (Some("web-7 é"), added.token));
     assert!(found.session.is_some() && !found.is_foreign);
     assert!(found.time_left.is_none_or(|left| left <= session.proof().timeout));
+
     assert_eq!(access.list("plain", Cursor::default()).await.unwrap().0, ["plain"]);
     assert_eq!(remove(&*access, &found).await, 1);
 }
@@ -285,6 +317,7 @@ async fn a_proof_counts_from_a_request(subject: &Subject, session: &dyn Session)
 
 async fn proof_precedes_held_reply(subject: &Subject, session: &dyn Session) -> bool {
     session.heartbeat().await.unwrap();
+
     // One heartbeat may prove only the one before it, so two are needed to move the proof past this moment.
     let between = subject.now();
     let mut caught = Vec::new();
@@ -297,6 +330,7 @@ async fn proof_precedes_held_reply(subject: &Subject, session: &dyn Session) -> 
         });
         answered.unwrap();
     }
+
     let since = session.proof().since();
     assert!(since >= between, "heartbeats prove nothing");
     since <= caught[usize::from(!subject.proves_previous_heartbeat())]
@@ -304,8 +338,11 @@ async fn proof_precedes_held_reply(subject: &Subject, session: &dyn Session) -> 
 
 async fn settling_ends_unanswered_commits(subject: &Subject) {
     const LATE: &str = "unanswered";
-    let (session, name) = (subject.open().await, name("settled"));
+
+    let session = subject.open().await;
+    let name = name("settled");
     add(&*session, &name, "a", Role::Mutex).await;
+
     let held = subject.hold_commit(LATE);
     tokio::select! {
         biased;
@@ -313,26 +350,31 @@ async fn settling_ends_unanswered_commits(subject: &Subject) {
         () = held.caught() => {}
     }
     held.allow_overtaking();
+
     // The first calls may find their connection broken.
     let mut tries = 0;
     while let Err(error) = session.settle().await {
         tries += 1;
         assert!(error.is_transient() && tries < 5, "{error:?}");
     }
+
     held.release().await;
     for _ in 0..20 {
         if let Ok(snapshot) = session.read(&name).await {
             assert_eq!(owners(&snapshot), ["a"], "a commit took effect after settle");
         }
     }
+
     add(&*session, &name, "b", Role::Mutex).await;
     assert_eq!(owners(&session.read(&name).await.unwrap()), ["a", "b"]);
 }
 
 async fn a_session_takes_its_entries_along(subject: &Subject, other: &dyn Session) {
-    let (session, job) = (subject.open().await, name("job"));
+    let session = subject.open().await;
+    let job = name("job");
     let run = add(&*session, &job, "a", Role::Mutex).await;
     session.add_mark(&name("mark"), 7, HOUR).await.unwrap();
+
     let latch = || "latch count=1".to_owned();
     for (text, write) in [
         ("lasting", RecordWrite::Lasting(latch())),
@@ -345,6 +387,7 @@ async fn a_session_takes_its_entries_along(subject: &Subject, other: &dyn Sessio
         };
         assert!(session.commit_one(change).await.unwrap().record.is_some());
     }
+
     for (_, entry) in session.entries().await.unwrap() {
         assert!(entry.key == run.key, "{entry:?}");
     }
@@ -353,12 +396,15 @@ async fn a_session_takes_its_entries_along(subject: &Subject, other: &dyn Sessio
     session.close().await.unwrap();
     let left = other.read(&job).await.unwrap().entries;
     assert!(left.is_empty(), "an entry outlived its session: {left:?}");
+
     let marks = other.read(&name("mark")).await.unwrap().entries;
     assert!(matches!(&marks[..], [mark] if (mark.role, mark.position) == (Role::Mark, 7) && !mark.has_expired()));
     assert!(other.read(&name("lasting")).await.unwrap().record.is_some());
     assert_eq!(other.read(&name("ephemeral")).await.unwrap().record, None);
+
     assert!(session.commit_one(adding(&job, "c", Role::Mutex)).await.is_err());
     assert!(session.heartbeat().await.is_err() && session.proof().is_gone());
+
     assert_eq!(remove(other, &marks[0]).await, 1);
     assert!(other.read(&name("mark")).await.unwrap().entries.is_empty());
 }

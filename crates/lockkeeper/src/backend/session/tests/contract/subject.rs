@@ -46,8 +46,10 @@ impl Subject {
                 return Self::Model(flavour, network, model);
             }
             Where::Real(Flavour::Postgres) => {
-                let (server, schema) = (PostgresServer::shared().await, PostgresServer::fresh_schema());
+                let server = PostgresServer::shared().await;
+                let schema = PostgresServer::fresh_schema();
                 server.sql(&crate::postgres::schema(&schema).unwrap()).await;
+
                 let relay = server.relay();
                 let url = format!(
                     "{}?lockkeeper-schema={schema}",
@@ -70,6 +72,7 @@ impl Subject {
                 )
             }
         };
+
         Self::Real(flavour, with_parameters(&url, "connect-timeout=30s"), relay)
     }
 

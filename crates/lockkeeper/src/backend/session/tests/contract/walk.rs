@@ -56,6 +56,7 @@ pub(super) async fn run(subject: &Subject, seed: u64) -> Vec<String> {
         last_owner: 0,
         names: Default::default(),
     };
+
     let mut lines = Vec::new();
     for _ in 0..STEPS {
         walk.caller = walk.random.usize(..2);
@@ -71,6 +72,7 @@ pub(super) async fn run(subject: &Subject, seed: u64) -> Vec<String> {
         };
         lines.push(format!("session {}: {line}", walk.caller));
     }
+
     for session in walk.sessions {
         session.close().await.unwrap();
     }
@@ -93,7 +95,7 @@ impl Walk<'_> {
     /// Some entries of a name, and sometimes one that is gone.
     fn some_entries(&mut self, index: usize) -> Vec<Entry> {
         let SeenName { entries, gone, .. } = &self.names[index];
-        let mut chosen = Vec::from_iter(entries.iter().filter(|_| self.random.u8(..4) == 0).cloned());
+        let mut chosen: Vec<_> = entries.iter().filter(|_| self.random.u8(..4) == 0).cloned().collect();
         chosen.extend(gone.clone().filter(|_| self.random.u8(..6) == 0));
         chosen
     }
@@ -101,6 +103,7 @@ impl Walk<'_> {
     fn change(&mut self, index: usize) -> NameChange {
         let (text, roles) = NAMES[index];
         let mut change = NameChange::of(&name(text));
+
         for _ in 0..[0, 1, 1, 1, 2][self.random.usize(..5)] {
             self.last_owner += 1;
             let owner = Owner::from_text(&format!("o{:03}", self.last_owner));
@@ -111,16 +114,19 @@ impl Walk<'_> {
             }
             change.add.push(new);
         }
+
         if self.one_in(3) {
             change.remove = self.some_entries(index);
         }
         change.if_empty = !change.add.is_empty() && self.one_in(4);
+
         if index >= LOCKS && !self.one_in(4) {
             let is_stale = self.one_in(4);
             let SeenName { latest, versions, .. } = &self.names[index];
             let current = latest.as_ref().and_then(|seen| Some(seen.record.as_ref()?.version));
             let stale = versions.iter().copied().rfind(|version| Some(*version) != current);
             change.if_record = Some(ExpectedRecord::at(if is_stale { stale } else { current }));
+
             let text = format!("{text} number={}", self.random.u8(..));
             change.record = match self.random.u8(..5) {
                 0 => None,
@@ -129,12 +135,14 @@ impl Walk<'_> {
                 _ => Some(RecordWrite::Lasting(text)),
             };
         }
+
         change
     }
 
     async fn commit(&mut self, index: usize) -> String {
-        let indices = Vec::from_iter((index..NAMES.len()).take(if self.one_in(4) { 2 } else { 1 }));
-        let changes = Vec::from_iter(indices.iter().map(|&index| self.change(index)));
+        let indices: Vec<_> = (index..NAMES.len()).take(if self.one_in(4) { 2 } else { 1 }).collect();
+        let changes: Vec<_> = indices.iter().map(|&index| self.change(index)).collect();
+
         let is_met = |(change, &index): (&NameChange, &usize)| {
             let seen = &self.names[index];
             let version = seen.latest.as_ref().and_then(|it| Some(it.record.as_ref()?.version));
@@ -142,6 +150,7 @@ impl Walk<'_> {
             change.remove.iter().all(exists) && change.if_record.is_none_or(|expected| expected.version() == version)
         };
         let are_met = changes.iter().zip(&indices).all(is_met);
+
         let committed = self.session().commit(&changes).await.unwrap();
         let may_refuse = changes.iter().any(|change| change.if_empty);
         assert!(
@@ -158,6 +167,7 @@ impl Walk<'_> {
                 // PostgreSQL hands out smaller blocks when it is busy.
                 line += &format!(", {} has tokens: {:?}", new.owner.as_str(), size.map(|size| size >= 16));
             }
+
             // If the condition has failed, the snapshot may be partial.
             let whole = if change.if_empty {
                 self.session().read(&change.name).await.unwrap()
@@ -171,20 +181,24 @@ impl Walk<'_> {
 
     /// Checks a snapshot against the last one of its name, and describes it.
     fn observe(&mut self, index: usize, snapshot: Snapshot) -> String {
-        let (session, seen) = (self.session(), &mut self.names[index]);
+        let session = self.session();
+        let seen = &mut self.names[index];
         assert!(
             snapshot.entries.is_sorted_by_key(|entry| entry.position),
             "{snapshot:?}"
         );
+
         let mut entries = snapshot.entries.clone();
         entries.sort_by_cached_key(|entry| (entry.owner.as_str().to_owned(), entry.role.word()));
         let keys = |entries: &[Entry]| BTreeSet::from_iter(entries.iter().map(|entry| entry.key.clone()));
         let (old_keys, new_keys) = (keys(&seen.entries), keys(&entries));
+
         // ZooKeeper reports 0 for a name whose parent is gone, from which no grant takes a token.
         if let Some(last) = seen.latest.as_ref().filter(|_| !entries.is_empty()) {
             let least = last.revision + u64::from(old_keys != new_keys);
             assert!(snapshot.revision >= least, "{snapshot:?} after {last:?}");
         }
+
         if let Some(gone) = seen.entries.iter().find(|old| !new_keys.contains(&old.key)) {
             seen.gone = Some(gone.clone());
         }
@@ -209,7 +223,9 @@ impl Walk<'_> {
             .as_ref()
             .map(|record| (&record.text, seen.versions.len()));
         let line = format!("; {}: {:?} {record:?}", NAMES[index].0, Vec::from_iter(queue.values()));
-        (seen.entries, seen.latest) = (entries, Some(snapshot));
+
+        seen.entries = entries;
+        seen.latest = Some(snapshot);
         line
     }
 
@@ -227,6 +243,7 @@ impl Walk<'_> {
     async fn inspect(&mut self, index: usize) -> String {
         let snapshot = self.session().inspect(&name(NAMES[index].0)).await.unwrap();
         let is_foreign = |entry: &&Entry| !self.session().has_added(entry);
+
         // Where the timed entries end, the keys decide between the entries of one position.
         let border = snapshot.entries.get(MAX_TIMED_ENTRIES).map(|entry| entry.position);
         let describe = |entry: &Entry| {
@@ -238,14 +255,17 @@ impl Walk<'_> {
             ];
             format!("{} {text:?} {known:?}", label(entry))
         };
-        let fields = BTreeSet::from_iter(snapshot.entries.iter().filter(is_foreign).map(describe));
+
+        let fields: BTreeSet<_> = snapshot.entries.iter().filter(is_foreign).map(describe).collect();
         format!("inspected {fields:?}{}", self.observe(index, snapshot))
     }
 
     /// Watches an own entry and the one ahead of it, after the removal of one or both.
     async fn watch(&mut self, index: usize) -> String {
-        let (before, session) = (self.read(index).await, self.session());
+        let before = self.read(index).await;
+        let session = self.session();
         let seen = &self.names[index];
+
         let is_own = |entry: &&Entry| session.has_added(entry);
         let own = self.random.choice(Vec::from_iter(seen.entries.iter().filter(is_own)));
         let is_ahead = |entry: &&Entry| own.is_some_and(|own| entry.position < own.position);
@@ -255,10 +275,12 @@ impl Walk<'_> {
         let (Some(own), Some(ahead), Some(snapshot)) = (own.filter(is_alone), ahead, seen.latest.clone()) else {
             return before;
         };
+
         let watched = vec![ahead.clone(), own.clone()];
         let removed = &[&watched[..1], &watched[..1], &watched[1..]][self.random.usize(..3)];
         self.sessions[1 - self.caller].remove(removed).await.unwrap();
-        let labels = Vec::from_iter(removed.iter().map(label));
+        let labels: Vec<_> = removed.iter().map(label).collect();
+
         let event = match Arc::clone(&session).watch(&snapshot, watched).await.unwrap() {
             WatchEvent::FirstRemoved { revision, none_ahead } => Some((revision > Some(snapshot.revision), none_ahead)),
             WatchEvent::Changed => None,
@@ -268,22 +290,28 @@ impl Walk<'_> {
 
     /// Adds a mark, which may be lower than an earlier one, and sometimes clears them all.
     async fn add_mark(&mut self) -> String {
-        let (session, name) = (self.session(), name("mark"));
+        let session = self.session();
+        let name = name("mark");
         session.add_mark(&name, self.random.i64(0..12), HOUR).await.unwrap();
         let entries = session.read(&name).await.unwrap().entries;
         if self.one_in(4) {
             assert_eq!(session.remove(&entries).await.unwrap(), entries.len());
         }
-        let marks = entries
+
+        let marks: Vec<_> = entries
             .iter()
-            .map(|mark| (mark.role, mark.position, mark.time_left.is_some()));
-        format!("marks: {:?}", Vec::from_iter(marks))
+            .map(|mark| (mark.role, mark.position, mark.time_left.is_some()))
+            .collect();
+        format!("marks: {marks:?}")
     }
 
     async fn entries(&self) -> String {
         let entries = self.session().entries().await.unwrap();
-        let labels = entries.iter().map(|(name, entry)| (name.as_str(), label(entry)));
-        format!("entries: {:?}", BTreeSet::from_iter(labels))
+        let labels: BTreeSet<_> = entries
+            .iter()
+            .map(|(name, entry)| (name.as_str(), label(entry)))
+            .collect();
+        format!("entries: {labels:?}")
     }
 
     async fn reopen(&mut self) -> String {
