@@ -127,6 +127,7 @@ fn a_release_hands_off_to_the_head_and_schedules_the_next_waiter() {
     let Acquired::Granted { first_token: token, .. } = scene.wait(&holder) else {
         panic!("it is free")
     };
+
     scene.enqueue(&first);
     scene.stage.pass(1);
     scene.enqueue(&second);
@@ -142,6 +143,7 @@ fn a_release_hands_off_to_the_head_and_schedules_the_next_waiter() {
     assert!(reported.first_token > token && reported.block == 7, "{reported:?}");
     assert_eq!(reported.life, Duration::from_millis(LIFE));
     assert_eq!(second.messages(), [retry_after(LIFE)]);
+
     // This TTL applies until the new holder reacts. It then has the whole lease and the same tokens.
     assert_eq!(scene.left(), Some(LIFE));
     assert_eq!(
@@ -162,6 +164,7 @@ fn an_unresponsive_waiter_costs_only_the_handoff_ttl() {
     scene.enqueue(&first);
     scene.stage.pass(1);
     scene.enqueue(&second);
+
     scene.release(&holder, false);
     scene.stage.pass(LIFE);
     assert!(matches!(scene.wait(&second), Acquired::Granted { .. }));
@@ -176,9 +179,11 @@ fn a_disconnected_or_departed_process_is_skipped() {
         scene.enqueue(process);
         scene.stage.pass(1);
     }
+
     dead.ears.clear();
     assert_eq!(scene.release(&gone, true), Released::NotThere);
     gone.ears.clear();
+
     scene.release(&holder, false);
     assert!(alive.has_the_lock());
 }
@@ -199,6 +204,7 @@ fn turns_of_others(scene: &Scene, turns: usize) -> Vec<usize> {
     let [mut holder, mut waiting] = [(); 2].map(|()| scene.process());
     scene.wait(&holder);
     scene.enqueue(&waiting);
+
     let mut free = Vec::new();
     for turn in 0..turns {
         scene.stage.pass(LONG_TURN);
@@ -240,9 +246,11 @@ fn a_new_subscriber_does_not_make_up_for_the_yields_before_it() {
         scene.wait(&first);
         scene.enqueue(&second);
         scene.release(&first, false);
+
         scene.stage.pass(300 - waited);
         scene.enqueue(&first);
         scene.stage.pass(waited);
+
         let _newcomer = scene.process();
         scene.release(&second, false);
         assert_eq!(first.messages(), [retry_after(expected)]);
@@ -257,8 +265,10 @@ fn tries_are_recorded_only_beside_a_queue_and_once_a_second() {
         scene.try_once();
         scene.stage.text(scene.target.yield_key())
     };
+
     scene.wait(&scene.process());
     assert_eq!(record_after(0), None);
+
     scene.enqueue(&scene.process());
     let first = record_after(0);
     assert!(first.is_some());
@@ -274,6 +284,7 @@ fn the_queue_yields_once_in_a_round() {
         scene.wait(process);
         scene.stage.pass(1);
     }
+
     for pair in processes.windows(2) {
         scene.stage.pass(1_000);
         scene.release(&pair[0], false);
@@ -281,6 +292,7 @@ fn the_queue_yields_once_in_a_round() {
         scene.stage.pass(1);
         scene.enqueue(&pair[0]);
     }
+
     scene.release(&processes[3], false);
     assert_eq!(
         processes[0].messages().last(),
@@ -296,6 +308,7 @@ fn a_round_that_outlasts_the_yield_record_still_ends_with_a_yield() {
         scene.wait(process);
         scene.stage.pass(1);
     }
+
     for pair in processes.windows(2) {
         // Extends the lease of the hand-off.
         assert!(matches!(scene.wait(&pair[0]), Acquired::Granted { .. }));
@@ -304,6 +317,7 @@ fn a_round_that_outlasts_the_yield_record_still_ends_with_a_yield() {
         scene.stage.pass(1);
         scene.enqueue(&pair[0]);
     }
+
     scene.release(&processes[29], false);
     assert_eq!(processes[0].messages().last(), Some(&retry_after(100)));
 }
@@ -316,10 +330,12 @@ fn the_time_for_which_the_lock_was_free_earns_no_yield() {
     scene.enqueue(&second);
     scene.release(&first, false);
     scene.release(&second, false);
+
     scene.stage.pass(60_000);
     scene.wait(&first);
     scene.enqueue(&third);
     scene.stage.pass(1);
+
     scene.release(&first, false);
     assert!(third.has_the_lock());
 }
@@ -332,12 +348,14 @@ fn a_fair_waiter_gets_a_turn_and_is_woken() {
     let ear = scene.stage.listen(&fair.waiter_channel(waiter.owner.as_str()));
     let [holder, queued] = [(); 2].map(|()| scene.process());
     scene.wait(&holder);
+
     let wait = || {
         scene.acquire(Acquire {
             target: Arc::clone(&fair),
             ..scene.ask(&waiter)
         })
     };
+
     assert!(matches!(wait(), Acquired::Busy(_)));
     assert!(matches!(scene.release(&holder, false), Released::Freed { receivers } if receivers > 0));
     assert_eq!(
@@ -345,11 +363,13 @@ fn a_fair_waiter_gets_a_turn_and_is_woken() {
         1,
         "the lock is free, and there is no other queue"
     );
+
     // The fair waiter also gets a turn when the mutex has a queue.
     scene.wait(&holder);
     scene.enqueue(&queued);
     scene.release(&holder, false);
     assert!(queued.has_the_lock());
+
     scene.stage.pass(LONG_TURN);
     scene.enqueue(&holder);
     scene.release(&queued, false);
@@ -378,8 +398,10 @@ fn a_lone_holder_yields_for_as_long_as_another_client_polls() {
                 ..scene.ask(&holder)
             })
         };
+
         scene.wait(&holder);
         scene.poll(300);
+
         assert!(matches!(hold_and_return(1), Acquired::Granted { .. }));
         assert!(matches!(hold_and_return(39), Acquired::Granted { .. }));
         assert_eq!(hold_and_return(41), Acquired::Busy(Busy::until(Some(10))));
@@ -394,6 +416,7 @@ fn a_clock_that_steps_back_starves_nobody() {
     let scene = Scene::new();
     let [holder, first, second] = [(); 3].map(|()| scene.process());
     scene.wait(&holder);
+
     // Records written while the clock was an hour ahead.
     let now = scene
         .stage
@@ -402,9 +425,11 @@ fn a_clock_that_steps_back_starves_nobody() {
     let ahead = now + 3_600_000_000;
     let record = super::Foreign::Text(format!("{ahead} {ahead}"));
     scene.stage.put_foreign(scene.target.yield_key(), record, None);
+
     scene.enqueue(&first);
     scene.release(&holder, false);
     assert!(first.has_the_lock(), "the record of the future does not count");
+
     scene.stage.pass(LONG_TURN);
     scene.enqueue(&second);
     let java = scene.stage.listen(scene.target.channel());
@@ -419,12 +444,15 @@ fn turn_of_others(scene: &Scene) -> (WaitingProcess, WaitingProcess) {
     scene.enqueue(&released);
     scene.release(&first, false);
     assert!(released.has_the_lock());
+
     scene.stage.pass(5 * 64);
     scene.enqueue(&first);
     let seen = first.ears[1].channel().seen(Audience::Queue);
+
     scene.release(&released, false);
     assert_eq!(first.messages(), [retry_after(5)], "the turn of others");
     assert!(first.ears[1].channel().is_unchanged(seen), "the queue was woken");
+
     (released, first)
 }
 
@@ -432,6 +460,7 @@ fn turn_of_others(scene: &Scene) -> (WaitingProcess, WaitingProcess) {
 fn a_queueing_client_cannot_take_the_turn_of_outside_waiters() {
     let scene = Scene::new();
     let (released, _first) = turn_of_others(&scene);
+
     // The first attempt of a caller has no entry yet.
     let again = Acquire {
         if_busy: IfBusy {
@@ -440,6 +469,7 @@ fn a_queueing_client_cannot_take_the_turn_of_outside_waiters() {
         },
         ..scene.ask(&released)
     };
+
     let Acquired::Busy(busy) = scene.acquire(again) else {
         panic!("a process that comes back took the turn of those who wait")
     };
@@ -453,8 +483,10 @@ fn leaving_the_queue_of_a_free_lock_wakes_the_next_waiter() {
     let (released, first) = turn_of_others(&scene);
     let left = scene.enqueue(&released).time_left_ms.expect("the rest of the turn");
     assert_eq!(released.messages(), []);
+
     assert_eq!(scene.release(&first, true), Released::NotThere);
     assert_eq!(released.messages(), [retry_after(left)]);
+
     // While the lock is held, the waiters are woken by its release.
     assert!(matches!(scene.try_once(), Acquired::Granted { .. }));
     scene.enqueue(&first);

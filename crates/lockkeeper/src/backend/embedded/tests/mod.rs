@@ -85,6 +85,7 @@ impl EmbeddedEngine {
             );
             (work(&mut store), store.outbox)
         });
+
         for (channel, message) in outbox {
             message.deliver(&self.signals, &channel);
         }
@@ -112,8 +113,9 @@ impl EmbeddedEngine {
             Foreign::List => Value::List(["x".to_owned()].into()),
             Foreign::Queue(members) => Value::List(members.into()),
             Foreign::Scores(scores) | Foreign::Permits(scores) => Value::Scores(scores.into_iter().collect()),
-            Foreign::Hash(fields) => Value::Hash(BTreeMap::from_iter(fields)),
+            Foreign::Hash(fields) => Value::Hash(fields.into_iter().collect()),
         };
+
         self.with_state(|state, now| {
             let expiry = life.map(|life| now.at.plus(Duration::from_millis(life)));
             state.keyspace.put(key, value, expiry, now);

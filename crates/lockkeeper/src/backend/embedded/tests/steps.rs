@@ -23,7 +23,9 @@ fn tokens_rise_when_the_clock_steps_back_into_an_old_block() {
 #[test]
 fn blocks_neither_outrun_the_clock_nor_pile_up() {
     let stage = Stage::on(Side::Embedded);
-    let (hot, owner) = (target(Layout::Redisson, "hot"), stage.owner());
+    let hot = target(Layout::Redisson, "hot");
+    let owner = stage.owner();
+
     for round in 0..1000 {
         for target in [&hot, &hot, &hot, &target(Layout::Redisson, &round.to_string())] {
             let (first, size) = stage.granted(target, &owner, 1000, 1500);
@@ -32,13 +34,15 @@ fn blocks_neither_outrun_the_clock_nor_pile_up() {
         }
         stage.pass(1);
     }
+
     assert_eq!(stage.embedded().scores(hot.clock_key()).unwrap().len(), 4);
 }
 
 #[test]
 fn a_release_signals_only_its_subscribers() {
     let stage = Stage::on(Side::Embedded);
-    let (target, owner) = (target(Layout::Redisson, "a"), stage.owner());
+    let target = target(Layout::Redisson, "a");
+    let owner = stage.owner();
     let subscriptions = [0, 1].map(|_| stage.listen(target.channel()));
     let other = stage.listen(self::target(Layout::Plain, "a").channel());
     let count = || subscriptions[0].channel().count();
@@ -48,11 +52,14 @@ fn a_release_signals_only_its_subscribers() {
     stage.granted(&target, &owner, 1000, 1);
     assert_eq!(stage.release(&target, &stage.owner()), Ok(Released::NotThere));
     assert_eq!(count(), before.0, "nothing was freed yet");
+
     assert_eq!(stage.release(&target, &owner), Ok(Released::Freed { receivers: 2 }));
     assert_eq!(count(), before.0 + 1);
+
     stage.granted(&target, &owner, 1000, 1);
     assert_eq!(stage.force_release(&target), Ok(true));
     assert_eq!(count(), before.0 + 2);
+
     assert_eq!(stage.force_release(&target), Ok(false));
     assert_eq!(count(), before.0 + 2);
     assert_eq!(other.channel().count(), before.1);
@@ -66,12 +73,14 @@ fn a_release_signals_only_its_subscribers() {
 fn an_answer_carries_its_times_and_leaves_no_request_in_flight() {
     let stage = Stage::on(Side::Embedded);
     stage.pass(250);
+
     let requests = Arc::new(InFlightRequests::new());
     let answer = stage.embedded().perform_now(Acquire {
         requests: Arc::clone(&requests),
         ..Acquire::new(&target(Layout::Redisson, "a"), &stage.owner(), 1000)
     });
     let answer = answer.unwrap();
+
     assert_eq!(answer.server_time_us.unwrap(), EPOCH + 250_000);
     assert_eq!(requests.first_sent(), Some(answer.sent));
     assert_eq!(requests.open_until(), None);

@@ -47,11 +47,13 @@ impl Renewing {
 
     /// Acquires the hold without enrolling it.
     async fn of(engine: &EmbeddedEngine, target: &Arc<Target>, period: Duration) -> Self {
-        let (owner, lease) = (OwnerSource::new().next(), period * 3);
+        let owner = OwnerSource::new().next();
+        let lease = period * 3;
         assert!(matches!(
             try_acquire(engine, target, &owner, lease).await,
             Acquired::Granted { .. }
         ));
+
         let began = Moment::of(&**engine.clock());
         Self {
             target: Arc::clone(target),
@@ -88,8 +90,10 @@ impl ScheduledWork for Renewing {
             longest_ms: lease_ms,
             requests: Arc::new(InFlightRequests::new()),
         };
+
         let answer = engine.perform_at(at, step).unwrap();
         assert_eq!(answer.sent, at, "a due step belongs to its due moment");
+
         let renewed = answer.reply;
         self.renewals.lock().unwrap().push((at.since(self.began), renewed));
         *self.due.lock().unwrap() = (renewed == Renewed::Held).then(|| at.plus(self.period));
@@ -101,11 +105,14 @@ const SECOND: Duration = Duration::from_secs(1);
 #[test(paused)]
 async fn time_moved_by_hand_ends_a_fixed_hold() {
     let engine = EmbeddedEngine::new();
-    let (target, owners) = (target("a"), OwnerSource::new());
+    let target = target("a");
+    let owners = OwnerSource::new();
     try_acquire(&engine, &target, &owners.next(), 10 * SECOND).await;
+
     tokio::time::advance(10 * SECOND - Duration::from_millis(1)).await;
     let busy = try_acquire(&engine, &target, &owners.next(), SECOND).await;
     assert_eq!(busy, Acquired::Busy(Busy::until(Some(1))));
+
     tokio::time::advance(Duration::from_millis(1)).await;
     let granted = try_acquire(&engine, &target, &owners.next(), SECOND).await;
     assert!(matches!(granted, Acquired::Granted { .. }), "{granted:?}");
@@ -137,6 +144,7 @@ async fn a_renewal_due_before_an_expiry_counts_and_one_after_it_does_not() {
     let lost = Renewing::start(&engine, &too_late, 10 * SECOND).await;
     *lost.due.lock().unwrap() = Some(lost.began.plus(31 * SECOND));
     *kept.due.lock().unwrap() = Some(kept.began.plus(29 * SECOND));
+
     tokio::time::advance(35 * SECOND).await;
     engine.run_due_work();
     assert_eq!(kept.renewals(), [(29 * SECOND, Renewed::Held)]);
@@ -147,21 +155,25 @@ async fn a_renewal_due_before_an_expiry_counts_and_one_after_it_does_not() {
 async fn scheduled_work_runs_in_due_order() {
     let engine = EmbeddedEngine::new();
     let order = Arc::new(Mutex::new(Vec::new()));
+
     #[derive(Debug)]
     struct Noting {
         period: Duration,
         due: Mutex<Moment>,
         order: Arc<Mutex<Vec<Moment>>>,
     }
+
     impl ScheduledWork for Noting {
         fn next_due(&self) -> Option<Moment> {
             Some(*self.due.lock().unwrap())
         }
+
         fn run_due(&self, at: Moment, _: &EmbeddedEngine) {
             self.order.lock().unwrap().push(at);
             *self.due.lock().unwrap() = at.plus(self.period);
         }
     }
+
     let now = Moment::of(&**engine.clock());
     let participants = [3, 5, 7].map(|period| {
         let participant = Arc::new(Noting {
@@ -172,6 +184,7 @@ async fn scheduled_work_runs_in_due_order() {
         engine.enroll(Arc::downgrade(&(participant.clone() as Arc<dyn ScheduledWork>)));
         participant
     });
+
     tokio::time::advance(105 * SECOND).await;
     engine.run_due_work();
     let seen = order.lock().unwrap().clone();
@@ -189,9 +202,11 @@ async fn what_becomes_due_earlier_is_not_overlooked() {
     let engine = EmbeddedEngine::new();
     let target = target("a");
     let renewing = Renewing::start(&engine, &target, 10 * SECOND).await;
+
     tokio::time::advance(SECOND).await;
     engine.run_due_work();
     assert_eq!(renewing.renewals(), []);
+
     let sooner = renewing.began.plus(2 * SECOND);
     *renewing.due.lock().unwrap() = Some(sooner);
     engine.expect(sooner);
@@ -207,27 +222,32 @@ async fn nothing_due_means_nobody_is_asked() {
         asked: AtomicUsize,
         due: Mutex<Moment>,
     }
+
     impl ScheduledWork for Counting {
         fn next_due(&self) -> Option<Moment> {
             self.asked.fetch_add(1, Ordering::Relaxed);
             Some(*self.due.lock().unwrap())
         }
+
         fn run_due(&self, at: Moment, _: &EmbeddedEngine) {
             *self.due.lock().unwrap() = at.plus(3600 * SECOND);
         }
     }
+
     let engine = EmbeddedEngine::new();
     let counting = Arc::new(Counting {
         asked: AtomicUsize::new(0),
         due: Mutex::new(Moment::of(&**engine.clock()).plus(500 * SECOND)),
     });
     engine.enroll(Arc::downgrade(&(counting.clone() as Arc<dyn ScheduledWork>)));
+
     let mut asked = Vec::new();
     for _ in 0..1000 {
         tokio::time::advance(SECOND).await;
         engine.run_due_work();
         asked.push(counting.asked.load(Ordering::Relaxed));
     }
+
     asked.dedup();
     assert_eq!(asked.len(), 2, "asked once, when its time had come: {asked:?}");
 }
@@ -236,22 +256,26 @@ async fn nothing_due_means_nobody_is_asked() {
 async fn work_without_progress_blocks_no_other_work() {
     #[derive(Debug)]
     struct Stuck(Moment, AtomicUsize);
+
     impl ScheduledWork for Stuck {
         fn next_due(&self) -> Option<Moment> {
             Some(self.0)
         }
+
         fn run_due(&self, _: Moment, engine: &EmbeddedEngine) {
             // A re-entrant call neither recurses nor waits.
             assert_eq!(engine.run_due_work(), self.0);
             self.1.fetch_add(1, Ordering::Relaxed);
         }
     }
+
     let began = std::time::Instant::now();
     let engine = EmbeddedEngine::new();
     let target = target("a");
     let stuck = Arc::new(Stuck(Moment::of(&**engine.clock()), AtomicUsize::new(0)));
     engine.enroll(Arc::downgrade(&(stuck.clone() as Arc<dyn ScheduledWork>)));
     let renewing = Renewing::start(&engine, &target, 10 * SECOND).await;
+
     tokio::time::advance(60 * SECOND).await;
     engine.run_due_work();
     assert_in_time!(began.elapsed() < 10 * SECOND, "{:?}", began.elapsed());
@@ -266,21 +290,25 @@ async fn much_at_one_moment_may_be_done_in_parts() {
         due: Moment,
         left: AtomicUsize,
     }
+
     impl ScheduledWork for InParts {
         fn next_due(&self) -> Option<Moment> {
             (self.left.load(Ordering::Relaxed) > 0).then_some(self.due)
         }
+
         fn run_due(&self, at: Moment, _: &EmbeddedEngine) {
             assert_eq!(at, self.due);
             self.left.fetch_sub(1, Ordering::Relaxed);
         }
     }
+
     let engine = EmbeddedEngine::new();
     let in_parts = Arc::new(InParts {
         due: Moment::of(&**engine.clock()).plus(SECOND),
         left: AtomicUsize::new(1000),
     });
     engine.enroll(Arc::downgrade(&(in_parts.clone() as Arc<dyn ScheduledWork>)));
+
     tokio::time::advance(SECOND).await;
     engine.run_due_work();
     assert_eq!(in_parts.left.load(Ordering::Relaxed), 0);
@@ -322,6 +350,7 @@ async fn a_step_never_overtakes_due_work_on_another_thread() {
     let engine = Arc::new(EmbeddedEngine::new());
     let target = target("a");
     let renewing = Arc::new(Renewing::of(&engine, &target, 10 * SECOND).await);
+
     let (entered, was_entered) = mpsc::channel();
     let (tell, go_on) = mpsc::channel();
     let slow: Arc<dyn ScheduledWork> = Arc::new(Slow {
@@ -330,6 +359,7 @@ async fn a_step_never_overtakes_due_work_on_another_thread() {
         go_on: Mutex::new(go_on),
     });
     engine.enroll(Arc::downgrade(&slow));
+
     tokio::time::advance(60 * SECOND).await;
     let inspect = |engine: &EmbeddedEngine| {
         let name = target.name.clone();
@@ -341,15 +371,18 @@ async fn a_step_never_overtakes_due_work_on_another_thread() {
         let behind = scope.spawn(|| engine.run_due_work());
         was_entered.recv().unwrap();
         drop(was_entered);
+
         let meanwhile = inspect(&engine);
         let waiting = scope.spawn(|| inspect(&engine));
         tell.send(()).unwrap();
         behind.join().unwrap();
+
         // The first renewal was not made yet: at 60 s the hold would have looked expired.
         assert_eq!(meanwhile, (10 * SECOND, 1));
         let (moment, holders) = waiting.join().unwrap();
         assert!(holders == 1 && moment >= 10 * SECOND, "{moment:?}");
     });
+
     assert_eq!(inspect(&engine), (60 * SECOND, 1));
     assert_eq!(renewing.renewals().len(), 6);
 }
