@@ -14,7 +14,8 @@ fn pod(host: &str, port: u16, namespace: &str) -> (Option<PodEnvironment>, TempD
     let folder = TempDir::new().unwrap();
     fs::write(folder.path().join("namespace"), namespace).unwrap();
     fs::write(folder.path().join("token"), "of-the-pod\n").unwrap();
-    let (server, account) = ((host.to_owned(), port), folder.path().to_owned());
+    let server = (host.to_owned(), port);
+    let account = folder.path().to_owned();
     (Some(PodEnvironment { server, account }), folder)
 }
 
@@ -69,6 +70,7 @@ fn an_invalid_url_gets_advice_and_is_not_quoted() {
             "{url}: {message}"
         );
     }
+
     let (pod, folder) = pod("10.0.0.1", 443, "shop");
     drop(folder);
     let message = KubernetesConfig::from_url_in("kubernetes://", pod).unwrap_err();
@@ -82,11 +84,13 @@ fn an_invalid_url_gets_advice_and_is_not_quoted() {
 async fn a_pod_follows_its_rotating_token_over_ipv6() {
     let cluster = KubernetesCluster::shared().await;
     let namespace = cluster.fresh_namespace();
+
     // Some machines have no IPv6.
     let address = cluster.balancer(Ipv6Addr::LOCALHOST.into());
     let address = address
         .or_else(|_| cluster.balancer(Ipv4Addr::LOCALHOST.into()))
         .unwrap();
+
     let (pod, folder) = pod(&address.ip().to_string(), address.port(), &namespace);
     fs::copy(cluster.ca_file(), folder.path().join("ca.crt")).unwrap();
     let rotate = |token: &str| fs::write(folder.path().join("token"), token).unwrap();
@@ -108,6 +112,7 @@ async fn a_pod_follows_its_rotating_token_over_ipv6() {
         }
         other => panic!("{other:?}"),
     }
+
     rotate(&cluster.token_of(&namespace, "app", "get", "").await);
     leadership.unlock().await.unwrap();
 }

@@ -42,6 +42,7 @@ impl Subject {
                 delete: Box::new(move |name| model.delete(name)),
             };
         }
+
         let cluster = KubernetesCluster::shared().await;
         let namespace = cluster.fresh_namespace();
         let config = KubernetesConfig::from_url(&cluster.url(&namespace)).unwrap();
@@ -93,14 +94,17 @@ async fn a_write_succeeds_only_on_the_current_version(server: Server) {
     let subject = Subject::start(server).await;
     let (status, missing) = subject.get("/jobs").await;
     assert_eq!((status, &missing["details"]["kind"]), (404, &json!("leases")));
+
     let (status, created) = subject.create("jobs").await;
     assert_eq!((status, subject.create("jobs").await.0), (201, 409));
     assert_eq!(subject.get("/jobs").await, (200, created.clone()));
 
-    let racers = Vec::from_iter((0..8).map(|number| held_by(&created, &format!("racer-{number}"))));
+    let racers: Vec<_> = (0..8)
+        .map(|number| held_by(&created, &format!("racer-{number}")))
+        .collect();
     let mut replies = join_all(racers.iter().map(|lease| subject.put(lease))).await;
     replies.sort_by_key(|(status, _)| *status);
-    let statuses = Vec::from_iter(replies.iter().map(|(status, _)| *status));
+    let statuses: Vec<_> = replies.iter().map(|(status, _)| *status).collect();
     assert_eq!(statuses, [200, 409, 409, 409, 409, 409, 409, 409]);
     let won = &replies[0].1;
     assert!(version(won) > version(&created));
@@ -113,6 +117,7 @@ async fn a_write_succeeds_only_on_the_current_version(server: Server) {
         .put(&with(won, "metadata", "annotations", json!({ "a": "b" })))
         .await;
     assert!(version(&touched) > version(won) && touched["spec"] == won["spec"]);
+
     let (_, stripped) = subject
         .put(&with(&touched, "metadata", "annotations", Value::Null))
         .await;
@@ -123,9 +128,11 @@ async fn a_write_succeeds_only_on_the_current_version(server: Server) {
 async fn a_write_to_a_deleted_lease_fails_and_versions_keep_rising(server: Server) {
     let subject = Subject::start(server).await;
     let (_, first) = subject.create("jobs").await;
+
     (subject.delete)("jobs");
     assert_eq!(subject.put(&held_by(&first, "late")).await.0, 409);
     assert_eq!(subject.get("/jobs").await.0, 404);
+
     let (_, second) = subject.create("jobs").await;
     assert!(version(&second) > version(&first) && second["metadata"]["uid"] != first["metadata"]["uid"]);
     assert_eq!(subject.put(&held_by(&first, "late")).await.0, 409);
@@ -135,6 +142,7 @@ async fn a_write_to_a_deleted_lease_fails_and_versions_keep_rising(server: Serve
 async fn times_and_durations_are_validated(server: Server) {
     let subject = Subject::start(server).await;
     let (_, lease) = subject.create("jobs").await;
+
     for (field, value, status) in [
         ("renewTime", json!("2030-01-01T00:00:00Z"), 400),
         ("acquireTime", json!("2030-01-01T00:00:00.000000000Z"), 400),
@@ -155,29 +163,29 @@ async fn events_until_deleted(mut chunks: BoxStream<'static, Vec<u8>>) -> Vec<St
     while !(text.contains("DELETED") && text.ends_with('\n')) {
         text += std::str::from_utf8(&chunks.next().await.unwrap()).unwrap();
     }
+
     let events = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-    Vec::from_iter(events.map(|event| format!("{} {}", event["type"], event["object"]["spec"]["holderIdentity"])))
+    events
+        .map(|event| format!("{} {}", event["type"], event["object"]["spec"]["holderIdentity"]))
+        .collect()
 }
 
 #[test(model = [Server::Model], stores = [Server::Real])]
 async fn a_watch_sends_the_current_state_and_each_change_of_its_lease(server: Server) {
     let subject = Subject::start(server).await;
     let (_, lease) = subject.create("jobs").await;
+
     let watch = format!("{}?watch=1&fieldSelector=metadata.name%3Djobs", subject.leases);
     let mut chunks = subject.send(ApiRequest::Watch(watch)).await.chunks.unwrap().peekable();
     // The real server may send its headers before it has read the current state.
     std::pin::Pin::new(&mut chunks).peek().await;
+
     subject.create("other").await;
     subject.put(&held_by(&lease, "one")).await;
 
     let (status, list) = subject.get("?limit=200&continue=").await;
-    let names = Vec::from_iter(
-        list["items"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|item| &item["metadata"]["name"]),
-    );
+    let items = list["items"].as_array().unwrap();
+    let names: Vec<_> = items.iter().map(|item| &item["metadata"]["name"]).collect();
     assert_eq!((status, json!(names)), (200, json!(["jobs", "other"])));
 
     (subject.delete)("jobs");

@@ -22,6 +22,7 @@ async fn transport_to(status: u16, body_bytes: usize) -> (HttpTransport, Arc<Ato
     let url = format!("kubernetes+http://{}/default", listener.local_addr().unwrap());
     let connections = Arc::new(AtomicUsize::new(0));
     let accepted = Arc::clone(&connections);
+
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             accepted.fetch_add(1, Ordering::SeqCst);
@@ -39,6 +40,7 @@ async fn transport_to(status: u16, body_bytes: usize) -> (HttpTransport, Arc<Ato
             });
         }
     });
+
     (
         HttpTransport::new(KubernetesConfig::from_url(&url).unwrap()),
         connections,

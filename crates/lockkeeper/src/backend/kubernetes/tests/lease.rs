@@ -19,7 +19,11 @@ pub(super) fn sample_names() -> Vec<(String, bool)> {
         ".a",
         &"a".repeat(254),
     ];
-    Vec::from_iter(valid.into_iter().chain(invalid.map(|name| (name.to_owned(), false))))
+
+    valid
+        .into_iter()
+        .chain(invalid.map(|name| (name.to_owned(), false)))
+        .collect()
 }
 
 #[test]
@@ -41,8 +45,10 @@ fn a_malformed_lease_is_an_error() {
         *lease.pointer_mut(pointer).unwrap() = value;
         LeaseObject::parse(lease, "jobs").map(|lease| lease.holder().is_some())
     };
+
     assert_eq!(parse_with("/metadata/annotations", Value::Null), Ok(true));
     assert_eq!(parse_with("/spec", json!({})), Ok(false));
+
     for (pointer, value) in [
         ("", json!([])),
         ("/kind", json!("Status")),
@@ -56,6 +62,7 @@ fn a_malformed_lease_is_an_error() {
     ] {
         assert_eq!(parse_with(pointer, value), Err(UnusableLease::Malformed), "{pointer}");
     }
+
     for version in ["0", "abc", "9007199254740992", "99999999999999999999999"] {
         let parsed = parse_with("/metadata/resourceVersion", version.into());
         assert_eq!(parsed, Err(UnusableLease::Version), "{version}");
