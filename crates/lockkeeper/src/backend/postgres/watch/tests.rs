@@ -31,16 +31,19 @@ async fn a_notification_that_overtakes_its_watch_starts_a_poll() {
 #[test(paused)]
 async fn only_the_next_waiter_of_a_quiet_queue_polls_often_and_only_without_notifications() {
     for (is_listening, holder, expected_ms) in [(true, 1, 1_000), (false, 1, 100), (false, 9, 1_000)] {
-        let (watches, keys) = (Arc::new(PolledWatches::new(7)), [PolledKey::Waiters("a".to_owned())]);
+        let watches = Arc::new(PolledWatches::new(7));
+        let keys = [PolledKey::Waiters("a".to_owned())];
         watches.set_listening(is_listening);
         let mut watch = Box::pin(waiter(&watches, "a", 2));
         assert!((&mut watch).now_or_never().is_none());
+
         watches.apply(
             &keys,
             &[],
             &Ok(serde_json::from_value(json!([[[1, [7, holder]]], []])).unwrap()),
         );
         sleep(Duration::from_secs(25)).await;
+
         // The session ahead may have expired, so the waiter reads and watches again.
         watch.set(waiter(&watches, "a", 2));
         assert!((&mut watch).now_or_never().is_none());
@@ -52,9 +55,12 @@ async fn only_the_next_waiter_of_a_quiet_queue_polls_often_and_only_without_noti
 async fn a_holder_is_polled_however_many_callers_wait() {
     let watches = Arc::new(PolledWatches::new(7));
     let mut holder = Box::pin(Arc::clone(&watches).watch("held".to_owned(), 1, vec![entry("held", 1)]));
-    let mut waiters = Vec::from_iter((0..ROWS_PER_POLL).map(|name| Box::pin(waiter(&watches, &name.to_string(), 2))));
+    let mut waiters: Vec<_> = (0..ROWS_PER_POLL)
+        .map(|name| Box::pin(waiter(&watches, &name.to_string(), 2)))
+        .collect();
     assert!((&mut holder).now_or_never().is_none());
     assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+
     sleep(QUIET_INTERVAL).await;
     assert!(watches.take_due().0.iter().any(|key| key.name() == "held"));
 }
@@ -64,7 +70,12 @@ fn the_waiters_of_a_semaphore_read_it_less_often_the_further_back_they_are() {
     let applicant = |id| json!([id, id, "owner", "applicant", id, null, null, "1", 3_000, null]);
     let row = json!([1, null, Vec::from_iter((1..=500).map(applicant)), 0]);
     let seen = (serde_json::from_value::<SnapshotRow>(row).unwrap()).into_snapshot(&Name::new("a").unwrap());
-    let timeouts = Vec::from_iter(seen.entries.windows(2).map(|pair| watch_timeout(&seen, pair).unwrap()));
+
+    let timeouts: Vec<_> = seen
+        .entries
+        .windows(2)
+        .map(|pair| watch_timeout(&seen, pair).unwrap())
+        .collect();
     assert_eq!(timeouts[..SHORT_QUEUE], [Duration::from_secs(3); SHORT_QUEUE]);
     let reads_per_second: f64 = timeouts.iter().map(|timeout| timeout.as_secs_f64().recip()).sum();
     assert!(reads_per_second < 50.0, "{reads_per_second}");
