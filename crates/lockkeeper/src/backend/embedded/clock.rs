@@ -104,12 +104,14 @@ mod tests {
     fn it_reads_its_runtimes_time_from_everywhere() {
         let runtime = paused();
         let clock = an_hour_on(&runtime);
+
         assert_eq!(clock.now(), HOUR, "outside the runtime");
         paused().block_on(async { assert_eq!(clock.now(), HOUR, "in another runtime") });
         std::thread::scope(|scope| {
             let other = scope.spawn(|| clock.now());
             assert_eq!(other.join().unwrap(), HOUR, "in another thread");
         });
+
         drop(runtime);
         assert_eq!(clock.now(), HOUR, "after the runtime's end");
     }
@@ -141,6 +143,7 @@ mod tests {
         let runtime = paused();
         let clock = an_hour_on(&runtime);
         let (report, answers) = mpsc::channel();
+
         std::thread::spawn(move || {
             // Thread locals are dropped in reverse order of first use, so tokio's context goes first.
             KEPT.with(|kept| *kept.borrow_mut() = Some(ReadsOnDrop { clock, report }));
@@ -149,6 +152,7 @@ mod tests {
         })
         .join()
         .unwrap();
+
         assert_eq!(answers.recv().unwrap(), (true, HOUR));
     }
 }

@@ -356,10 +356,12 @@ mod tests {
         let client = EtcdClient::new(&SessionConfig::from_url(&url, &UrlSyntax::ETCD).unwrap());
         client.serve_session(Duration::from_secs(3_600));
         let usual = client.reply_timeout();
+
         // A write of this length raises the timeout to its maximum, so even a slow read cannot change it.
         client.reply_pace.note(Duration::from_secs(60));
         let raised = client.reply_timeout();
         assert!(raised > usual, "{raised:?}");
+
         let request = RangeRequest {
             key: b"absent".to_vec(),
             ..RangeRequest::default()

@@ -339,6 +339,7 @@ mod tests {
         mirror.begin_loading();
         mirror.load(4, vec![stored("a", 2), stored("b", 3), stored("own", 4)]);
         let watched = ["b", "own"].map(|key| lock(&mirror.state).keys[key.as_bytes()].1.clone().unwrap());
+
         let event = |&(key, revision): &(&str, i64)| KeyEvent {
             is_deletion: revision < 0,
             kv: stored(key, revision.abs()),
@@ -355,6 +356,7 @@ mod tests {
     #[test]
     fn only_later_deletions_of_all_entries_ahead_grant() {
         assert!(event_after(&[("b", -1), ("a", -5)]).is_none());
+
         let event = event_after(&[("a", -1), ("b", -5)]);
         assert!(matches!(
             event,
@@ -363,6 +365,7 @@ mod tests {
                 none_ahead: false
             })
         ));
+
         let event = event_after(&[("a", -5), ("b", -6)]);
         assert!(matches!(
             event,
@@ -371,6 +374,7 @@ mod tests {
                 none_ahead: true
             })
         ));
+
         let event = event_after(&[("a", -5), ("b", -6), ("own", -6)]);
         assert!(matches!(event, Some(WatchEvent::Changed)));
     }
@@ -395,8 +399,10 @@ mod tests {
             (3, Some(5), 4, false),
             (3, None, 5, false),
         ] {
-            let (mirror, revision) = (mirror_after(&[]).0, 9);
+            let mirror = mirror_after(&[]).0;
+            let revision = 9;
             mirror.note_write(written);
+
             let read = mirror.read(
                 KeyCensus {
                     revision,

@@ -342,6 +342,7 @@ mod tests {
             .await;
             relay.cut();
         };
+
         let (result, ()) = tokio::join!(session.commit(&acquire), lose_request);
         assert_eq!(result.unwrap_err().effect, Effect::Possible);
         assert!(!has_slot());

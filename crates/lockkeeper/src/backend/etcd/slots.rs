@@ -115,6 +115,7 @@ mod tests {
         let table = SlotTable::default();
         let take = |value| table.take("name/", value);
         let [x, y, z] = ["x", "y", "z"].map(take);
+
         assert!(table.free(entry(&y, "y")) && table.free(entry(&x, "x")));
         assert_eq!(take("later"), x);
         assert!(
@@ -122,6 +123,7 @@ mod tests {
             "a repeated removal has freed a later entry's slot"
         );
         assert_eq!(take("v"), y);
+
         for (key, value) in [(&x, "later"), (&y, "v"), (&z, "z")] {
             assert!(table.free(entry(key, value)));
         }
@@ -135,6 +137,7 @@ mod tests {
         table.free(entry(&key, "a-1"));
         table.end_session(0xa);
         assert_eq!(table.take("name/", "b-1"), key);
+
         table.end_session(0xb);
         assert!(lock(&table.0).folders.is_empty());
         assert_ne!(table.take("name/", "c-1"), key);

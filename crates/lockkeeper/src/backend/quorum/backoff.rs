@@ -83,13 +83,16 @@ mod tests {
         let backoff = ContentionBackoff::default();
         let name = Name::new("a").unwrap();
         let now = Moment::from_nanos(1);
+
         assert!(backoff.next_pause_ms(&name, 0, now) <= FIRST_PAUSE_MS);
         for _ in 0..20 {
             assert!(backoff.next_pause_ms(&name, 0, now) <= MAX_PAUSE_MS);
         }
         assert!(backoff.next_pause_ms(&name, 0, now) >= MAX_PAUSE_MS / 4);
+
         // A split vote suggests competing attempts, not a long hold.
         assert!(backoff.next_pause_ms(&name, 1, now) <= FIRST_PAUSE_MS);
+
         backoff.reset(&name);
         assert!(backoff.next_pause_ms(&name, 0, now) <= FIRST_PAUSE_MS);
     }

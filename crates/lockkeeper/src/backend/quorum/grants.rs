@@ -88,8 +88,11 @@ mod tests {
             let nodes = [0, 1, 2, 3, 4].map(|node| values.get(number / 6_usize.pow(node) % 6).copied());
             let mut grants = NodeGrants::new(3);
             for (node, token) in nodes.iter().enumerate() {
-                token.inspect(|token| grants.add(node, *token));
+                if let Some(token) = token {
+                    grants.add(node, *token);
+                }
             }
+
             let tokens = || nodes.iter().flatten();
             let Some((chosen, _)) = grants.chosen() else {
                 let agree = |low: &u64| {
@@ -100,6 +103,7 @@ mod tests {
                 assert!(tokens().all(|low| agree(low) < 3) && grants.count() < 3, "{nodes:?}");
                 continue;
             };
+
             let may_be_higher = nodes.iter().filter(|token| token.is_none_or(|token| token > chosen));
             assert!(may_be_higher.count() < 3, "{nodes:?}");
             let near = tokens().filter(|token| **token + MAX_TOKEN_LEAD >= chosen);

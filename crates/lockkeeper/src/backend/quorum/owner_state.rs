@@ -218,12 +218,15 @@ mod tests {
     fn a_node_is_clean_after_a_release_later_than_every_use_by() {
         let state = OwnerState::new(3, Weak::new());
         assert!(state.is_clean());
+
         drop(state.requests_to(1).sending_until(Moment::from_nanos(1), 500));
         let nodes = &mut state.lock().nodes;
         assert!(!nodes[1].is_clean() && nodes[0].is_clean());
+
         // The unanswered request may still run at its use-by.
         nodes[1].note_released(Some(500));
         assert!(!nodes[1].is_clean());
+
         nodes[1].note_released(Some(501));
         assert!(nodes[1].is_clean() && !nodes[1].was_freed);
     }
@@ -235,6 +238,7 @@ mod tests {
         state.lock().nodes[1].note_released(Some(500));
         assert!(!state.lock().nodes[1].is_clean());
         assert!(state.lock().nodes[0].is_clean());
+
         drop(acquiring);
         assert!(state.is_clean());
     }
@@ -248,6 +252,7 @@ mod tests {
         node.note_released(Some(900));
         node.note_held(Some(800));
         assert!(node.is_clean() && node.was_freed);
+
         node.note_held(Some(901));
         assert!(!node.is_clean());
     }
@@ -261,6 +266,7 @@ mod tests {
             let owner = Owner::from_text(&format!("gone:{number}"));
             owners.track(&owner, &Arc::new(InFlightRequests::new()), 3);
         }
+
         let size = lock(&owners.0).states.len();
         assert!(size <= 2 * MIN_SWEEP_SIZE, "{size}");
         assert!(owners.get(&Owner::from_text("kept:1")).is_some());

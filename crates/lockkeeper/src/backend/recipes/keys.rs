@@ -294,7 +294,8 @@ mod tests {
     /// A lock that was named like a helper key of another object would corrupt that object, or be corrupted by it.
     #[test]
     fn no_helper_key_is_accepted_as_a_name() {
-        let (prefix, owner) = (Prefix::default(), Owner::from_text("6f0a:1"));
+        let prefix = Prefix::default();
+        let owner = Owner::from_text("6f0a:1");
         for name in ["victim", "{orders}:victim"] {
             let target = Target::new(&MUTEX, prefix.name(name).unwrap());
             let mut keys = target.possible_keys();
@@ -302,6 +303,7 @@ mod tests {
             keys.extend([target.hold_key(&owner), target.clock_key().to_owned()]);
             keys.push(target.name.prefixed("redisson_unlock_latch") + ":6f0a");
             keys.extend(["lockkeeper_process:6f0a", "lockkeeper_probe:{6f0a}"].map(str::to_owned));
+
             for key in keys {
                 assert_invalid(prefix.name(&key), "name: ");
             }
@@ -321,6 +323,7 @@ mod tests {
         ] {
             assert_eq!(name_of(helper), None, "{helper}");
         }
+
         assert_eq!(name_of("redisson_lock_queue:{x}"), Some("x"));
         assert_eq!(name_of("redisson_lock_queue:{orders}:42"), Some("{orders}:42"));
         assert_eq!(name_of("lockkeeper_mark:{x}"), Some("x"));

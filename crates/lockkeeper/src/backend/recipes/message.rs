@@ -182,6 +182,7 @@ mod tests {
         ] {
             assert_eq!(Notice::read(text), Some(message));
         }
+
         for malformed in [
             "",
             "granted",

@@ -183,6 +183,7 @@ mod tests {
         let offset = ServerOffset::new(1_000_050, at(0), at(100));
         let guess = offset.server_time(at(100));
         assert!((1_000_099..=1_000_100).contains(&guess), "{guess}");
+
         // This request took two seconds to arrive, so the midpoint would be off by a second.
         offset.learn(3_000_000, at(200), at(2_000_200));
         assert_eq!(offset.server_time(at(100)), guess);
@@ -194,6 +195,7 @@ mod tests {
         offset.learn(500, at(200), at(300));
         let guess = offset.server_time(at(300));
         assert!((499..=601).contains(&guess), "{guess}");
+
         offset.learn(9_000_000, at(400), at(500));
         let guess = offset.server_time(at(500));
         assert!((8_999_999..=9_000_101).contains(&guess), "{guess}");

@@ -86,6 +86,7 @@ mod tests {
             let clock_key = clock_key_beside(str::from_utf8(tag).unwrap(), "{shop}:");
             assert_eq!(usize::from(slot_of(&clock_key)), slot);
         }
+
         // A server that checks slots accepts the common key for the names of one slot, so it must be their own.
         assert_eq!(clock_key_beside(CLOCK_KEY, ""), CLOCK_KEY);
     }

@@ -105,11 +105,13 @@ mod tests {
         let mut grouping = Grouping::new();
         assert!(grouping.push(1, 1));
         assert_eq!(grouping.fill(Vec::new()), [1]);
+
         assert_eq!([2, 3, 2, 4].map(|call| grouping.push(call, 1)), [false; 4]);
         for group in [[2, 3], [2, 4]] {
             assert!(grouping.keeps_sender(1));
             assert_eq!(grouping.fill(Vec::new()), group);
         }
+
         assert!(!grouping.keeps_sender(1));
         assert!(grouping.push(5, 1));
     }

@@ -147,9 +147,11 @@ mod tests {
     fn a_lost_session_says_why() {
         let proof = SessionProof::new(DEFAULT_LEASE, Moment::ZERO);
         assert!(why_lost(&proof, Moment::MAX).contains("paused"));
+
         proof.heartbeats.sending(Moment::ZERO);
         proof.heartbeats.failed(&StepError::not_sent("connection refused"));
         assert!(why_lost(&proof, Moment::MAX).contains("connection refused"));
+
         proof.mark_gone();
         assert!(why_lost(&proof, Moment::MAX).contains("ended it"));
     }

@@ -52,6 +52,7 @@ mod tests {
             assert_eq!(unescape(part).as_deref(), Some(name));
             assert!(is_valid_part(part));
         }
+
         assert_eq!(["%41", "100%", "%FF"].map(unescape), [None, None, None]);
     }
 }

@@ -333,6 +333,7 @@ mod tests {
             record: None,
         };
         snapshot.entries.sort_by_key(|entry| entry.position);
+
         let blockers: Vec<_> = snapshot.blockers(snapshot.entry_of(owner)).collect();
         let ends = [
             snapshot.entries.first(),
@@ -358,6 +359,7 @@ mod tests {
                 held_for: None,
             };
             let all = [5, 2, 7, 0, 3, 6, 1, 4].map(entry);
+
             for Entry { owner, .. } in &all {
                 let some = excerpt(&all.iter(), owner);
                 assert_eq!(blockers_of(some.into_iter(), owner), blockers_of(all.iter(), owner));

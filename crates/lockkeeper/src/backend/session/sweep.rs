@@ -235,9 +235,12 @@ mod tests {
         let (address, root) = (server.address(0), server.fresh_root());
         let connector = Client::connector().with_session_timeout(Duration::from_secs(60));
         let client = connector.connect(&address.to_string()).await.unwrap();
+
         let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
         client.mkdir(&root, &options).await.unwrap();
-        let paths = Vec::from_iter((0..NAMES_PER_EXIT).map(|number| format!("{root}/row{number}")));
+        let paths: Vec<_> = (0..NAMES_PER_EXIT)
+            .map(|number| format!("{root}/row{number}"))
+            .collect();
         let created = paths.iter().map(|path| client.create(path, &[], &options));
         try_join_all(created).await.unwrap();
 
@@ -245,7 +248,9 @@ mod tests {
         let config = SessionConfig::from_url(&url, &UrlSyntax::ZOOKEEPER).unwrap();
         let driver = Arc::new(ZooKeeperEnsemble::new(&config, Arc::new(SystemClock)).unwrap());
         let session = Arc::clone(&driver).open(HOUR).await.unwrap();
-        let (own, mut listings) = (Name::new("own").unwrap(), 0);
+
+        let own = Name::new("own").unwrap();
+        let mut listings = 0;
         fastrand::seed(1);
         for _ in 0..40 {
             let before = driver.round_trips();
@@ -253,6 +258,7 @@ mod tests {
             // The first round trip only counts the names.
             listings += usize::from(driver.round_trips() > before + 1);
         }
+
         assert!((1..40).contains(&listings), "{listings}");
         session.close().await.unwrap();
     }

@@ -120,6 +120,7 @@ impl FairQueueStage {
             .map(|(caller, _)| owner(*caller).as_str().to_owned())
             .collect();
         assert_eq!(owners, wanted);
+
         for (waiter, (caller, left)) in found.iter().zip(expected) {
             let reported = waiter.time_left.map(whole_milliseconds).unwrap();
             assert!(
@@ -169,8 +170,10 @@ async fn redis(server: &RedisServer) -> Arc<dyn Engine> {
 async fn the_queue_has_redissons_layout(side: Side) {
     let (engine, _server) = side.start().await;
     let queue = FairQueueStage::on(engine);
+
     assert!(queue.is_granted(1).await);
     queue.assert_queue(&[]).await;
+
     for caller in [2, 3, 4] {
         match queue.acquire(caller, true).await {
             Acquired::Busy(busy) => assert!(busy.time_left_ms.unwrap().abs_diff(LEASE) <= queue.tolerance()),
@@ -178,8 +181,10 @@ async fn the_queue_has_redissons_layout(side: Side) {
         }
     }
     queue.assert_queue(&[(2, 35_000), (3, 35_000), (4, 35_000)]).await;
+
     assert!(!queue.is_granted(3).await, "a retry keeps the position");
     queue.assert_queue(&[(2, 35_000), (3, 35_000), (4, 35_000)]).await;
+
     assert_eq!(queue.release(3).await, Released::NotThere, "it gives up");
     queue.assert_queue(&[(2, 35_000), (4, 35_000)]).await;
 
@@ -188,17 +193,21 @@ async fn the_queue_has_redissons_layout(side: Side) {
     assert_eq!(queue.release(1).await, Released::Freed { receivers: 1 });
     heard(&next, seen).await;
     queue.assert_queue(&[(2, 35_000), (4, 35_000)]).await;
+
     assert!(
         matches!(queue.acquire(5, false).await, Acquired::Busy(_)),
         "a single attempt does not overtake"
     );
     queue.assert_queue(&[(2, 35_000), (4, 35_000)]).await;
+
     assert!(queue.is_granted(2).await);
     queue.assert_queue(&[(4, 35_000)]).await;
+
     let last = queue.listen(4).await;
     let seen = last.channel().count();
     assert_eq!(queue.release(2).await, Released::Freed { receivers: 1 });
     heard(&last, seen).await;
+
     // Releasing a free lock wakes the head again, as in Redisson.
     let seen = last.channel().count();
     assert_eq!(queue.release(2).await, Released::NotThere);
@@ -213,8 +222,10 @@ async fn a_head_that_gives_up_a_free_lock_wakes_the_next(side: Side) {
     assert!(queue.is_granted(1).await);
     assert!(!queue.is_granted(2).await);
     assert!(!queue.is_granted(3).await);
+
     let (head, next) = (queue.listen(2).await, queue.listen(3).await);
     assert_eq!(queue.release(1).await, Released::Freed { receivers: 1 });
+
     let seen = next.channel().count();
     assert_eq!(queue.release(2).await, Released::NotThere);
     heard(&next, seen).await;
@@ -229,15 +240,18 @@ async fn a_head_that_does_not_come_is_hurried_once(side: Side) {
     let queue = FairQueueStage::on(engine);
     assert!(queue.is_granted(1).await);
     assert!(!queue.is_granted(2).await);
+
     let head = queue.listen(2).await;
     assert_eq!(queue.release(1).await, Released::Freed { receivers: 1 });
     let seen = head.channel().count();
+
     let Acquired::Busy(busy) = queue.acquire(3, true).await else {
         panic!("it is the head's turn");
     };
     assert!(busy.time_left_ms.unwrap() <= GRACE, "{busy:?}");
     heard(&head, seen).await;
     queue.assert_queue(&[(2, GRACE - 1_000), (3, 35_000)]).await;
+
     assert!(!queue.is_granted(3).await);
     queue.assert_queue(&[(2, GRACE - 1_000), (3, 35_000)]).await;
     assert!(queue.is_granted(2).await);
@@ -251,6 +265,7 @@ async fn a_disconnected_head_is_skipped(side: Side) {
     assert!(queue.is_granted(1).await);
     assert!(!queue.is_granted(2).await);
     assert!(!queue.is_granted(3).await);
+
     let next = queue.listen(3).await;
     let seen = next.channel().count();
     assert_eq!(queue.release(1).await, Released::Freed { receivers: 1 });
@@ -262,6 +277,7 @@ async fn a_release_hands_off_to_the_head_alone(side: Side) {
     let (engine, _server) = side.start().await;
     let queue = FairQueueStage::on(engine);
     let waiters = queue.held_with([100, 200, 300]).await;
+
     assert_eq!(queue.release(1).await, Released::Freed { receivers: 0 });
     let arrived = async || waiters[0].channel().next_notice().ok_or("no message");
     let Notice::Granted(to, grant) = wait_until("a hand-off", Duration::from_secs(10), arrived).await else {
@@ -270,6 +286,7 @@ async fn a_release_hands_off_to_the_head_alone(side: Side) {
     assert_eq!((to, whole_milliseconds(grant.life)), (owner(100), HANDOFF_TTL));
     queue.assert_queue(&[(200, HANDOFF_TTL + GRACE), (300, 35_000)]).await;
     assert_eq!(waiters[1].channel().messages(), 0);
+
     // If the message is lost, a request gets the same grant.
     assert_eq!(queue.acquire(100, true).await, Acquired::granted(grant.first_token, 1));
 }
@@ -300,11 +317,13 @@ async fn a_silent_process_loses_all_entries_after_one_grace(side: Side) {
     let (engine, _server) = side.start().await;
     let queue = FairQueueStage::on(engine);
     let waiters = queue.held_with([100, 200, 101, 201, 102, 103, 202]).await;
+
     queue.release(1).await;
     assert!(queue.perform(ForceRelease(Arc::clone(&queue.target))).await);
     assert!(queue.is_granted(200).await);
     queue.release(200).await;
     assert!(!queue.inspect().await.is_held(), "a second hand-off");
+
     queue.overtake_silent_head(201).await;
     let seen = waiters[5].channel().count();
     queue.release(201).await;
@@ -364,6 +383,7 @@ async fn a_turn_takes_few_commands_however_many_wait() {
     let queue = FairQueueStage::on(redis(&server).await);
     let _waiters = queue.held_with(100..199).await;
     queue.release(1).await;
+
     let scripts = calls_of(&FAIR_MUTEX).scripts();
     let in_scripts: Vec<_> = scripts.iter().flat_map(|script| script.commands()).collect();
     let counts = async || {
@@ -376,11 +396,13 @@ async fn a_turn_takes_few_commands_however_many_wait() {
         assert_eq!(after.0 - before.0, requests);
         assert!(after.1 - before.1 <= commands, "{before:?} {after:?}");
     };
+
     let before = counts().await;
     queue.release(100).await;
     assert!(!queue.is_granted(199).await);
     let between = counts().await;
     assert_within(before, between, 2, 40);
+
     queue.poll(199, GRACE).await;
     assert_within(between, counts().await, 1, 23);
 }

@@ -53,6 +53,7 @@ impl RedisKeys {
             }
             Foreign::Hash(fields) => call.arg(("HSET", fields)),
         };
+
         self.run(&call).await;
     }
 

@@ -55,6 +55,7 @@ impl StagedRedis {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let keys = runtime.block_on(RedisKeys::emptied(&server));
         server.stop_clock(EPOCH);
+
         let config = RedisConfig::from_url(&server.url()).unwrap();
         let connecting = RedisEngine::connect(config, clock, runtime.handle().clone());
         Self {
@@ -204,13 +205,16 @@ impl Stage {
                 bytes.escape_ascii().to_string()
             }
         };
+
         let keys = self.ttls().into_iter();
         keys.map(|(key, ttl)| format!("{key} {ttl:?} {}", value(&key)))
             .collect()
     }
 
     pub(crate) fn remove_all_keys(&self) {
-        self.ttls().keys().for_each(|key| self.remove_key(key));
+        for key in self.ttls().keys() {
+            self.remove_key(key);
+        }
     }
 }
 

@@ -83,12 +83,15 @@ mod tests {
 
     #[test]
     async fn another_program_cannot_use_the_tunnel() {
-        let (tunnel, (server, mut received)) = (Tunnel::bind().await.unwrap(), tokio::io::duplex(64));
+        let tunnel = Tunnel::bind().await.unwrap();
+        let (server, mut received) = tokio::io::duplex(64);
+
         let mut stranger = TcpStream::connect(tunnel.entrance().unwrap()).await.unwrap();
         let request = [45, 0, 0, 0, tunnel.secret ^ 1, 0, 0].map(u32::to_be_bytes).concat();
         stranger.write_all(&request).await.unwrap();
         stranger.shutdown().await.unwrap();
         received.shutdown().await.unwrap();
+
         let forwarded = tunnel.forward(Box::new(server), Duration::from_secs(30)).await;
         assert_eq!(received.read_to_end(&mut Vec::new()).await.unwrap(), 0);
         assert!(forwarded.is_err());

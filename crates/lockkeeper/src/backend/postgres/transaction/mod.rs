@@ -441,11 +441,13 @@ mod tests {
     /// The snapshot of a semaphore lists all of its waiters.
     #[test]
     fn the_callers_of_one_name_share_a_snapshot() {
-        let (mut batch, name) = (TransactBatch::default(), Name::new("pool").unwrap());
+        let mut batch = TransactBatch::default();
+        let name = Name::new("pool").unwrap();
         for owner in ["one", "two"] {
             let read = NameChange::for_owner(&name, &Owner::from_text(owner));
             batch.push(TransactRequest::of(1, &[read], || 0));
         }
+
         assert_eq!(batch.reads, [[0], [0]]);
         assert_eq!(batch.request.reads[0].owners.as_deref().unwrap(), ["one", "two"]);
     }

@@ -208,10 +208,12 @@ mod tests {
             value: text(),
             expiry: Some(at(100).at),
         };
+
         entry.extend(at(10), 20);
         assert_eq!(entry.time_left(at(10)), Some(90));
         entry.extend(at(10), 200);
         assert_eq!(entry.time_left(at(10)), Some(200));
+
         entry.shorten(at(10), 50);
         assert_eq!(entry.time_left(at(10)), Some(50));
         entry.shorten(at(10), 80);

@@ -52,6 +52,7 @@ async fn walk(server: &RedisServer, seed: u64, steps: u64, altered: Alteration) 
     let mut moves = Moves::new(seed);
     let begin = Walk::begin(server, EPOCH + seed % 1_000, moves.targets(), altered);
     let mut walk = real_time::timeout(LONG_TIMEOUT, begin).await.unwrap();
+
     for _ in 0..steps.div_ceil(MOVES_PER_LIMIT) {
         let some_moves = async {
             for _ in 0..MOVES_PER_LIMIT {
@@ -61,18 +62,23 @@ async fn walk(server: &RedisServer, seed: u64, steps: u64, altered: Alteration) 
         };
         real_time::timeout(LONG_TIMEOUT, some_moves).await.unwrap()?;
     }
+
     walk.end().await
 }
 
 #[test(wire = [20_000_u64], long = [100_000_u64])]
 fn both_engines_answer_alike(steps: u64) {
     needs!(Need::StoppedClock);
-    let (seed, steps) = (seed(), setting("LOCKKEEPER_STEPS").unwrap_or(steps));
+
+    let seed = seed();
+    let steps = setting("LOCKKEEPER_STEPS").unwrap_or(steps);
     let run = |number| {
-        let (server, seed) = (RedisServer::builder().own_clock().start(), seed.wrapping_add(number));
+        let server = RedisServer::builder().own_clock().start();
+        let seed = seed.wrapping_add(number);
         let outcome = walk(&server, seed, steps.div_ceil(WALKS), |_| ());
         outcome.unwrap_or_else(|disagreement| panic!("LOCKKEEPER_SEED={seed}: {disagreement}"))
     };
+
     let mut tally = Tally::default();
     // A round may miss a rare reply by chance.
     for round in 0..MAX_ROUNDS {
@@ -88,6 +94,7 @@ fn both_engines_answer_alike(steps: u64) {
             break;
         }
     }
+
     note!("{tally:?}");
     assert_eq!(tally.too_rare(steps), [""; 0]);
 }
@@ -255,12 +262,16 @@ const PLANTED: &[(&str, Alteration)] = &[
     }),
     ("a renewal that never cuts", |step| {
         if let Step::Renew(entries) = step {
-            entries.iter_mut().for_each(|entry| entry.longest_ms = 1_000_000);
+            for entry in entries {
+                entry.longest_ms = 1_000_000;
+            }
         }
     }),
     ("a renewal that lengthens too little", |step| {
         if let Step::Renew(entries) = step {
-            entries.iter_mut().for_each(|entry| entry.lease_ms /= 2);
+            for entry in entries {
+                entry.lease_ms /= 2;
+            }
         }
     }),
     ("a renewal that forgets its last entry", |step| {
@@ -284,7 +295,9 @@ const PLANTED: &[(&str, Alteration)] = &[
     ("a renewal for anybody", |step| {
         if let Step::Renew(entries) = step {
             let owner = entries[0].owner.clone();
-            entries.iter_mut().for_each(|entry| entry.owner = owner.clone());
+            for entry in entries {
+                entry.owner = owner.clone();
+            }
         }
     }),
     ("a release by anybody", |step| {
@@ -316,7 +329,8 @@ const PLANTED: &[(&str, Alteration)] = &[
 #[test(long)]
 fn every_planted_difference_is_found() {
     needs!(Need::StoppedClock);
-    let (seed, server) = (seed(), RedisServer::builder().own_clock().start());
+    let seed = seed();
+    let server = RedisServer::builder().own_clock().start();
     for &(difference, altered) in PLANTED {
         // Some differences show only in a rare state, which one walk may miss.
         let is_found = (0..20).any(|number| walk(&server, seed.wrapping_add(number), STEPS_TO_FIND, altered).is_err());

@@ -29,9 +29,11 @@ impl<'a> Sides<'a> {
     pub(super) async fn begin(server: &'a RedisServer, now: u64) -> Self {
         let on_redis = RedisKeys::emptied(server).await;
         server.stop_clock(now);
+
         let (embedded, clock) = EmbeddedEngine::by_hand(now);
         let config = RedisConfig::from_url(&server.url()).unwrap();
         let redis = RedisEngine::connect(config, clock.clone(), Handle::current());
+
         Self {
             redis: redis.await.unwrap_or_else(|error| panic!("{error}")),
             embedded,

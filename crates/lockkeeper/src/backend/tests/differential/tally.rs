@@ -65,6 +65,7 @@ impl Tally {
         if let Some(what) = rwlock {
             *self.replies.entry(what).or_default() += 1;
         }
+
         let mut count = |what| *self.replies.entry(what).or_default() += 1;
         match outcome {
             Ok(Reply::Acquired(Acquired::InSession { .. })) => unreachable!("neither engine has sessions"),
@@ -129,7 +130,12 @@ impl Tally {
     /// The replies that were compared too seldom for a run of `steps` moves.
     pub(super) fn too_rare(&self, steps: u64) -> Vec<&'static str> {
         let mut rare = Vec::new();
-        let mut expect = |reply, one_in: u64| rare.extend((self.seen(reply) * one_in < steps).then_some(reply));
+        let mut expect = |reply, one_in: u64| {
+            if self.seen(reply) * one_in < steps {
+                rare.push(reply);
+            }
+        };
+
         for reply in [
             "granted",
             "busy",
@@ -141,6 +147,7 @@ impl Tally {
         ] {
             expect(reply, 50);
         }
+
         for reply in [
             "reading",
             "not reading",
@@ -155,6 +162,7 @@ impl Tally {
         ] {
             expect(reply, 10_000);
         }
+
         for reply in [
             "freed with subscribers",
             "freed without subscribers",
@@ -167,13 +175,16 @@ impl Tally {
         ] {
             expect(reply, 2_000);
         }
+
         for reply in ["waiting", "acting", "opened", "broken", "left", "other parties"] {
             expect(reply, 2_000);
         }
+
         for message in ["handed off", "handed off fairly", "asked to retry"] {
             expect(message, 10_000);
         }
         expect("full", 20_000);
+
         rare
     }
 

@@ -50,12 +50,14 @@ impl<'a> Walk<'a> {
     pub(super) async fn begin(server: &'a RedisServer, now: u64, targets: &[Arc<Target>], altered: Alteration) -> Self {
         let sides = Sides::begin(server, now).await;
         let mut heard = Vec::new();
+
         // Some channels have a listener and some have none.
         let (fair, targets) = targets.split_last().expect("the last target is for fair waiters");
         let waiters = fair_waiters().map(|waiter| fair.waiter_channel(waiter.as_str()));
         let channels: BTreeSet<_> = targets.iter().map(|target| target.channel().to_owned()).collect();
         let queued = || targets.iter().filter(|target| target.hands_off_remotely());
         let ears: BTreeSet<_> = queued().map(|target| target.process_channel(PROCESS)).collect();
+
         for channel in &channels
             .into_iter()
             .step_by(2)
@@ -70,6 +72,7 @@ impl<'a> Walk<'a> {
             }
             heard.push(pair);
         }
+
         let counts = heard
             .iter()
             .map(|pair| pair.each_ref().map(|one| one.channel().count()))
@@ -96,10 +99,12 @@ impl<'a> Walk<'a> {
     pub(super) async fn advance(&mut self, moves: &mut Moves) -> Result<(), Disagreement> {
         self.sides.lapse(moves.pause());
         let next = moves.next(self.sides.now);
+
         if self.history.len() == HISTORY {
             self.history.pop_front();
         }
         self.history.push_back(format!("at {}: {next}", self.sides.now / 1_000));
+
         match next {
             Move::Step(step) => self.step(&step, moves).await?,
             Move::Lapse(milliseconds) => self.sides.lapse(milliseconds),
@@ -125,25 +130,30 @@ impl<'a> Walk<'a> {
             .redis
             .perform(StepOrigin::Caller, step.clone(), LONG_TIMEOUT)
             .await;
+
         let mut expected_step = step.clone();
         (self.altered)(&mut expected_step);
         let expected = self.sides.expected(expected_step);
+
         for (pair, handoffs) in self.heard.iter().zip(&mut self.handoffs) {
             while let Some(message) = pair[1].channel().next_notice() {
                 self.tally.count_handoff(&message);
                 handoffs.push(message);
             }
         }
+
         let reported = reported.map(|answer| answer.reply);
         if let Step::Acquire(acquire) = step
             && let Ok(Reply::Acquired(Acquired::Granted { .. })) = &reported
         {
             moves.note_granted(&acquire.target, &acquire.owner);
         }
+
         self.tally.count(step, &reported);
         if let Some(line) = self.history.back_mut() {
             *line += &format!(": {reported:?}");
         }
+
         self.compare("the reply", &comparable(reported), &comparable(expected))
     }
 
@@ -152,8 +162,10 @@ impl<'a> Walk<'a> {
         let (mut reported, mut expected) = (self.sides.on_redis.ttls().await, self.sides.embedded.ttls());
         reported.retain(|key, ttl| expected.get(key) != Some(ttl) || expected.remove(key).is_none());
         self.compare("the TTLs that differ", &reported, &expected)?;
+
         let reported = self.sides.on_redis.scores(CLOCK_KEY).await;
         self.compare(CLOCK_KEY, &reported, &self.sides.embedded.scores(CLOCK_KEY))?;
+
         for target in moves.targets().to_vec() {
             self.step(&Step::Inspect(Inspect::of(target.name.clone())), moves)
                 .await?;
@@ -162,6 +174,7 @@ impl<'a> Walk<'a> {
                 self.compare(key, &reported, &self.sides.embedded.text(key))?;
             }
         }
+
         Ok(())
     }
 
@@ -182,12 +195,14 @@ impl<'a> Walk<'a> {
             if since(0) != expected {
                 return Err(self.disagree(format!("redis sent {} instead of {what}", since(0))));
             }
+
             // Only the last ones are kept.
             let reported: Vec<_> = std::iter::from_fn(|| pair[0].channel().next_notice()).collect();
             if !handoffs.ends_with(&reported) || reported.is_empty() != handoffs.is_empty() {
                 return Err(self.disagree(format!("redis    {reported:?}\nembedded {handoffs:?}")));
             }
         }
+
         Ok(self.tally)
     }
 }

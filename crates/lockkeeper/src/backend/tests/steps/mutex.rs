@@ -14,10 +14,13 @@ fn one_owner_holds_and_the_others_get_the_ttl(side: Side) {
         let stage = Stage::on(side);
         let target = target(layout, "a");
         stage.granted(&target, &stage.owner(), 1000, 1);
+
         stage.pass(300);
         assert_eq!(stage.busy(&target), Some(700));
+
         stage.pass(699);
         assert_eq!(stage.busy(&target), Some(1));
+
         stage.pass(1);
         stage.granted(&target, &stage.owner(), 1000, 1);
     }
@@ -44,11 +47,14 @@ fn a_redisson_peer_holds_as_we_do(side: Side) {
     let stage = Stage::on(side);
     let target = target(Layout::Redisson, "a");
     let peer = [("uuid:5".to_owned(), "2".to_owned())];
+
     stage.put_foreign("a", Foreign::Hash(peer.to_vec()), None);
     assert_eq!(stage.busy(&target), None);
+
     stage.set_ttl("a", Some(5000));
     assert_eq!(stage.busy(&target), Some(5000));
     assert_eq!(stage.release(&target, &stage.owner()), Ok(Released::NotThere));
+
     let inspection = stage.inspect(&target);
     assert_eq!(
         (inspection.kind, inspection.layout),
@@ -58,6 +64,7 @@ fn a_redisson_peer_holds_as_we_do(side: Side) {
         (&*inspection.holders[0].owner, inspection.holders[0].holds),
         ("uuid:5", 2)
     );
+
     assert_eq!(stage.force_release(&target), Ok(true));
     stage.granted(&target, &stage.owner(), 1000, 1);
 }
@@ -80,11 +87,14 @@ fn another_kind_is_reported_and_left_alone(side: Side) {
         (Layout::Plain, &Foreign::List, "list"),
         (Layout::Plain, &mode, "hash read"),
     ];
+
     let stage = Stage::on(side);
     for (layout, value, found) in cases {
-        let (target, owner) = (target(layout, "a"), stage.owner());
+        let target = target(layout, "a");
+        let owner = stage.owner();
         stage.put_foreign("a", value.clone(), None);
         let before = (stage.inspect(&target), stage.dump());
+
         assert_eq!(stage.acquire(&target, &owner, 1000, 1), Err(wrong_kind(found)));
         assert_eq!(stage.release(&target, &owner), Err(wrong_kind(found)));
         assert_eq!(stage.force_release(&target), Err(wrong_kind(found)));
@@ -98,9 +108,12 @@ fn another_kind_is_reported_and_left_alone(side: Side) {
 fn a_renewal_lengthens_only_its_owners_hold_and_never_shortens(side: Side) {
     for layout in LAYOUTS {
         let stage = Stage::on(side);
-        let (target, owner, stranger) = (target(layout, "a"), stage.owner(), stage.owner());
+        let target = target(layout, "a");
+        let owner = stage.owner();
+        let stranger = stage.owner();
         stage.granted(&target, &owner, 1000, 1);
         stage.pass(400);
+
         let batch = vec![
             renewal(&target, &stranger, 9000, 9000),
             renewal(&target, &owner, 1000, 1000),
@@ -108,8 +121,10 @@ fn a_renewal_lengthens_only_its_owners_hold_and_never_shortens(side: Side) {
         ];
         assert_eq!(stage.renew(batch), [Renewed::Gone, Renewed::Held, Renewed::Gone]);
         assert_eq!(stage.busy(&target), Some(1000));
+
         assert_eq!(stage.renew(vec![renewal(&target, &owner, 300, 1000)]), [Renewed::Held]);
         assert_eq!(stage.busy(&target), Some(1000));
+
         stage.renew(vec![renewal(&target, &owner, 4000, 5000)]);
         assert_eq!(stage.busy(&target), Some(4000));
     }
@@ -120,8 +135,10 @@ fn a_renewal_lengthens_only_its_owners_hold_and_never_shortens(side: Side) {
 fn a_ttl_beyond_the_longest_lease_is_capped(side: Side) {
     for layout in LAYOUTS {
         let stage = Stage::on(side);
-        let (target, owner) = (target(layout, "a"), stage.owner());
+        let target = target(layout, "a");
+        let owner = stage.owner();
         stage.granted(&target, &owner, 1000, 1);
+
         for (lease, longest) in [(1000, 5000), (5000, 5000)] {
             for (ttl, wanted) in [(Some(60_000), longest), (None, lease)] {
                 stage.set_ttl("a", ttl);
@@ -139,7 +156,8 @@ fn a_ttl_beyond_the_longest_lease_is_capped(side: Side) {
 fn a_late_renewal_takes_nothing_again(side: Side) {
     let stage = Stage::on(side);
     for layout in LAYOUTS {
-        let (target, owner) = (target(layout, "a"), stage.owner());
+        let target = target(layout, "a");
+        let owner = stage.owner();
         stage.granted(&target, &owner, 1000, 1);
         stage.pass(1000);
         assert_eq!(stage.renew(vec![renewal(&target, &owner, 1000, 1000)]), [Renewed::Gone]);
@@ -152,10 +170,13 @@ fn a_late_renewal_takes_nothing_again(side: Side) {
 fn only_its_owner_releases_and_only_once(side: Side) {
     for layout in LAYOUTS {
         let stage = Stage::on(side);
-        let (target, owner) = (target(layout, "a"), stage.owner());
+        let target = target(layout, "a");
+        let owner = stage.owner();
         stage.granted(&target, &owner, 1000, 1);
+
         assert_eq!(stage.release(&target, &stage.owner()), Ok(Released::NotThere));
         assert_eq!(stage.busy(&target), Some(1000));
+
         assert_eq!(stage.release(&target, &owner), Ok(Released::Freed { receivers: 0 }));
         assert_eq!(stage.release(&target, &owner), Ok(Released::NotThere));
     }
@@ -164,7 +185,8 @@ fn only_its_owner_releases_and_only_once(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_release_takes_nothing_from_a_second_owner(side: Side) {
     let stage = Stage::on(side);
-    let (target, owner) = (target(Layout::Redisson, "a"), stage.owner());
+    let target = target(Layout::Redisson, "a");
+    let owner = stage.owner();
     let fields = [owner.as_str(), "uuid:5"].map(|field| (field.to_owned(), "1".to_owned()));
     stage.put_foreign("a", Foreign::Hash(fields.to_vec()), None);
     assert_eq!(stage.release(&target, &owner), Ok(Released::Freed { receivers: 0 }));
@@ -176,8 +198,10 @@ fn a_release_takes_nothing_from_a_second_owner(side: Side) {
 fn inspection_reports_the_stored_state(side: Side) {
     for layout in LAYOUTS {
         let stage = Stage::on(side);
-        let (target, owner) = (target(layout, "a"), stage.owner());
+        let target = target(layout, "a");
+        let owner = stage.owner();
         assert_eq!(stage.inspect(&target), Inspection::default());
+
         let (first, _) = stage.granted(&target, &owner, 1000, 20);
         stage.pass(1);
         let held = stage.inspect(&target);
@@ -191,6 +215,7 @@ fn inspection_reports_the_stored_state(side: Side) {
             (&*holder.owner, holder.holds, holder.time_left.map(whole_milliseconds)),
             (owner.as_str(), 1, Some(999))
         );
+
         stage.release(&target, &owner).unwrap();
         let free = stage.inspect(&target);
         assert_eq!((free.kind, free.token), (None, None));
@@ -210,6 +235,7 @@ fn inspection_reports_keys_of_other_kinds(side: Side) {
         assert_eq!((found.kind, found.layout, &*reported), (Some(kind), layout, holders));
         assert_eq!(found.token.map(Token::get), Some(77));
     };
+
     for (value, kind) in [
         (Foreign::hash(&[("colour", "blue")]), Other("hash")),
         (Foreign::List, Other("list")),
@@ -219,6 +245,7 @@ fn inspection_reports_keys_of_other_kinds(side: Side) {
     ] {
         check(value, None, kind, None, &[]);
     }
+
     let readers = Foreign::hash(&[("mode", "read"), ("u:2", "1"), ("u:1", "3")]);
     check(readers, None, RwLock, Some(Layout::Redisson), &[("u:1", 3), ("u:2", 1)]);
     check(Foreign::text("5"), Some(1000), Mutex, Some(Layout::Plain), &[("5", 1)]);

@@ -65,12 +65,14 @@ fn each_reader_has_its_own_ttl_and_the_hash_the_longest(side: Side) {
     let stage = Stage::on(side);
     let (read, write) = sides("a");
     let (one, two) = (stage.owner(), stage.owner());
+
     assert_eq!(stage.ask(Acquire::new(&read, &one, 10_000)), READING);
     assert_eq!(stage.ask(Acquire::new(&read, &two, 3_000)), READING);
     assert_eq!(stage.left("a"), Some(10_000));
     assert_eq!(stage.left(&read.hold_key(&one)), Some(10_000));
     assert_eq!(stage.left(&read.hold_key(&two)), Some(3_000));
     stage.pass(1_000);
+
     // After the longer hold is released, the hash expires with the shorter one.
     assert_eq!(stage.release(&read, &one), Ok(Released::Freed { receivers: 0 }));
     assert_eq!(stage.left("a"), Some(2_000));
@@ -78,6 +80,7 @@ fn each_reader_has_its_own_ttl_and_the_hash_the_longest(side: Side) {
         stage.ask(Acquire::new(&write, &stage.writer(), 1_000)),
         busy(2_000, None)
     );
+
     assert_eq!(stage.release(&read, &two), Ok(Released::Freed { receivers: 0 }));
     assert!(stage.ttls().is_empty(), "nothing is left");
     assert_eq!(stage.release(&read, &two), Ok(Released::NotThere));
@@ -90,8 +93,10 @@ fn asking_again_changes_nothing_and_shortens_nothing(side: Side) {
     let one = stage.owner();
     stage.ask(Acquire::new(&read, &one, 10_000));
     stage.pass(2_000);
+
     assert_eq!(stage.ask(Acquire::new(&read, &one, 5_000)), READING);
     assert_eq!(stage.left(&read.hold_key(&one)), Some(8_000));
+
     assert_eq!(stage.ask(Acquire::new(&read, &one, 12_000)), READING);
     assert_eq!(
         (stage.left(&read.hold_key(&one)), stage.left("a")),
@@ -112,6 +117,7 @@ fn a_dead_reader_blocks_no_writer_despite_the_ttl_of_the_hash(side: Side) {
     let (read, write) = sides("a");
     let dead = stage.owner();
     stage.ask(Acquire::new(&read, &dead, 1_000));
+
     // The state after a Redisson writer that also reads has released its longer write hold.
     let fields = vec![
         ("mode".to_owned(), "read".to_owned()),
@@ -122,6 +128,7 @@ fn a_dead_reader_blocks_no_writer_despite_the_ttl_of_the_hash(side: Side) {
         stage.ask(Acquire::new(&write, &stage.writer(), 1_000)),
         busy(60_000, None)
     );
+
     stage.pass(1_000);
     let writer = stage.writer();
     assert!(matches!(
@@ -142,18 +149,22 @@ fn the_last_live_reader_removes_the_fields_of_dead_readers(side: Side) {
     stage.ask(Acquire::new(&read, &one, 10_000));
     stage.ask(Acquire::new(&read, &two, 8_000));
     stage.pass(1_000);
+
     assert_eq!(stage.release(&read, &one), Ok(Released::Freed { receivers: 0 }));
     assert_eq!(stage.left("a"), Some(7_000));
+
     let holders = stage.inspect(&read).holders;
     let dead = holders
         .iter()
         .find(|holder| holder.owner == dead.as_str())
         .expect("still listed");
     assert_eq!(dead.time_left.map(whole_milliseconds), Some(0));
+
     assert_eq!(
         stage.ask(Acquire::new(&write, &stage.writer(), 1_000)),
         busy(7_000, None)
     );
+
     assert_eq!(stage.release(&read, &two), Ok(Released::Freed { receivers: 0 }));
     assert!(stage.ttls().is_empty());
 }
@@ -166,6 +177,7 @@ fn a_reader_whose_own_key_is_gone_is_gone(side: Side) {
     for owner in [&one, &two] {
         stage.ask(Acquire::new(&read, owner, 10_000));
     }
+
     stage.remove_key(&read.hold_key(&one));
     let entries = vec![
         renewal(&read, &one, 20_000, 20_000),
@@ -174,9 +186,11 @@ fn a_reader_whose_own_key_is_gone_is_gone(side: Side) {
     assert_eq!(stage.renew(entries), [Renewed::Gone, Renewed::Held]);
     assert_eq!(stage.left(&read.hold_key(&two)), Some(20_000));
     assert_eq!(stage.left("a"), Some(20_000));
+
     // The release removes its field, and reports the hold as lost.
     assert_eq!(stage.release(&read, &one), Ok(Released::NotThere));
     assert_eq!(stage.inspect(&read).holders.len(), 1);
+
     // A write renewal does not renew a read hold.
     assert_eq!(stage.renew(vec![renewal(&write, &two, 1_000, 1_000)]), [Renewed::Gone]);
 }
@@ -190,10 +204,12 @@ fn a_renewal_touches_its_own_key_alone(side: Side) {
         stage.ask(Acquire::new(&read, owner, 10_000));
     }
     stage.pass(1_000);
+
     assert_eq!(stage.renew(vec![renewal(&read, &one, 30_000, 30_000)]), [Renewed::Held]);
     assert_eq!(stage.left(&read.hold_key(&one)), Some(30_000));
     assert_eq!(stage.left(&read.hold_key(&two)), Some(9_000));
     assert_eq!(stage.left("a"), Some(30_000));
+
     // A shorter lease, and one that cuts the TTL after a clock step.
     stage.renew(vec![renewal(&read, &one, 2_000, 40_000)]);
     assert_eq!(stage.left(&read.hold_key(&one)), Some(30_000));
@@ -210,6 +226,7 @@ fn a_writer_becomes_a_reader_in_one_step(side: Side) {
     let writer = stage.writer();
     stage.ask(Acquire::new(&write, &writer, 30_000));
     stage.pass(1_000);
+
     assert_eq!(stage.convert(&read, &writer, 10_000), Ok(READING));
     assert_eq!(heard.channel().last_message(), Some(1));
     let reader = writer.reading();
@@ -219,10 +236,12 @@ fn a_writer_becomes_a_reader_in_one_step(side: Side) {
         "no less than the write hold had"
     );
     assert_eq!(stage.left("a"), Some(29_000));
+
     let before = heard.channel().count();
     assert_eq!(stage.convert(&read, &writer, 40_000), Ok(READING), "the same again");
     assert_eq!(stage.left(&read.hold_key(&reader)), Some(40_000));
     assert_eq!(heard.channel().count(), before);
+
     assert_eq!(stage.release(&write, &writer), Ok(Released::NotThere));
     assert_eq!(stage.ask(Acquire::new(&read, &stage.owner(), 1_000)), READING);
     assert_eq!(stage.release(&read, &reader), Ok(Released::Freed { receivers: 0 }));
@@ -239,9 +258,11 @@ fn the_only_live_reader_becomes_the_writer_in_one_step(side: Side) {
         stage.ask(Acquire::new(&read, owner, 10_000));
     }
     stage.pass(1_000);
+
     assert_eq!(stage.convert(&write, &one, 10_000), Ok(busy(9_000, None)));
     assert_eq!(stage.convert(&write, &stage.owner(), 10_000), NOT_HELD);
     assert_eq!(stage.convert(&write, &dead, 10_000), NOT_HELD, "its hold has expired");
+
     stage.release(&read, &two).unwrap();
     let granted = stage.convert(&write, &one, 5_000).unwrap();
     assert!(matches!(
@@ -251,9 +272,11 @@ fn the_only_live_reader_becomes_the_writer_in_one_step(side: Side) {
             block: 1
         }
     ));
+
     assert_eq!(stage.convert(&write, &one, 4_000), Ok(granted), "the same token");
     assert_eq!(stage.left("a"), Some(5_000));
     assert_eq!(stage.left(&read.hold_key(&one)), None);
+
     assert_eq!(stage.release(&read, &one), Ok(Released::NotThere));
     assert_eq!(
         stage.release(&write, &one.writing()),
@@ -267,10 +290,12 @@ fn each_side_is_freed_by_force_alone(side: Side) {
     let (read, write) = sides("a");
     let heard = stage.listen(read.channel());
     assert_eq!(stage.force_release(&read), Ok(false));
+
     stage.ask(Acquire::new(&read, &stage.owner(), 1_000));
     assert_eq!(stage.force_release(&write), Ok(false));
     assert_eq!(stage.force_release(&read), Ok(true));
     assert_eq!(heard.channel().last_message(), Some(0));
+
     stage.ask(Acquire::new(&write, &stage.writer(), 1_000));
     assert_eq!(stage.force_release(&read), Ok(false));
     assert_eq!(stage.force_release(&write), Ok(true));
@@ -290,6 +315,7 @@ fn keys_of_other_kinds_are_refused_by_every_step(side: Side) {
     ] {
         let (read, write) = sides("a");
         stage.put_foreign("a", value, Some(60_000));
+
         for target in [&read, &write] {
             let owner = stage.owner();
             let steps = [
@@ -304,6 +330,7 @@ fn keys_of_other_kinds_are_refused_by_every_step(side: Side) {
                 Step::Release(Release::new(target, &owner)),
                 Step::ForceRelease(ForceRelease(Arc::clone(target))),
             ];
+
             for step in steps {
                 assert_eq!(stage.reply(step), Err(wrong_kind(found)));
             }
@@ -312,6 +339,7 @@ fn keys_of_other_kinds_are_refused_by_every_step(side: Side) {
                 [Renewed::Gone]
             );
         }
+
         assert_eq!(stage.ttls().len(), 1, "nothing beside it");
     }
 }

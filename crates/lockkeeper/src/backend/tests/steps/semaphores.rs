@@ -119,10 +119,13 @@ fn leased_permits_go_as_redissons_do(side: Side) {
     let stage = CounterStage::on(side, &SEMAPHORE);
     let channel = stage.listen(stage.target.channel());
     let said = || channel.channel().last_message();
+
     assert_eq!(stage.operate(set(3)), 1);
     assert_eq!(said(), Some(3));
+
     let short = stage.take(1, 200);
     assert_eq!(stage.counts(), (2, 1));
+
     let never = stage.owners.next_permits(2);
     let ids = never.permits().chain(short.permits()).map(str::to_owned);
     let end = i64::try_from(EPOCH / 1000).unwrap() + 200;
@@ -131,8 +134,10 @@ fn leased_permits_go_as_redissons_do(side: Side) {
     stage.put_foreign(&key, Foreign::Permits(ids.zip(ends).collect()), None);
     stage.operate(add(-2));
     assert_eq!(stage.busy(1), Some(200));
+
     stage.pass(199);
     assert_eq!(stage.busy(1), Some(1), "it ends at its moment, not before");
+
     stage.pass(1);
     let next = stage.take(1, 30_000);
     assert_eq!((said(), stage.counts()), (Some(1), (0, 3)));
@@ -141,9 +146,11 @@ fn leased_permits_go_as_redissons_do(side: Side) {
         Some(30_000),
         "a permit without expiry is not the next to expire"
     );
+
     assert_eq!(stage.release(&short), Released::NotThere);
     assert_eq!(stage.release(&next), Released::Freed { receivers: 1 });
     assert_eq!((said(), stage.counts()), (Some(1), (1, 2)));
+
     assert_eq!(stage.release(&never), Released::Freed { receivers: 1 });
     assert_eq!(
         (said(), stage.counts()),
@@ -157,11 +164,13 @@ fn the_same_ids_are_granted_once_and_never_shortened(side: Side) {
     let stage = CounterStage::on(side, &SEMAPHORE);
     stage.operate(set(3));
     let held = stage.take(2, 10_000);
+
     assert_eq!(stage.acquire(&held, 1_000, 2), GRANTED);
     assert_eq!(
         stage.inspect().holders[0].time_left.map(whole_milliseconds),
         Some(10_000)
     );
+
     assert_eq!(stage.acquire(&held, 20_000, 2), GRANTED);
     assert_eq!(
         (
@@ -177,24 +186,28 @@ fn renewal_is_for_those_who_hold_all_of_their_permits(side: Side) {
     let stage = CounterStage::on(side, &SEMAPHORE);
     stage.operate(set(3));
     let held = stage.take(2, 10_000);
+
     stage.pass(5_000);
     assert_eq!(stage.renew(&held, 10_000, 10_000), Renewed::Held);
     assert_eq!(
         stage.inspect().holders[0].time_left.map(whole_milliseconds),
         Some(10_000)
     );
+
     assert_eq!(stage.renew(&held, 1_000, 10_000), Renewed::Held);
     assert_eq!(
         stage.inspect().holders[0].time_left.map(whole_milliseconds),
         Some(10_000),
         "never shortened"
     );
+
     assert_eq!(stage.renew(&held, 1_000, 4_000), Renewed::Held);
     assert_eq!(
         stage.inspect().holders[0].time_left.map(whole_milliseconds),
         Some(4_000),
         "unless it is more than was ever asked for"
     );
+
     stage.pass(4_000);
     assert_eq!(stage.renew(&held, 10_000, 10_000), Renewed::Gone);
     assert_eq!(stage.counts(), (3, 0));
@@ -210,12 +223,14 @@ fn a_batch_renews_all_permits_of_its_live_holds_alone(side: Side) {
     let (held, ended) = (stage.take(2, 5_000), stage.take(2, 1));
     stage.pass(1);
     assert_eq!(stage.counts(), (8, 2));
+
     let unknown = stage.owners.next_permits(1);
     let batch = [&ended, &held, &unknown].map(|owner| renewal(&stage.target, owner, 30_000, 30_000));
     assert_eq!(
         stage.stage.renew(batch.into()),
         [Renewed::Gone, Renewed::Held, Renewed::Gone]
     );
+
     let left = || {
         let holders = stage.inspect().holders.into_iter();
         holders
@@ -236,8 +251,10 @@ fn both_keys_of_a_semaphore_with_a_ttl_expire_together(side: Side) {
     assert_eq!(stage.operate(Action::TrySetPermits { permits: 2, life_ms }), 1);
     let held = stage.take(1, 60_000);
     stage.operate(add(1));
+
     stage.pass(4_999);
     assert_eq!(stage.counts(), (2, 1));
+
     stage.pass(1);
     assert_eq!(stage.counts(), (0, 0));
     assert_eq!(stage.release(&held), Released::NotThere);
@@ -251,6 +268,7 @@ fn a_retried_change_is_answered_and_not_made_again(side: Side) {
     for _ in 0..3 {
         assert_eq!(stage.operate_as(add(5), &idempotency_key), Ok(1));
     }
+
     let idempotency_key = stage.owners.next();
     for _ in 0..3 {
         assert_eq!(stage.operate_as(Action::DrainPermits, &idempotency_key), Ok(5));
@@ -263,9 +281,11 @@ fn numbers_stay_exact_or_are_refused(side: Side) {
     let stage = CounterStage::on(side, &COUNTING_SEMAPHORE);
     let most = (1 << 53) - 1;
     assert_eq!(stage.operate(add(most)), 1);
+
     let refused = stage.operate_as(add(1), &stage.owners.next()).unwrap_err();
     assert!(matches!(refused.cause, Cause::Refused(..)), "{refused:?}");
     assert_eq!(stage.counts(), (most, 0));
+
     for text in ["007", "+1", "-0", "1.5", "9007199254740992", "x", ""] {
         stage.put_foreign("s", Foreign::Text(text.to_owned()), None);
         let refused = stage.operate_as(add(1), &stage.owners.next()).unwrap_err();
@@ -278,14 +298,17 @@ fn a_cancelled_grant_is_returned_once(side: Side) {
     let stage = CounterStage::on(side, &COUNTING_SEMAPHORE);
     stage.operate(set(3));
     let (taker, early) = (stage.owners.next(), stage.owners.next());
+
     assert_eq!(stage.acquire(&taker, 1000, 2), GRANTED);
     assert_eq!(stage.acquire(&taker, 1000, 2), GRANTED);
     assert_eq!(stage.counts(), (1, 0));
+
     assert_eq!(
         (stage.release(&taker), stage.release(&taker)),
         (FREED, Released::NotThere)
     );
     assert_eq!(stage.counts(), (3, 0));
+
     assert_eq!(stage.release(&early), Released::NotThere);
     for owner in [&taker, &early] {
         assert_eq!(
@@ -303,12 +326,14 @@ fn leased_permits_are_no_plain_number(side: Side) {
     let stage = CounterStage::on(side, &SEMAPHORE);
     stage.operate(set(2));
     let held = stage.take(1, 1000);
+
     let plain = CounterStage {
         target: Arc::new(Target::new(&COUNTING_SEMAPHORE, Name::new("s").unwrap())),
         ..stage
     };
     let refused = plain.operate_as(add(1), &plain.owners.next()).unwrap_err();
     assert_eq!(refused.cause, Cause::WrongKind(ObjectKind::Semaphore));
+
     let stage = CounterStage {
         target: Arc::new(Target::new(&SEMAPHORE, Name::new("s").unwrap())),
         ..plain
@@ -320,8 +345,10 @@ fn leased_permits_are_no_plain_number(side: Side) {
 fn a_waiter_learns_how_a_latch_ended_since_its_last_poll(side: Side) {
     let stage = CounterStage::on(side, &LATCH);
     assert_eq!(stage.latch_since(None), LatchState::Opened);
+
     stage.operate(Action::SetCount(1));
     assert_eq!(stage.latch_since(None), LatchState::Closed(1));
+
     let looked = stage.now();
     stage.pass(1);
     stage.operate(Action::CountDown);
@@ -331,19 +358,23 @@ fn a_waiter_learns_how_a_latch_ended_since_its_last_poll(side: Side) {
         LatchState::Opened,
         "though it is closed again"
     );
+
     stage.pass(1);
     assert_eq!(
         stage.latch_since(Some(stage.now())),
         LatchState::Closed(7),
         "for a later waiter"
     );
+
     stage.pass(1);
     stage.operate(Action::RemoveLatch);
     assert_eq!(stage.latch_since(Some(looked)), LatchState::Removed);
+
     stage.pass(1);
     let looked = stage.now();
     stage.put_foreign("s", Foreign::Text("1".to_owned()), None);
     assert_eq!(stage.latch_since(Some(looked)), LatchState::Closed(1));
+
     stage.remove_key("s");
     assert_eq!(stage.latch_since(Some(looked)), LatchState::Gone);
 }
@@ -353,16 +384,21 @@ fn a_latch_publishes_zero_only_when_it_opens(side: Side) {
     let stage = CounterStage::on(side, &LATCH);
     let channel = stage.listen(stage.target.channel());
     let heard = || (channel.channel().messages(), channel.channel().last_message());
+
     stage.operate(Action::CountDown);
     stage.operate(Action::RemoveLatch);
     stage.operate(Action::SetCount(0));
     assert_eq!(heard(), (0, None));
+
     stage.operate(Action::SetCount(2));
     assert_eq!(heard(), (1, Some(1)));
+
     stage.operate(Action::CountDown);
     assert_eq!(heard(), (1, Some(1)));
+
     stage.operate(Action::CountDown);
     assert_eq!(heard(), (2, Some(0)));
+
     stage.operate(Action::SetCount(2));
     stage.operate(Action::RemoveLatch);
     assert_eq!(heard(), (4, Some(1)));
@@ -388,6 +424,7 @@ fn the_ends_of_a_latch_are_told_apart_while_the_time_stands_still() {
             other => panic!("{other:?}"),
         }
     };
+
     stage.operate(Action::SetCount(1));
     for (action, end) in [
         (Action::CountDown, LatchState::Opened),
@@ -397,6 +434,7 @@ fn the_ends_of_a_latch_are_told_apart_while_the_time_stands_still() {
     {
         let since = version_when_closed();
         assert_eq!(stage.latch_since(since), LatchState::Closed(1));
+
         stage.operate(action);
         stage.operate(Action::SetCount(1));
         assert_eq!(stage.latch_since(since), end);

@@ -14,12 +14,15 @@ fn is_exhausted(error: &StepError) -> bool {
 fn the_same_owner_gets_the_same_tokens_and_never_a_shorter_ttl(side: Side) {
     for layout in LAYOUTS {
         let stage = Stage::on(side);
-        let (target, owner) = (target(layout, "a"), stage.owner());
+        let target = target(layout, "a");
+        let owner = stage.owner();
         let first = stage.granted(&target, &owner, 1000, 7);
         assert_eq!(first.1, 7);
+
         stage.pass(100);
         assert_eq!(stage.granted(&target, &owner, 500, 3), first);
         assert_eq!(stage.busy(&target), Some(900));
+
         assert_eq!(stage.granted(&target, &owner, 2000, 1), first);
         assert_eq!(stage.busy(&target), Some(2000));
         assert_eq!(stage.inspect(&target).holders[0].holds, 1, "our holds are counted once");
@@ -29,13 +32,17 @@ fn the_same_owner_gets_the_same_tokens_and_never_a_shorter_ttl(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn tokens_follow_the_time_and_rise_through_blocks(side: Side) {
     let stage = Stage::on(side);
-    let (target, first, second) = (target(Layout::Redisson, "a"), stage.owner(), stage.owner());
+    let target = target(Layout::Redisson, "a");
+    let (first, second) = (stage.owner(), stage.owner());
+
     stage.pass(5);
     assert_eq!(stage.granted(&target, &first, 1000, 100), (EPOCH + 5000, 100));
     stage.release(&target, &first).unwrap();
+
     // No time has passed, so the token follows the whole block.
     assert_eq!(stage.granted(&target, &second, 1000, 1), (EPOCH + 5100, 1));
     stage.release(&target, &second).unwrap();
+
     stage.pass(1000);
     assert_eq!(stage.granted(&target, &first, 1000, 1), (EPOCH + 1_005_000, 1));
 }
@@ -43,7 +50,8 @@ fn tokens_follow_the_time_and_rise_through_blocks(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_block_ends_with_its_hold(side: Side) {
     let stage = Stage::on(side);
-    let (target, owner) = (target(Layout::Plain, "a"), stage.owner());
+    let target = target(Layout::Plain, "a");
+    let owner = stage.owner();
     let (first, _) = stage.granted(&target, &owner, 1000, 10);
     stage.release(&target, &owner).unwrap();
     assert_eq!(stage.granted(&target, &owner, 1000, 10).0, first + 10);
@@ -65,15 +73,19 @@ fn both_layouts_of_a_name_share_its_tokens(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_grant_record_lasts_as_long_as_its_hold(side: Side) {
     let stage = Stage::on(side);
-    let (target, owner) = (target(Layout::Plain, "a"), stage.owner());
+    let target = target(Layout::Plain, "a");
+    let owner = stage.owner();
     stage.granted(&target, &owner, 5000, 1);
     let life = |stage: &Stage| stage.ttls()[target.grant_key()];
     assert_eq!(life(&stage), Some(5_000));
+
     stage.pass(1000);
     stage.renew(vec![renewal(&target, &owner, 5000, 5000)]);
     assert_eq!(life(&stage), Some(5_000));
+
     stage.granted(&target, &owner, 7000, 1);
     assert_eq!(life(&stage), Some(7_000), "a repeat extends it too");
+
     stage.release(&target, &owner).unwrap();
     assert!(stage.ttls().keys().eq([target.clock_key()]));
 }
@@ -81,7 +93,8 @@ fn a_grant_record_lasts_as_long_as_its_hold(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_lost_record_costs_a_retry_its_tokens_and_never_their_order(side: Side) {
     let stage = Stage::on(side);
-    let (target, owner) = (target(Layout::Plain, "a"), stage.owner());
+    let target = target(Layout::Plain, "a");
+    let owner = stage.owner();
     let (first, _) = stage.granted(&target, &owner, 5000, 1);
     stage.remove_key(target.grant_key());
     let (again, _) = stage.granted(&target, &owner, 5000, 1);
@@ -93,7 +106,8 @@ fn a_lost_record_costs_a_retry_its_tokens_and_never_their_order(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn redissons_token_is_a_floor_raised_where_it_exists_and_never_made(side: Side) {
     let stage = Stage::on(side);
-    let (target, owner) = (target(Layout::Redisson, "a"), stage.owner());
+    let target = target(Layout::Redisson, "a");
+    let owner = stage.owner();
     stage.granted(&target, &owner, 1000, 1);
     assert_eq!(target.peer_token_key(), "redisson_lock_token:{a}");
     assert_eq!(stage.text(target.peer_token_key()), None);
@@ -119,7 +133,8 @@ fn redissons_token_is_a_floor_raised_where_it_exists_and_never_made(side: Side) 
 fn a_forced_release_frees_anybody_and_tokens_go_on_rising(side: Side) {
     for layout in LAYOUTS {
         let stage = Stage::on(side);
-        let (target, owner) = (target(layout, "a"), stage.owner());
+        let target = target(layout, "a");
+        let owner = stage.owner();
         let (first, _) = stage.granted(&target, &owner, 1000, 20);
         assert_eq!(stage.force_release(&target), Ok(true));
         assert_eq!(stage.release(&target, &owner), Ok(Released::NotThere));
@@ -130,15 +145,19 @@ fn a_forced_release_frees_anybody_and_tokens_go_on_rising(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn inspection_reports_the_higher_of_both_tokens(side: Side) {
     let stage = Stage::on(side);
-    let (target, owner) = (target(Layout::Redisson, "a"), stage.owner());
+    let target = target(Layout::Redisson, "a");
+    let owner = stage.owner();
     let put = |text: &str| {
         stage.put_foreign(target.peer_token_key(), Foreign::Text(text.to_owned()), None);
     };
+
     put("7");
     assert_eq!(stage.inspect(&target).token.map(Token::get), Some(7));
+
     let (first, _) = stage.granted(&target, &owner, 1000, 1);
     put("7");
     assert_eq!(stage.inspect(&target).token.map(Token::get), Some(first));
+
     put("twelve");
     assert_eq!(stage.inspect(&target).token.map(Token::get), Some(first));
 }
@@ -147,15 +166,20 @@ fn inspection_reports_the_higher_of_both_tokens(side: Side) {
 fn tokens_end_below_two_to_the_53rd_with_nothing_changed(side: Side) {
     for layout in LAYOUTS {
         let stage = Stage::on(side);
-        let (target, owner) = (target(layout, "a"), stage.owner());
-        let (peer, last) = (target.peer_token_key(), (1_u64 << 53) - 1);
+        let target = target(layout, "a");
+        let owner = stage.owner();
+        let peer = target.peer_token_key();
+        let last = (1_u64 << 53) - 1;
         stage.put_foreign(peer, Foreign::Text((last - 5).to_string()), None);
+
         let before = stage.dump();
         assert!(is_exhausted(&stage.acquire(&target, &owner, 1000, 6).unwrap_err()));
         assert_eq!(stage.dump(), before);
+
         assert_eq!(stage.granted(&target, &owner, 1000, 5), (last - 4, 5));
         assert_eq!(stage.granted(&target, &owner, 1000, 1), (last - 4, 5));
         assert_eq!(stage.text(peer), Some(last.to_string()));
+
         stage.release(&target, &owner).unwrap();
         assert!(is_exhausted(&stage.acquire(&target, &owner, 1000, 1).unwrap_err()));
     }
@@ -165,8 +189,10 @@ fn tokens_end_below_two_to_the_53rd_with_nothing_changed(side: Side) {
 fn a_tokens_key_that_holds_no_token_is_reported_and_left_alone(side: Side) {
     let stage = Stage::on(side);
     for layout in LAYOUTS {
-        let (target, owner) = (target(layout, "a"), stage.owner());
+        let target = target(layout, "a");
+        let owner = stage.owner();
         let (peer, clock) = (target.peer_token_key(), target.clock_key());
+
         let texts = [
             "twelve",
             "+5",
@@ -183,10 +209,12 @@ fn a_tokens_key_that_holds_no_token_is_reported_and_left_alone(side: Side) {
             (clock, Foreign::List),
         ];
         cases.extend(texts.map(|text| (peer, Foreign::text(text))));
+
         for (key, value) in cases {
             stage.remove_all_keys();
             stage.put_foreign(key, value, None);
             let before = stage.dump();
+
             let error = stage.acquire(&target, &owner, 1000, 1).unwrap_err();
             assert!(is_exhausted(&error), "{before:?}");
             assert_eq!(stage.dump(), before);

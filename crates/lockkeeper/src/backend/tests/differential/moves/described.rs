@@ -23,6 +23,7 @@ fn describe(step: &Step, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let owner = owner.as_str().rsplit(':').next().unwrap_or_default();
         format!("{:?} {} by {owner}", target.spec, target.name)
     };
+
     match step {
         Step::Acquire(step) => {
             let Acquire {

@@ -25,11 +25,13 @@ impl Moves {
         let index = self.targets.len() - 1;
         let target = Arc::clone(&self.targets[index]);
         let owner = self.random.choice(fair_waiters()).expect("there are waiters");
+
         let what = self.random.u32(0..12);
         if what < 5 {
             let holder = self.granted.get(&index).filter(|_| what < 3);
             return Step::Release(Release::new(&target, holder.unwrap_or(&owner)));
         }
+
         Step::Acquire(Acquire {
             if_busy: IfBusy {
                 entry: (what < 11).then(|| EntryRequest {

@@ -101,6 +101,7 @@ impl Moves {
             let name = Name::new(name).expect("these are good names");
             Arc::new(Target::new(kind, name))
         };
+
         let targets = NAMES
             .iter()
             .flat_map(|name| KINDS.iter().map(move |&kind| target(name, kind)));
@@ -111,6 +112,7 @@ impl Moves {
         let numbers = NUMBER_NAMES
             .iter()
             .flat_map(|name| NUMBERS.map(|kind| target(name, kind)));
+
         Self {
             random: Rng::with_seed(seed),
             targets: targets
@@ -155,12 +157,14 @@ impl Moves {
     /// The next move, at the server time `now` in microseconds.
     pub(super) fn next(&mut self, now: u64) -> Move {
         let now = i64::try_from(now).expect("a plausible time");
+
         if self.planned.is_empty() && self.random.u32(0..120) == 0 {
             self.planned = self.ticket_moves();
         }
         if let Some(planned) = self.planned.pop() {
             return planned;
         }
+
         match self.random.u32(0..1120) {
             0..240 => Move::Step(self.acquire()),
             240..316 => Move::Step(self.queue_step()),

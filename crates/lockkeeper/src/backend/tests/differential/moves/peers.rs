@@ -13,6 +13,7 @@ impl Moves {
             .map(str::to_owned)
             .collect();
         ids.push("6a".repeat(16));
+
         let (key, value) = match self.random.u32(0..8) {
             0 => (target.permits_key(), Foreign::Text("no ids".to_owned())),
             1 | 2 => (
@@ -37,6 +38,7 @@ impl Moves {
                 ),
             ),
         };
+
         Move::Write {
             key,
             value,
@@ -55,6 +57,7 @@ impl Moves {
                 leader,
             ])
         };
+
         let value = match self.random.u32(0..15) {
             9 => election("17 1 17"),
             10 => election("no number"),
@@ -67,7 +70,8 @@ impl Moves {
             11 => Foreign::Hash(vec![pair("colour", ["red", "0", "07"][self.random.usize(0..3)])]),
             12 => Foreign::Hash(vec![pair("a-java-service:17", "2"), pair("stock", "5")]),
             13 | 14 => {
-                let (owner, record) = (self.owner(), self.grant_record());
+                let owner = self.owner();
+                let record = self.grant_record();
                 Foreign::Hash(vec![
                     pair(owner.as_str(), "1"),
                     pair(&grant_field(owner.as_str()), record),
@@ -76,6 +80,7 @@ impl Moves {
             7 => Foreign::Text(self.random.i64(-3..3).to_string()),
             _ => Foreign::List,
         };
+
         Move::Write {
             key: self.target().1.name.as_str().to_owned(),
             value,
@@ -102,6 +107,7 @@ impl Moves {
         if self.random.bool() {
             waiters.reverse();
         }
+
         let value = match self.random.u32(0..6) {
             0 => Foreign::Text("no line".to_owned()),
             1 | 2 => Foreign::Queue(waiters),
@@ -112,6 +118,7 @@ impl Moves {
                     .collect(),
             ),
         };
+
         let key = match (&value, self.random.bool()) {
             (Foreign::Queue(_), _) | (Foreign::Text(_), true) => target.fair_queue_key().to_owned(),
             (Foreign::Text(_), false) => [target.queue_key(), target.yield_key()][self.random.usize(0..2)].to_owned(),
@@ -124,10 +131,13 @@ impl Moves {
     pub(super) fn write_rwlock(&mut self) -> Move {
         let target = self.side().1;
         let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
-        let (java, ours) = ("a-java-service:17", self.owner());
+        let java = "a-java-service:17";
+        let ours = self.owner();
+
         // The last two exceed what one step examines.
         let holds = ["2", "3", "1001", "99999999999999999999"][self.random.usize(0..4)];
         let hold = |number: u32| format!("{}{java}:rwlock_timeout:{number}", target.hold_key_prefix());
+
         let (key, value) = match self.random.u32(0..14) {
             10.. => {
                 let crashed = (0..self.random.u32(6..12)).map(|number| pair(&format!("crashed:{number}"), "1"));
@@ -156,6 +166,7 @@ impl Moves {
             8 => (target.tickets_key().to_owned(), Foreign::Text("no tickets".to_owned())),
             _ => (target.tickets_key().to_owned(), Foreign::List),
         };
+
         Move::Write {
             key,
             value,
@@ -181,12 +192,14 @@ impl Moves {
         let high_water_mark = now + [-5_000_000, 2_000, 5_000_000][self.random.usize(0..3)];
         let target = self.target().1;
         let block = (target.key().to_owned(), high_water_mark + self.random.i64(-2..3_000));
+
         let (value, life) = match self.random.u32(0..8) {
             0 => (Foreign::List, Some(1_000)),
             1 => (Foreign::Scores(vec![(String::new(), (1 << 53) - 3)]), Some(1_000)),
             2 => (Foreign::Scores(vec![block]), None),
             _ => (Foreign::Scores(vec![(String::new(), high_water_mark), block]), None),
         };
+
         let key = target.clock_key().to_owned();
         Move::Write { key, value, life }
     }
@@ -206,6 +219,7 @@ impl Moves {
                 life: Some(self.lease()),
             };
         }
+
         let before_the_end = [3, 2 * u64::from(LARGEST_BLOCK)][self.random.usize(0..2)];
         let near_the_end = (1_u64 << 53) - self.random.u64(0..before_the_end);
         let value = match self.random.u32(0..8) {
@@ -219,6 +233,7 @@ impl Moves {
             6 => Foreign::Text(["", "+5", "-5", "1e3", "18446744073709551616"][self.random.usize(0..5)].to_owned()),
             _ => Foreign::List,
         };
+
         Move::Write {
             key: target.peer_token_key().to_owned(),
             value,

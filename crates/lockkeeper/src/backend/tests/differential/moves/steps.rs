@@ -31,6 +31,7 @@ impl Moves {
                 (owner.clone(), owner.writing())
             }
         };
+
         let conversion = Step::Acquire(Acquire {
             from: Some(from),
             ..Acquire::new(&target, &owner, self.lease())
@@ -38,9 +39,11 @@ impl Moves {
         if target.spec == &READER || self.random.u32(0..3) > 0 {
             return conversion;
         }
+
         // By chance alone, an upgrade would seldom meet a second reader.
         self.planned.push(Move::Step(conversion));
-        let (readers, reader) = (Arc::clone(&self.targets[other]), self.owner());
+        let readers = Arc::clone(&self.targets[other]);
+        let reader = self.owner();
         Step::Acquire(Acquire::new(&readers, &reader, self.lease()))
     }
 
@@ -86,9 +89,11 @@ impl Moves {
         if self.random.u32(0..20) == 0 {
             self.queue = self.random.usize(0..QUEUE_NAMES.len());
         }
+
         let target = self.queue_target();
         let owner = self.owners[self.random.usize(0..3)].clone();
         let what = self.random.u32(0..12);
+
         let leaving = self.queue_entries.get(&target.name).filter(|_| what == 0).cloned();
         if let Some((owner, queue_entry)) = leaving {
             return Step::Release(Release {
@@ -96,12 +101,14 @@ impl Moves {
                 ..Release::new(&target, &owner)
             });
         }
+
         if what < 6 {
             return Step::Release(Release {
                 is_uncontended: self.random.bool(),
                 ..Release::new(&target, &owner)
             });
         }
+
         let acquire = Acquire {
             if_busy: IfBusy {
                 entry: (what < 10).then(|| EntryRequest {
@@ -167,6 +174,7 @@ impl Moves {
                 ttl_ms: self.lease() * 10,
             },
         };
+
         Move::Step(Step::Operate(Operation::new(&target, action, &self.owner())))
     }
 
@@ -178,6 +186,7 @@ impl Moves {
         if self.random.u32(0..3) == 0 {
             return self.sample();
         }
+
         let name = self.target().1.name.clone();
         let action = match self.random.u32(0..8) {
             0 | 1 => Action::SetCount(self.random.u64(0..4)),
@@ -192,6 +201,7 @@ impl Moves {
             0 => self.owner(),
             _ => Owner::from_text(&format!("mark:{}", self.random.u64(..))),
         };
+
         Step::Operate(Operation::new(
             &Arc::new(Target::new(&LATCH, name)),
             action,
@@ -211,6 +221,7 @@ impl Moves {
                 &owner,
             ));
         }
+
         let specs: Vec<_> = all_specs()
             .filter(|spec| !samples::operations(spec).is_empty())
             .collect();
@@ -235,14 +246,17 @@ impl Moves {
             }
             _ => {}
         }
+
         let others = if self.random.u32(0..20) == 0 { 2 } else { 1 };
         let parties = number as u64 + others;
+
         // Most leases are long. An expired one breaks the barrier, which then never fills.
         let lease_ms = if self.random.u32(0..10) == 0 {
             [1, 200][self.random.usize(0..2)]
         } else {
             [30_000, 45_000, 60_000][self.random.usize(0..3)]
         };
+
         let action = match self.random.u32(0..40) {
             0..22 => BarrierAction::Arrive {
                 parties,
@@ -255,10 +269,12 @@ impl Moves {
             34..38 => BarrierAction::Reset { parties },
             _ => BarrierAction::Query,
         };
+
         if !matches!(action, BarrierAction::Arrive { .. } | BarrierAction::Reset { .. }) && self.random.u32(0..10) == 0
         {
             target = Arc::new(Target::new(&BARRIER, self.target().1.name.clone()));
         }
+
         let comes = matches!(action, BarrierAction::Arrive { .. }) && self.random.u32(0..4) > 0;
         let idempotency_key = if matches!(action, BarrierAction::Reset { .. }) {
             // Not a participant's id. Some resets are retries.
@@ -273,6 +289,7 @@ impl Moves {
         } else {
             self.parties[self.random.usize(0..self.parties.len())].clone()
         };
+
         Move::Step(Step::Operate(Operation::new(
             &target,
             Action::Barrier(action),
@@ -288,6 +305,7 @@ impl Moves {
                 break target;
             }
         };
+
         let action = match self.random.u32(0..12) {
             0..3 => Action::TrySetPermits {
                 permits: self.random.u64(0..9),
@@ -302,6 +320,7 @@ impl Moves {
             8 => Action::RemovePermits,
             _ => Action::CountPermits,
         };
+
         let idempotency_key = match self.random.u32(0..4) {
             0 => self.owner(),
             _ => Owner::from_text(&format!("mark:{}", self.random.u64(..))),
@@ -325,6 +344,7 @@ impl Moves {
             {
                 continue;
             }
+
             let lease_ms = self.lease();
             entries.push(Renew {
                 kind: RenewalKind::Scheduled,
@@ -335,6 +355,7 @@ impl Moves {
                 requests: Arc::new(InFlightRequests::new()),
             });
         }
+
         entries
     }
 }
