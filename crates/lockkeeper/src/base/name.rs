@@ -258,6 +258,7 @@ mod tests {
             literal.prefixed("redisson_lock__channel"),
             "redisson_lock__channel:{order:1}"
         );
+
         let tagged = Name::new("{orders}:42").unwrap();
         assert_eq!(
             tagged.prefixed("redisson_lock__channel"),
@@ -284,6 +285,7 @@ mod tests {
         assert_eq!(name.prefixed("x"), "x:{shop:order:1}");
         assert_eq!(name.suffixed("x"), "{shop:order:1}:x");
         assert_eq!(format!("{name} {name:?}"), "order:1 \"order:1\"");
+
         let tagged = shop.name("{orders}:42").unwrap();
         assert_eq!(tagged.prefixed("x"), "x:shop:{orders}:42");
     }
@@ -296,9 +298,11 @@ mod tests {
         for bad in [&covering[..], &patterns, &malformed].concat() {
             assert_invalid(Prefix::new(bad), "prefix: it must be one word");
         }
+
         for good in ["", "shop:", "{shop}:", "eu-1/prod.shop_2:", "café:"] {
             assert!(Prefix::new(good).is_ok(), "{good}");
         }
+
         assert_invalid(Prefix::new(&"x".repeat(129)), "prefix: it has 129 bytes");
         assert!(Prefix::new(&("x".repeat(127) + ":")).is_ok());
     }
@@ -319,6 +323,7 @@ mod tests {
         assert_invalid(name("{shop}:", "job:timeout"), "is reserved, because after braces");
         assert_invalid(name("", "{job}"), "name: \"{job}\" would share");
         assert_invalid(name("", "job:lockkeeper_mark"), "name: names that end with");
+
         for (prefix, text) in [
             ("", "job:timeout"),
             ("", "lockkeeper_tests"),

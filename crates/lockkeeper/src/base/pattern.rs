@@ -149,6 +149,7 @@ mod tests {
                 assert!(!made.matches(text), "{pattern} {text}");
             }
         }
+
         assert!(Pattern::new("").is_err());
     }
 

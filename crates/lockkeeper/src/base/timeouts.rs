@@ -250,6 +250,7 @@ mod tests {
             let step = Duration::from_millis(step);
             assert!(pause >= step / 2 && pause <= step, "{pause:?} of {step:?}");
         }
+
         backoff.reset();
         assert!(backoff.next() <= Duration::from_millis(10));
     }

@@ -87,6 +87,7 @@ fn the_gaps_fit_together_when_the_clocks_change() {
         ] {
             let schedule = Schedule::cron(expression, zone).unwrap();
             let first = utc(&format!("{day_before} 12:00:00"));
+
             let mut gap = schedule.gap_at(first).unwrap();
             for time in (0..24 * 12).map(|step| first + Duration::from_secs(300 * step)) {
                 let found = schedule.gap_at(time).unwrap();
