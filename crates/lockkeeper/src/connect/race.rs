@@ -141,6 +141,7 @@ mod tests {
             retry_after: Some(Duration::from_millis(500)),
             timeout: Some(Duration::from_millis(650)),
         };
+
         let began = Instant::now();
         let mut attempts = Vec::new();
         let attempt = |candidate: usize| {
@@ -150,6 +151,7 @@ mod tests {
                 None => pending().boxed(),
             }
         };
+
         race.run::<()>(errors.len(), attempt).await.unwrap_err();
         attempts
     }

@@ -64,7 +64,8 @@ async fn any_address_will_do_with_tls(scheme: &str, host: &str, server: SocketAd
     };
     any_address_will_do(&url(host), host, server).await;
 
-    let (alias, relay) = (format!("other.{host}"), Relay::start(server));
+    let alias = format!("other.{host}");
+    let relay = Relay::start(server);
     publish(&alias, &[&relay]);
     let error = Keeper::connect(&url(&alias)).await.unwrap_err();
     assert!(
@@ -77,6 +78,7 @@ async fn any_address_will_do_with_tls(scheme: &str, host: &str, server: SocketAd
         ),
         "{error:?}"
     );
+
     let named = format!("{}&tls-server-name={host}", url(&alias));
     Keeper::connect(&named).await.unwrap();
     assert!(rustls::crypto::CryptoProvider::get_default().is_none());
@@ -98,7 +100,8 @@ async fn every_address_of_a_redis_server_is_a_candidate() {
 #[test(stores)]
 async fn every_address_of_a_store_is_a_candidate() {
     let on = async |store: Store| {
-        let (ensemble, host) = (Ensemble::shared(store).await, format!("{}.test", store.scheme()));
+        let ensemble = Ensemble::shared(store).await;
+        let host = format!("{}.test", store.scheme());
         let url = format!(
             "{}://{host}{}?connect-timeout=20s",
             store.scheme(),
@@ -111,7 +114,9 @@ async fn every_address_of_a_store_is_a_candidate() {
 
 #[test(stores)]
 async fn tls_verifies_the_name_at_every_address_of_a_redis_server() {
-    let (builder, authority, host) = (RedisServer::builder(), Authority::new(), "tls.redis.test");
+    let builder = RedisServer::builder();
+    let authority = Authority::new();
+    let host = "tls.redis.test";
     if builder.can_speak_tls() {
         let server = builder.tls(&authority.issue(&[host]), &authority).start();
         any_address_will_do_with_tls("rediss", host, server.tls_address(), &authority).await;
@@ -121,7 +126,8 @@ async fn tls_verifies_the_name_at_every_address_of_a_redis_server() {
 #[test(stores)]
 async fn tls_verifies_the_name_at_every_address_of_a_store() {
     let on = async |store: Store| {
-        let (authority, host) = (Authority::new(), format!("tls.{}.test", store.scheme()));
+        let authority = Authority::new();
+        let host = format!("tls.{}.test", store.scheme());
         let builder = Ensemble::builder(store).tls(&authority.issue(&[&host]), &authority);
         let ensemble = builder.start().await;
         any_address_will_do_with_tls(&format!("{}s", store.scheme()), &host, ensemble.address(0), &authority).await;
@@ -136,6 +142,7 @@ async fn a_keeper_on_etcd_does_not_wait_for_an_attempt_from_an_outage() {
     let (lost, healed) = (ensemble.relay(0), ensemble.relay(0));
     publish("outage.test", &[&lost]);
     lost.hold();
+
     let healing = async {
         wait_until("an attempt", LONG_TIMEOUT, async || lost.held_bytes() > 0).await;
         publish("outage.test", &[&healed]);
@@ -152,6 +159,7 @@ async fn a_silent_address_does_not_hide_the_refusal_of_another() {
     let hosts = [("half-silent.test".to_owned(), 1)];
     let addresses = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
     NAMES.lock().unwrap().insert(hosts[0].0.clone(), addresses.into());
+
     let denied = StepError::none(Cause::Refused(crate::Refusal::Permission, String::new()));
     let search = super::HostSearch {
         timeout: Some(Duration::from_secs(1)),
