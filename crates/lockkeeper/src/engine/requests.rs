@@ -253,6 +253,7 @@ mod tests {
             (requests.first_sent(), requests.open_until()),
             (Some(Moment::from_nanos(5)), None)
         );
+
         drop(requests.sending_until(Moment::from_nanos(7), 200));
         requests.sending_until(Moment::from_nanos(9), 300).answered();
         assert_eq!(
@@ -265,20 +266,24 @@ mod tests {
     fn unsent_and_refused_requests_have_no_effect() {
         let requests = InFlightRequests::new();
         assert!(requests.had_no_effect());
+
         let first = requests.sending_until(Moment::from_nanos(5), 100);
         assert!(!requests.had_no_effect());
         first.ended_with_error(Effect::None);
         assert!(requests.had_no_effect() && !requests.is_open());
+
         requests.sending_until(Moment::from_nanos(6), 100).answered();
         requests
             .sending_until(Moment::from_nanos(7), 100)
             .ended_with_error(Effect::None);
         assert!(!requests.had_no_effect());
+
         let half_done = InFlightRequests::new();
         half_done
             .sending_until(Moment::from_nanos(5), 100)
             .ended_with_error(Effect::Possible);
         assert!(!half_done.had_no_effect());
+
         let lost = InFlightRequests::new();
         drop(lost.sending_until(Moment::from_nanos(5), 100));
         assert!(!lost.had_no_effect());
@@ -289,8 +294,10 @@ mod tests {
         let requests = InFlightRequests::new();
         let renewal = requests.sending_until(Moment::from_nanos(5), 100);
         let extension = requests.sending_until(Moment::from_nanos(6), 150);
+
         renewal.answered();
         assert_eq!(requests.open_until(), Some(UseBy::At(150)));
+
         extension.answered();
         assert_eq!(requests.open_until(), None);
     }
