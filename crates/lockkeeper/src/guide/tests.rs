@@ -76,7 +76,8 @@ fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
 
 /// The arguments of a macro call that begins at `text`, up to its closing parenthesis.
 fn arguments(text: &str) -> &str {
-    let (mut depth, mut quoted) = (1, false);
+    let mut depth = 1;
+    let mut quoted = false;
     for (at, character) in text.char_indices() {
         match character {
             '"' => quoted = !quoted,
@@ -95,6 +96,7 @@ fn arguments(text: &str) -> &str {
 fn events_in_code() -> BTreeSet<[String; 3]> {
     let mut files = Vec::new();
     sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut files);
+
     let mut found = BTreeSet::new();
     for file in files.iter().filter(|file| !file.ends_with("guide/tests.rs")) {
         let text = fs::read_to_string(file).expect("a source");
@@ -105,6 +107,7 @@ fn events_in_code() -> BTreeSet<[String; 3]> {
                     || panic!("an event without a message in {file:?}"),
                     |(before, _)| before.rsplit_once('"').expect("a whole message"),
                 );
+
                 let name = |field: &str| {
                     let name = field.split('=').next().unwrap_or(field);
                     name.trim().trim_start_matches(['?', '%']).to_owned()
@@ -118,6 +121,7 @@ fn events_in_code() -> BTreeSet<[String; 3]> {
             }
         }
     }
+
     found
 }
 
@@ -142,6 +146,7 @@ fn the_table_of_events_matches_the_code() {
         .map(|row| [row[0].clone(), row[1].clone(), row[2].clone()])
         .collect();
     let code = events_in_code();
+
     let missing: Vec<_> = code.difference(&table).collect();
     let stale: Vec<_> = table.difference(&code).collect();
     assert!(
@@ -160,17 +165,20 @@ fn anchors(chapter: &str) -> impl Iterator<Item = String> {
 fn links_between_chapters_work_on_a_code_host_and_in_rustdoc() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/guide");
     let read = |file: &str| fs::read_to_string(folder.join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
+
     let mut expected = BTreeSet::new();
     for entry in fs::read_dir(&folder).expect("the guide") {
         let file = entry.expect("the guide").file_name().into_string().expect("a name");
         if Path::new(&file).extension().is_none_or(|extension| extension != "md") {
             continue;
         }
+
         let text = read(&file);
         assert!(
             !text.contains("](crate::"),
             "{file} has a link that only rustdoc can follow"
         );
+
         for (label, target) in text
             .lines()
             .filter_map(|line| line.strip_prefix('[')?.split_once("]: "))
@@ -180,9 +188,11 @@ fn links_between_chapters_work_on_a_code_host_and_in_rustdoc() {
             let page = read(page);
             let exists = anchor.is_empty() || anchors(&page).any(|found| found == anchor);
             assert!(exists, "{file} links to {target}, which does not exist");
+
             expected.insert(format!("[{label}]: crate::guide::{label}"));
         }
     }
+
     let overrides = read("rustdoc-links.txt");
     assert_eq!(expected, overrides.trim().lines().map(str::to_owned).collect());
 }
