@@ -95,6 +95,7 @@ mod tests {
             let keeper = Keeper::connect(url).await.unwrap();
             assert_eq!(keeper.core.settings.response_timeout, timeout, "{url}");
         }
+
         let keeper = Keeper::connect(&url).await.unwrap();
         let names: Vec<_> = server
             .client_list()
