@@ -501,11 +501,13 @@ mod tests {
         let core = core();
         let renewal = &core.renewal;
         assert_eq!(renewal.plan_wake(at(0)), None);
+
         for (since, wakes, planned) in [(5, true, 10_005), (6, false, 10_005), (4, true, 10_004)] {
             renewal.remove(&add(&core, at(since)));
             assert_eq!(renewal.wake.notified().now_or_never().is_some(), wakes);
             assert_eq!(renewal.plan_wake(at(7)), Some(at(planned)));
         }
+
         add(&core, at(900));
         assert_eq!(renewal.plan_wake(at(10_004)), Some(at(10_900)));
     }

@@ -216,6 +216,7 @@ mod tests {
         let polling = Polling::every(Duration::from_millis(10)).growing(3.0, Duration::from_millis(100));
         let pauses = [None, Some(10), Some(90), Some(100)].map(|ms| polling.pause_after(ms.map(Duration::from_millis)));
         assert_eq!(pauses, [10, 30, 100, 100].map(Duration::from_millis));
+
         let sums = [0, 1, 2, 3, 4, 1_003].map(|count| polling.sum_of_pauses(count));
         assert_eq!(sums, [0, 10, 40, 130, 230, 100_130].map(Duration::from_millis));
     }
@@ -227,6 +228,7 @@ mod tests {
             .attempts(0);
         assert!(!polling.limit().unwrap().allows_retry());
         assert_eq!(polling.pause_after(Some(MIN_PAUSE)), MIN_PAUSE);
+
         let endless = polling.growing(f64::INFINITY, Duration::MAX).attempts(u32::MAX);
         assert_eq!(endless.pause_after(None), MIN_PAUSE);
         assert_eq!(endless.limit().unwrap().last_after, Duration::MAX);

@@ -38,12 +38,15 @@ async fn a_handoff_with_extra_tokens_or_after_a_long_sleep_or_a_failed_request_m
         executor,
         Settings::default(),
     );
+
     let target = Arc::new(Target::new(&MUTEX, Name::new("seat").unwrap()));
     let request = request(WaitTimeout::Unlimited);
     let [holder, waiter] = [(); 2].map(|()| Arc::new(Attempt::new(&core, &target, &request, 1)));
+
     let retry_deadline = RetryDeadline::until(Moment::MAX, core.now());
     holder.run_in_turn(&core, RequestClass::Waiter, retry_deadline).await;
     waiter.run_in_turn(&core, RequestClass::Waiter, retry_deadline).await;
+
     let busy_at = waiter.replied_at().unwrap();
     let message = remote_grant(busy_at, 1, busy_at / 1_000 + 10_000, Duration::from_secs(10));
     assert!(waiter.handed_off(message, core.now()).is_some());

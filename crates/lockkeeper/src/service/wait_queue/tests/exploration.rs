@@ -90,8 +90,10 @@ impl Model {
     fn new(spec: &'static ObjectSpec) -> Self {
         let subscription = Arc::new(SignalTable::new(|_| {})).subscribe("releases");
         subscription.channel().set_live(true);
+
         let mut bench = Bench::new(spec);
         bench.settings.handoff.count = 2;
+
         Self {
             budget_since: bench.now(),
             bench,
@@ -154,6 +156,7 @@ impl Model {
     fn apply(&mut self, event: Event) {
         self.history.push(event);
         let now = self.bench.now();
+
         match event {
             Event::Lock | Event::TryLock => self.arrive(event == Event::Lock),
             Event::CancelHead => _ = self.bench.state.leave(&self.waiters.pop_front().unwrap()),
@@ -172,6 +175,7 @@ impl Model {
             Event::Lose => self.guards[0].lose(LossReason::GoneOnServer),
             Event::Tick => self.bench.now += self.tick_ms,
         }
+
         let commands = std::mem::take(&mut self.bench.state.commands);
         self.check(commands.fail.is_empty(), "a short outage fails no waiter");
         self.is_woken |= commands.wake_dispatcher;
@@ -179,6 +183,7 @@ impl Model {
             self.check(matches!(self.dispatcher, Task::Stopped), "only one dispatcher runs");
             self.dispatcher = Task::Ready;
         }
+
         let is_running = !matches!(self.dispatcher, Task::Stopped);
         self.check(is_running || self.waiters.is_empty(), "waiters have a dispatcher");
         let in_flight = (is_running || !self.sent.is_empty(), self.releases > 0);
@@ -237,6 +242,7 @@ impl Model {
                 } else if !waits {
                     return;
                 }
+
                 let waiter = self.bench.state.enqueue_first(&waiting(), now);
                 self.waiters.push_front(Arc::clone(&waiter));
                 (waiter, None)
@@ -250,6 +256,7 @@ impl Model {
                 (waiter, Some(seen))
             }
         };
+
         let Bench { state, settings, .. } = &mut self.bench;
         if event == Event::Busy {
             state.found_busy(&waiter, Busy::until(None), seen, settings, now);
@@ -276,12 +283,14 @@ impl Model {
             waiter.take();
             return self.add_guard(hold, token);
         }
+
         let is_known = self
             .bench
             .state
             .unreleased_holds()
             .any(|other| Arc::ptr_eq(other, hold));
         self.check(is_known, "the queue knows a hold until its release");
+
         if hold.mark_released(now).is_ok() {
             self.bench.state.release_hold(hold, now);
             self.releases += 1;
@@ -304,11 +313,13 @@ impl Model {
             // Skip the longest backoff.
             self.bench.now += 1_000;
         }
+
         let progress = [Event::Dispatch, Event::Unlock, Event::ReleaseReply, Event::Grant];
         while let Some(event) = progress.into_iter().find(|event| self.allows(*event)) {
             self.check(self.history.len() < 200, "the dispatcher does not spin");
             self.apply(event);
         }
+
         self.check(self.waiters.is_empty(), "every waiter is served");
         self.check(matches!(self.dispatcher, Task::Stopped), "the dispatcher stops");
     }
@@ -317,10 +328,13 @@ impl Model {
 #[test]
 fn every_order_of_six_events_keeps_the_rules() {
     for spec in OBJECTS {
-        let mut orders = vec![Vec::new()];
+        let mut orders: Vec<Vec<Event>> = vec![Vec::new()];
         while let Some(order) = orders.pop() {
             let mut model = Model::new(spec);
-            order.iter().for_each(|event| model.apply(*event));
+            for event in &order {
+                model.apply(*event);
+            }
+
             if order.len() < 6 {
                 orders.extend(model.allowed().into_iter().map(|next| [&order[..], &[next]].concat()));
             }
@@ -347,7 +361,9 @@ fn random_orders_with_local_handoffs_keep_the_rules() {
     for seed in 0..1_000 {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut model = Model::new(&MUTEX);
-        (model.tick_ms, model.bench.settings.handoff.count) = (1, 6);
+        model.tick_ms = 1;
+        model.bench.settings.handoff.count = 6;
+
         for _ in 0..120 {
             let mut events = model.allowed();
             if random.u8(..4) > 0 {
@@ -358,9 +374,11 @@ fn random_orders_with_local_handoffs_keep_the_rules() {
                     )
                 });
             }
+
             let event = random.choice(events).unwrap_or(Event::Tick);
             model.apply(event);
         }
+
         model.finish();
     }
 }

@@ -132,6 +132,7 @@ fn the_first_caller_asks_and_later_ones_wait_for_the_outcome() {
     assert!(matches!(bench.arrive(&waiting()), Admission::Queued(_)));
     assert!(bench.state.commands.start_dispatcher);
     assert!(bench.is_pausing());
+
     // A direct attempt that is no longer polled does not block the queue.
     bench.now += 60_000;
     bench.attempted();
@@ -142,6 +143,7 @@ fn a_try_does_not_ask_while_this_process_holds_the_lock() {
     let mut bench = Bench::new(&MUTEX);
     bench.grant(&waiting());
     assert!(matches!(bench.arrive(&trying()), Admission::Busy(Some(_))));
+
     // A doubtful hold needs a request.
     bench.now += 15_000;
     assert!(matches!(
@@ -157,6 +159,7 @@ fn a_try_does_not_overtake_waiters() {
     bench.state.end_direct(DirectRole::First);
     let hold = bench.grant(&waiting());
     let waiter = bench.queued(&waiting());
+
     bench.state.release_hold(&hold, bench.now());
     bench.state.released(
         Some(Released::Freed { receivers: 0 }),
@@ -164,8 +167,10 @@ fn a_try_does_not_overtake_waiters() {
         bench.now(),
     );
     assert!(Arc::ptr_eq(&bench.attempted(), &waiter));
+
     bench.find_busy(&waiter);
     assert!(matches!(bench.arrive(&trying()), Admission::Busy(_)));
+
     bench.now += 200;
     assert!(matches!(
         bench.arrive(&trying()),
@@ -181,8 +186,10 @@ fn a_busy_reply_concerns_only_the_caller_who_asked() {
     let modest = bench.queued(&waiting());
     assert!(Arc::ptr_eq(&bench.attempted(), &greedy));
     assert!(!bench.state.commands.wake_dispatcher);
+
     bench.state.leave(&greedy);
     assert!(bench.state.commands.wake_dispatcher);
+
     bench.find_busy(&greedy);
     assert!(
         Arc::ptr_eq(&bench.attempted(), &modest),
@@ -197,6 +204,7 @@ fn the_last_attempt_of_one_caller_is_no_pause_for_the_next() {
     let first = bench.state.enqueue_first(&once_more, bench.now());
     let next = bench.queued(&waiting());
     assert!(Arc::ptr_eq(&bench.attempted(), &first));
+
     bench.state.begin_last_attempt(&first);
     bench.find_busy(&first);
     assert!(
@@ -212,8 +220,10 @@ fn the_pause_of_a_polling_waiter_is_not_inherited() {
     let first = bench.state.enqueue_first(&rarely, bench.now());
     let next = bench.queued(&waiting());
     assert!(Arc::ptr_eq(&bench.attempted(), &first));
+
     bench.find_busy(&first);
     assert!(bench.is_pausing());
+
     bench.state.leave(&first);
     assert!(Arc::ptr_eq(&bench.attempted(), &next));
 }
@@ -235,11 +245,13 @@ fn an_outage_counts_from_the_arrival_of_each_waiter() {
     let silent = || StepError::possible(Cause::no_reply("reply", "host", Duration::from_secs(2)));
     let old = bench.state.enqueue_first(&waiting(), bench.now());
     let fail = |bench: &mut Bench, waiter: &Arc<LocalWaiter>| {
-        let (began, settings) = (bench.now(), bench.settings.clone());
+        let began = bench.now();
+        let settings = bench.settings.clone();
         bench.now += 2_000;
         let failures = FailureStreak::of(silent(), began);
         bench.state.failed(waiter, failures, &settings, bench.now());
     };
+
     fail(&mut bench, &old);
     bench.now += 7_500;
     let new = bench.queued(&waiting());
@@ -258,6 +270,7 @@ fn a_waiter_behind_an_unanswered_release_learns_the_name_and_the_server() {
     let hold = bench.grant(&waiting());
     bench.queued(&waiting());
     bench.state.release_hold(&hold, bench.now());
+
     bench.now += 60_000;
     assert!(bench.is_pausing());
     let (_, error) = &bench.state.commands.fail[0];
@@ -272,7 +285,9 @@ fn an_outage_counts_from_an_answer_to_others_in_the_middle_of_an_attempt() {
     let mut bench = Bench::new(&MUTEX);
     let waiter = bench.state.enqueue_first(&waiting(), bench.now());
     let silence = StepError::possible(Cause::no_reply("reply", "host", Duration::from_secs(2)));
-    let (settings, mut answered) = (bench.settings.clone(), Moment::ZERO);
+    let settings = bench.settings.clone();
+    let mut answered = Moment::ZERO;
+
     // Each request times out. The flag says whether the server has just answered another one.
     let mut outlasts = |requests: &[bool]| {
         let mut failures = None;
@@ -286,9 +301,11 @@ fn an_outage_counts_from_an_answer_to_others_in_the_middle_of_an_attempt() {
                     .after(failures),
             );
         }
+
         bench.state.failed(&waiter, failures.unwrap(), &settings, bench.now());
         bench.state.has_waiters()
     };
+
     assert!(outlasts(&[false; 3]));
     assert!(outlasts(&[false, true, false]));
     assert!(outlasts(&[false; 3]));
@@ -300,13 +317,16 @@ fn a_guard_that_is_not_picked_up_is_taken_back() {
     let mut bench = Bench::new(&MUTEX);
     let waiter = bench.state.enqueue_first(&waiting(), bench.now());
     bench.attempted();
+
     let hold = bench.grant(&waiting());
     let settings = bench.settings.clone();
     let (next, token) = bench.state.hand_off(&hold, &settings, bench.now()).unwrap();
     assert!(Arc::ptr_eq(&next, &waiter) && token.get() == 7);
     assert!(bench.is_pausing());
+
     bench.now += 1_000;
     assert!(matches!(bench.next(), DispatcherStep::TakeBack(late) if Arc::ptr_eq(&late, &waiter)));
+
     // The queue is empty, so the keeper can close.
     bench.state.release_hold(&hold, bench.now());
     assert!(matches!(bench.next(), DispatcherStep::Stop(None)));
@@ -339,7 +359,10 @@ fn only_a_semaphore_asks_for_as_many_waiters_as_were_just_granted_or_released() 
         let head = bench.state.enqueue_first(&waiting(), bench.now());
         let mut requests = vec![waiting(); 8];
         requests[5] = waiting().with_permits(2);
-        requests.iter().for_each(|request| drop(bench.queued(request)));
+        for request in &requests {
+            bench.queued(request);
+        }
+
         let mut found = Vec::new();
         // The last round stops at the waiter that wants another number of permits.
         for (grants, is_busy, releases) in [
@@ -350,7 +373,9 @@ fn only_a_semaphore_asks_for_as_many_waiters_as_were_just_granted_or_released() 
             (0, false, 0),
             (9, false, 0),
         ] {
-            (0..grants).for_each(|_| drop(bench.grant(&waiting())));
+            for _ in 0..grants {
+                bench.grant(&waiting());
+            }
             if is_busy {
                 bench
                     .state
@@ -360,12 +385,14 @@ fn only_a_semaphore_asks_for_as_many_waiters_as_were_just_granted_or_released() 
                 let freed = Some(Released::Freed { receivers: 0 });
                 bench.state.released(freed, &bench.settings, bench.now());
             }
+
             let subscription = crate::engine::Engine::subscribe(&*CORE.engine, &bench.target, &Topic::CHANGE);
             bench.state.subscribed(Topic::CHANGE, subscription.channel());
             if let DispatcherStep::Attempt(_, plan) = bench.next() {
                 found.push(plan.followers);
             }
         }
+
         assert_eq!(found, expected, "{spec}");
     }
 }
@@ -373,20 +400,27 @@ fn only_a_semaphore_asks_for_as_many_waiters_as_were_just_granted_or_released() 
 /// A waiter that times out leaves in the same way as these, which are cancelled.
 #[test]
 async fn waiters_that_leave_share_one_flush_entry_and_start_no_task() {
-    let (engine, executor) = (Arc::new(EmbeddedEngine::new()), Executor::thread_or_panic());
+    let engine = Arc::new(EmbeddedEngine::new());
+    let executor = Executor::thread_or_panic();
     let core = Core::new(ProcessId::random(), engine, executor, Settings::default());
-    let (queue, request) = (core.queue(&MUTEX, Name::new("seat").unwrap()), waiting());
+    let queue = core.queue(&MUTEX, Name::new("seat").unwrap());
+    let request = waiting();
     let _guard = queue.acquire(&request).await.unwrap();
+
     // While the keeper's thread is blocked, the dispatcher cannot finish the withdrawal.
     let (_unblock, blocked) = mpsc::channel::<()>();
     core.executor.spawn(async move { _ = blocked.recv() });
+
     let leave = || assert!(queue.acquire(&request).now_or_never().is_none());
     // Each entry holds a reference to the flush.
     let entries = || Arc::strong_count(&core.flush) - 1;
     let tasks = || core.executor.handle().metrics().num_alive_tasks();
+
     leave();
     let before = tasks();
-    (0..100).for_each(|_| leave());
+    for _ in 0..100 {
+        leave();
+    }
     assert_eq!(entries(), 1);
     assert!(tasks() <= before, "{} after {before}", tasks());
 }
