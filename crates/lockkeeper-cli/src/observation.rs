@@ -215,6 +215,7 @@ mod tests {
             Observation::new(keeper.clone(), "o:*", 10, Foreign::default(), INTERVAL).expect("a pattern");
         let mut before = observation.poll().await.expect("a snapshot").clone();
         assert_eq!(*before, Snapshot::default());
+
         let mut reported = async || {
             observation.pause().await;
             let now = observation.poll().await.expect("a snapshot").clone();
@@ -223,6 +224,7 @@ mod tests {
             before = now;
             reported
         };
+
         // New names appear only when the next full scan is due.
         let mut next = async || {
             for _ in 0..10_000 {
@@ -234,11 +236,14 @@ mod tests {
             panic!("no change was reported");
         };
         let just = |change| [(change, "o:1".to_owned())];
+
         let guard = keeper.mutex("o:1").lock().await.expect("it is free");
         assert_eq!(next().await, just(Change::Added));
+
         guard.unlock().await.expect("held");
         let _other = keeper.mutex("o:1").lock().await.expect("it is free");
         assert_eq!(next().await, just(Change::Changed));
+
         keeper.force_unlock("o:1").await.expect("held");
         assert_eq!(next().await, just(Change::Removed));
     }
@@ -251,6 +256,7 @@ mod tests {
             Observation::new(keeper.clone(), "*", 10, Foreign::default(), INTERVAL).expect("a pattern");
         let before = observation.poll().await.expect("a snapshot").clone();
         let left = |snapshot: &Snapshot| snapshot.locks["o:1"].holders[0].ttl_ms;
+
         loop {
             observation.pause().await;
             let now = observation.poll().await.expect("a snapshot");
@@ -268,6 +274,7 @@ mod tests {
         for number in 0..5 {
             guards.push(keeper.mutex(format!("o:{number}")).lock().await.expect("it is free"));
         }
+
         for (limit, kept, more) in [(4, 4, true), (5, 5, false)] {
             let mut observation =
                 Observation::new(keeper.clone(), "*", limit, Foreign::default(), INTERVAL).expect("a pattern");

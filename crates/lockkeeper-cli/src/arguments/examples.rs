@@ -102,6 +102,7 @@ mod tests {
                     .filter(|one| one.get_name() != "help")
                     .cloned(),
             );
+
             for help in [command.render_help(), command.render_long_help()] {
                 assert!(help.to_string().contains("Examples:\n  # "), "{help}");
             }

@@ -249,6 +249,7 @@ mod tests {
         let path = folder.path().join("password");
         std::fs::write(&path, "canary\nmore\n").expect("written");
         assert_eq!(read_password(&path).expect("read").reveal(), "canary");
+
         std::fs::write(&path, "\n").expect("written");
         assert!(read_password(&path).is_err());
     }
@@ -264,6 +265,7 @@ mod tests {
                 assert_eq!(hidden.reveal(), url);
             }
         }
+
         assert_eq!(hide_passwords(&words("lockkeeper run --url redis://host n -- x")), None);
         assert_eq!(hide_passwords(&words("lockkeeper run --url")), None);
         assert_eq!(hide_passwords(&words("lockkeeper --url redis://:pw@host ls")), None);

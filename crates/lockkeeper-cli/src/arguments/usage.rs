@@ -194,6 +194,7 @@ mod tests {
     #[test]
     fn the_default_kind_is_a_mutex() {
         assert_eq!(run("run n -- true").kind, Kind::Mutex);
+
         for (word, kind) in [
             ("fair", Kind::Fair),
             ("read", Kind::Read),
@@ -202,6 +203,7 @@ mod tests {
         ] {
             assert_eq!(run(&format!("run --as {word} n -- true")).kind, kind);
         }
+
         for most in [3, 2_147_483_647] {
             assert_eq!(
                 run(&format!("run --as permit --permits {most} n -- true")).permits,
@@ -223,6 +225,7 @@ mod tests {
     fn a_name_may_begin_with_a_dash() {
         assert_eq!(run("run --name=-x -- true").all_names(), ["-x"]);
         assert_eq!(run("run a --name=-x -- true").all_names(), ["a", "-x"]);
+
         for line in ["elect --name=-x -- true", "show -- -x", "unlock --force -- -x"] {
             let name = match read(line).expect(line).command {
                 Command::Elect(elect) => elect.name().to_owned(),
@@ -240,10 +243,12 @@ mod tests {
             Command::Elect(elect) => *elect,
             other => panic!("{other:?}"),
         };
+
         let named = elect("elect --candidate node-7 --once --lease 5s jobs -- work --fast");
         assert_eq!((named.name(), named.candidate.as_deref()), ("jobs", Some("node-7")));
         assert!(named.once && named.work.lease == Duration::from_secs(5));
         assert_eq!(named.work.words(), ["work", "--fast"]);
+
         assert_eq!(elect("elect jobs -- work").candidate, None);
     }
 
@@ -298,6 +303,7 @@ mod tests {
         ] {
             assert_eq!(read(line).expect_err(line), Exit::Usage, "{line}");
         }
+
         for line in ["--help", "--version", "run --help", "elect --help", "ls -h"] {
             assert_eq!(read(line).expect_err(line), Exit::Success, "{line}");
         }

@@ -141,13 +141,15 @@ mod tests {
     ///
     /// Returns whether that succeeded, the number of attempts, and the elapsed milliseconds.
     async fn connect_after(outage: Duration, request: &LockRequest) -> (bool, u32, u128) {
-        let (started, mut attempts) = (Instant::now(), 0);
+        let started = Instant::now();
+        let mut attempts = 0;
         let connected = with_retries(request, || {
             assert_eq!(started.elapsed(), attempts * SECOND, "one attempt each second");
             attempts += 1;
             let is_up = started.elapsed() >= outage;
             ready(is_up.then_some(()).ok_or_else(|| no_reply("connecting", Effect::None)))
         });
+
         let connected = connected.await;
         assert!(!matches!(connected, Err(None)), "the last error is kept");
         (connected.is_ok(), attempts, started.elapsed().as_millis())

@@ -57,6 +57,7 @@ mod tests {
         let (finish, finished) = tokio::sync::oneshot::channel();
         let slow = async { (finished.await.expect("a value"), LONG) };
         assert_eq!(cache.get(Duration::ZERO, slow).await, 0);
+
         finish.send(1).expect("the refresh is running");
         for _ in 0..2 {
             assert_eq!(cache.get(LONG, async { (2, LONG) }).await, 1);

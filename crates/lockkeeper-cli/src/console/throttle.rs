@@ -64,8 +64,10 @@ mod tests {
 
     #[test]
     fn guesses_beyond_the_limits_are_not_compared() {
-        let (throttle, now) = (Throttle::default(), Instant::now());
+        let throttle = Throttle::default();
+        let now = Instant::now();
         let client = |number: u8| IpAddr::from([10, 0, 0, number]);
+
         for attacker in (1..=16).map(client) {
             assert_eq!(throttle.admit(client(0), now, || true), Some(true));
             for _ in 0..MAX_FAILURES_PER_CLIENT {
@@ -73,6 +75,7 @@ mod tests {
             }
             assert_eq!(throttle.admit(attacker, now, || unreachable!()), None);
         }
+
         assert_eq!(throttle.admit(client(17), now, || unreachable!()), None);
         assert_eq!(throttle.admit(client(1), now + WINDOW, || true), Some(true));
     }

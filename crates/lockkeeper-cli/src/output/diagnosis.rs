@@ -191,6 +191,7 @@ mod tests {
              fails       latch               no\n\n\
              serious: it evicts [eviction]\n  Locks go.\n  Do not.\n"
         );
+
         let mut good = report();
         good.findings.clear();
         assert!(printed(&good, false).ends_with("\nNo problems found on this server.\n"));

@@ -275,8 +275,10 @@ mod tests {
             abbreviated("8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11:8673445659311243724:write"),
             "8f0c5b1e…:867344…:write"
         );
+
         let endless = format!("8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11:42{}", "x".repeat(1_000_000));
         assert!(abbreviated(&endless).len() < 64);
+
         assert_eq!(abbreviated("b5d1c9c04c0f11ef"), "b5d1c9c0…");
         assert_eq!(abbreviated("1"), "1");
         assert_eq!(abbreviated("é\u{1b}[2Jxxxxxxxx"), "é\\u{1b}[…");
@@ -310,6 +312,7 @@ mod tests {
             locks: BTreeMap::from([(lock.name.clone(), lock)]),
             more: false,
         };
+
         let mut bytes = Vec::new();
         write_list(&mut bytes, &snapshot, false, Paint::new(false), None).expect("memory");
         let text = String::from_utf8(bytes).expect("text");
@@ -323,6 +326,7 @@ mod tests {
             assert!(text.contains(part), "{part} in {text}");
         }
         assert!(!text.contains('\u{1b}'), "{text}");
+
         let mut bytes = Vec::new();
         write_list(&mut bytes, &snapshot, false, Paint::new(false), Some(60)).expect("memory");
         let text = String::from_utf8(bytes).expect("text");

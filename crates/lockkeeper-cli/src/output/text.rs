@@ -110,6 +110,7 @@ mod tests {
         ] {
             assert_eq!(sanitized(text), expected);
         }
+
         let long = sanitized("x".repeat(1_000_000));
         assert!(long.ends_with("x…") && long.chars().count() == MAX_CHARS + 1);
     }

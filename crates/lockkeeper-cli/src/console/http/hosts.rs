@@ -79,6 +79,7 @@ mod tests {
         ] {
             assert!(is_ours("127.0.0.1:8377", &[host]), "{host}");
         }
+
         for host in [
             "evil.example",
             "localhost.evil.example",
@@ -89,6 +90,7 @@ mod tests {
         ] {
             assert!(!is_ours("127.0.0.1:8377", &[host]), "{host}");
         }
+
         assert!(is_ours("10.0.0.7:8377", &["10.0.0.7:8377"]));
         assert!(!is_ours("10.0.0.7:8377", &["10.0.0.8:8377"]));
         assert!(is_ours("0.0.0.0:8377", &["10.0.0.8:8377"]) && !is_ours("0.0.0.0:8377", &["evil.example"]));

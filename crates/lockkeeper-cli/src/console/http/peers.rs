@@ -61,13 +61,17 @@ mod tests {
     fn each_network_has_its_own_count() {
         let peers = Peers::default();
         let count = |address: &str| peers.count(address.parse().expect("an address"), 2);
+
         let first = count("2001:db8::1");
         let _second = count("2001:db8::2").expect("the second");
         assert!(count("2001:db8::3").is_none() && count("2001:db8:0:1::3").is_some());
+
         drop(first);
         assert!(count("2001:db8::3").is_some());
+
         let _mapped = [count("::ffff:10.0.0.1"), count("10.0.0.1")].map(|counted| counted.expect("within the limit"));
         assert!(count("10.0.0.1").is_none() && count("10.0.0.2").is_some());
+
         drop((_mapped, _second));
         assert!(peers.0.lock().expect("not poisoned").is_empty());
     }

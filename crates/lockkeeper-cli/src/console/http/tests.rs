@@ -48,10 +48,12 @@ async fn a_client_that_reads_nothing_loses_its_connection() {
         writing: Duration::from_millis(200),
     };
     let server = start(limits).await;
+
     let mut idle = connect("127.0.0.1", server).await;
     idle.write_all(b"GET /large HTTP/1.1\r\nhost: x\r\n\r\n")
         .await
         .expect("sent");
+
     let mut other = connect("127.0.0.1", server).await;
     assert_eq!(timeout(TIMEOUT, is_answered(&mut other)).await, Ok(true));
 }
@@ -64,12 +66,15 @@ async fn a_client_that_reads_slowly_gets_everything() {
         ..Limits::new(2)
     };
     let server = start(limits).await;
+
     let mut slow = connect("127.0.0.1", server).await;
     slow.write_all(b"GET /large HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
         .await
         .expect("sent");
+
     let started = Instant::now();
-    let (mut buffer, mut length) = (vec![0; 256 * 1024], 0);
+    let mut buffer = vec![0; 256 * 1024];
+    let mut length = 0;
     loop {
         match slow.read(&mut buffer).await.expect("it goes on") {
             0 => break,
@@ -79,6 +84,7 @@ async fn a_client_that_reads_slowly_gets_everything() {
             sleep(Duration::from_millis(50)).await;
         }
     }
+
     assert!(length > 64 * 1024 * 1024, "{length}");
 }
 
@@ -91,14 +97,17 @@ async fn one_peer_cannot_take_all_connections() {
         assert!(is_answered(&mut stream).await);
         crowd.push(stream);
     }
+
     let mut one_more = connect("127.0.0.1", server).await;
     assert_eq!(
         timeout(TIMEOUT, is_answered(&mut one_more)).await,
         Ok(false),
         "it is closed"
     );
+
     let mut neighbour = connect("127.0.0.2", server).await;
     assert_eq!(timeout(TIMEOUT, is_answered(&mut neighbour)).await, Ok(true));
+
     // A connection that ends makes room.
     crowd.pop();
     let again = async {
