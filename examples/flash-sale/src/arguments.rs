@@ -167,6 +167,7 @@ mod tests {
     fn command_line_defaults_match_the_default_impl() {
         let typed = Arguments::parse_from(["flash-sale"]).serve;
         let default = ServeArguments::default();
+
         assert_eq!((typed.listen, typed.metrics_listen), (loopback(8080), loopback(9464)));
         assert_eq!(
             (typed.wait, typed.lease, typed.max_hold, typed.think),

@@ -195,12 +195,14 @@ mod tests {
         let first = room.enter(Some(Strategy::Mutex), "a").expect("room");
         let second = room.enter(Some(Strategy::Mutex), "b").expect("room");
         assert!(room.enter(Some(Strategy::Mutex), "c").is_err());
+
         first.served(7);
         let present = room.present(Strategy::Mutex);
         assert_eq!((present.serving, present.waiting), (1, 1));
         assert_eq!((present.served[0].buyer.as_str(), present.served[0].token), ("a", 7));
         assert_eq!(present.next, ["b"]);
         assert_eq!(room.present(Strategy::Fair), Present::default());
+
         drop((first, second));
         assert_eq!(room.present(Strategy::Mutex), Present::default());
         assert!(room.enter(None, "c").is_ok());

@@ -70,6 +70,7 @@ mod tests {
     #[tokio::test]
     async fn only_transient_errors_are_retried_until_the_deadline() {
         assert_eq!(Backoff::new().wait_after(SaleError::Gone).await, Err(SaleError::Gone));
+
         let end = Instant::now() + Duration::from_millis(40);
         let mut backoff = Backoff::until(Some(end));
         let mut retries = 0;

@@ -102,14 +102,17 @@ mod tests {
         let mut buyer = Buyer::new(1, 2);
         let start = StockReading { left: 9, last: 0 };
         assert!(!buyer.recognises(start));
+
         let sale = buyer.prepare_sale(start, 0);
         let (first, left) = (sale.number, sale.left);
         assert_eq!((left, sale.previous), (8, 0));
         assert!(buyer.is_outcome_unknown());
         assert!(!buyer.recognises(start), "it was not recorded");
         assert!(buyer.is_outcome_unknown(), "a delayed request may still arrive");
+
         let second = buyer.prepare_sale(start, 0).number;
         assert!(second > first);
+
         let seen = StockReading { left: 8, last: second };
         assert!(buyer.recognises(seen) && !buyer.is_outcome_unknown());
         assert!(!buyer.recognises(seen), "one ticket, not two");

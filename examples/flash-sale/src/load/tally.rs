@@ -118,6 +118,7 @@ mod tests {
             tally.count(ending, Duration::from_millis(wait));
         }
         tally.count(Ending::Failed, Duration::from_secs(3_600));
+
         let figures = tally.figures(Strategy::Mutex, 101, Books::new(60, 0, 60));
         assert_eq!(
             (figures.answered, figures.bought, figures.sold_out, figures.failed),

@@ -313,6 +313,7 @@ mod tests {
         let shop = Shop::new(Keeper::embedded(), Deployment::Embedded, stock, rules);
         let address = silent.local_addr().expect("an address");
         let runs = Runs::new(shop, address, true, CancellationToken::new());
+
         let order = RunOrder {
             stock: 1,
             requests: 1,
@@ -320,9 +321,11 @@ mod tests {
             strategies: vec![Strategy::Mutex],
         };
         let begun = runs.start(order).await.expect("it begins");
+
         runs.0.end("the one before", (RunState::Done, None));
         let seen = runs.watch().borrow().clone();
         assert_eq!((seen.id, seen.state), (begun.id, RunState::Running));
+
         assert!(runs.stop(), "it can still be stopped");
         runs.ended().await;
         assert_eq!(runs.watch().borrow().state, RunState::Stopped);

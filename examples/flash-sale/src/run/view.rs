@@ -175,11 +175,13 @@ mod tests {
             strategies: vec![Strategy::Mutex],
         };
         let mut lap = Lap::waiting(Strategy::Mutex, &order);
+
         for sample in 0..10_000 {
             let mut figures = lap.figures.clone();
             figures.answered = sample;
             lap.note(figures, sample, sample == 9_999);
         }
+
         assert!((60..=MAX_POINTS + 1).contains(&lap.curve.len()), "{}", lap.curve.len());
         assert!(lap.curve.windows(2).all(|pair| pair[0].ms < pair[1].ms));
         assert_eq!(lap.curve.last().map(|point| point.answered), Some(9_999));

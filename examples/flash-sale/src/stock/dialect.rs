@@ -104,6 +104,7 @@ mod tests {
         ] {
             assert_eq!(Dialect::of_url(url).expect(url), dialect);
         }
+
         let error = Dialect::of_url("oracle://user:hush@h").expect_err("not supported");
         assert!(!error.to_string().contains("hush"), "{error}");
     }

@@ -169,11 +169,13 @@ mod tests {
             write_table(&mut bytes, &[sale(7), sale(0)], coloured).expect("memory");
             String::from_utf8(bytes).expect("text")
         };
+
         let plain = print(false);
         for part in ["strategy", "round trips/sale", "107", "1.25 ms", "52.00 ms", "600"] {
             assert!(plain.contains(part), "{part} in\n{plain}");
         }
         assert!(!plain.contains('\u{1b}'));
+
         assert!(print(true).contains('\u{1b}'));
     }
 }

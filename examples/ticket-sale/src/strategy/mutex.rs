@@ -73,10 +73,13 @@ mod tests {
         let (mut sleeper, mut other) = (Buyer::new(0, 0), Buyer::new(0, 1));
         let seen = stock.read(sleeper.name(), 5, None).await;
         let seen = seen.expect("no server").expect("the first token");
+
         let sold = with_token(&stock, &mut other, 6).await.expect("no server");
         assert_eq!(sold, Some(PurchaseOutcome::Sold));
+
         let late = stock.record(&sleeper.prepare_sale(seen, 5), None).await;
         assert_eq!(late, Ok(false));
+
         sleeper.confirm(false);
         assert_eq!(with_token(&stock, &mut sleeper, 5).await, Ok(None));
         assert_eq!(
