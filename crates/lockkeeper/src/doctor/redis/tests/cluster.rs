@@ -17,6 +17,7 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
     for node in cluster.nodes() {
         let _: () = node.query(&set("cluster-node-timeout", "60000")).await;
     }
+
     // One node is enough to find the others, and it may be a replica.
     let replica = cluster.replica(0).address();
     for url in [cluster.url(), format!("redis+cluster://{replica}")] {
@@ -30,6 +31,7 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
             assert_eq!(severity(node, "replica"), None, "{node:?}");
         }
     }
+
     let report = all(&format!("{}?replicas=1", cluster.url())).await;
     assert!(
         report[0].guarantee.unwrap().deployment.contains("confirm"),
@@ -56,6 +58,7 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
         }
     })
     .await;
+
     cluster.master(0).kill();
     for survivor in [cluster.master(1), cluster.master(2)] {
         let _: () = survivor.query(&set("cluster-node-timeout", "1000")).await;
@@ -69,6 +72,7 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
     let dead = cluster.master(0).address().to_string();
     let dead = report.iter().find(|one| one.server == dead).unwrap();
     assert_eq!(severity(dead, "master-unreachable"), Some(Severity::Serious));
+
     wait_until(
         "a cluster that is down for one master",
         Duration::from_secs(20),
@@ -81,6 +85,7 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
         },
     )
     .await;
+
     cluster.nodes().for_each(RedisServer::kill);
     assert!(settings(&cluster.url()).await.unwrap_err().is_unreachable());
 }
@@ -90,6 +95,7 @@ async fn slots_without_a_master_are_reported() {
     let cluster = RedisCluster::start(1, false).await;
     let report = all(&cluster.url()).await;
     assert_eq!(severity(&report[0], "slots-without-master"), None, "{report:?}");
+
     let _: () = cluster
         .master(0)
         .query(redis::cmd("CLUSTER").arg("DELSLOTS").arg(7))

@@ -44,6 +44,7 @@ async fn a_good_server_has_nothing_but_notes() {
         .append_only()
         .config("appendfsync", "always")
         .start();
+
     let report = diagnosis(&server.url()).await;
     let rest: Vec<_> = ids(&report)
         .into_iter()
@@ -102,6 +103,7 @@ async fn each_weakness_is_found() {
             let set = redis::cmd("CONFIG").arg("SET").arg(name).arg(value).to_owned();
             let _: () = server.query(&set).await;
         }
+
         let report = diagnosis(&server.url()).await;
         assert_eq!(severity(&report, id), Some(wanted), "{settings:?}: {report:?}");
         assert_eq!(report.guarantee.unwrap().id, guarantee, "{settings:?}");
@@ -120,6 +122,7 @@ async fn missing_replicas_are_reported_only_if_they_prevent_grants() {
     let write = redis::cmd("EVAL").arg(("redis.call('SET', KEYS[1], 1)", 1, "a")).take();
     let is_refused = write.exec_async(&mut server.connection().await).await.is_err();
     assert_eq!(is_refused, RedisFeature::MinReplicasInScripts.exists());
+
     let report = diagnosis(&server.url()).await;
     assert_eq!(
         severity(&report, "too-few-replicas"),
@@ -140,6 +143,7 @@ async fn open_channels_are_reported_only_with_several_users() {
         let _: () = server.query(&set).await;
         severity(&diagnosis(&server.url()).await, "open-channels")
     };
+
     assert_eq!(severity(&diagnosis(&server.url()).await, "open-channels"), None);
     assert_eq!(add_user("shop", "&*").await, Some(Severity::Warning));
     let finding = add_user("store", "resetchannels &redisson_lock__channel:{store:*").await;
@@ -153,6 +157,7 @@ async fn a_master_with_replicas_and_the_replica_are_reported() {
         .user("blind", "on >hunter2 ~* &* +@all -config")
         .start();
     let without_settings = format!("redis://blind:hunter2@{}", master.address());
+
     let replica = RedisServer::start();
     let follow = redis::cmd("REPLICAOF")
         .arg("127.0.0.1")
@@ -164,6 +169,7 @@ async fn a_master_with_replicas_and_the_replica_are_reported() {
         if replicas == "1" { Ok(()) } else { Err(replicas) }
     })
     .await;
+
     let url = master.url();
     let (report, blind) = tokio::join!(diagnosis(&url), diagnosis(&without_settings));
     assert_eq!(
@@ -175,6 +181,7 @@ async fn a_master_with_replicas_and_the_replica_are_reported() {
     for id in ["unconfirmed-replicas", "old-master-goes-on"] {
         assert_eq!(severity(&report, id), Some(Severity::Warning), "{report:?}");
     }
+
     // A master with a long or disabled lag limit still grants alongside the new master.
     let _: () = master.query(&set("min-replicas-to-write", "1")).await;
     let is_obeyed = RedisFeature::MinReplicasInScripts.exists();
@@ -234,6 +241,7 @@ fn the_guide_has_every_row() {
 async fn a_failure_to_connect_is_an_error() {
     let server = RedisServer::builder().password("right-hunter2").start();
     let url = format!("redis://:wrong-hunter2@{}", server.address());
+
     let error = settings(&url).await.unwrap_err();
     assert!(
         matches!(
@@ -246,9 +254,11 @@ async fn a_failure_to_connect_is_an_error() {
         "{error:?}"
     );
     assert!(!format!("{error} {error:?}").contains("hunter2"));
+
     server.kill();
     let error = settings(&server.url()).await.unwrap_err();
     assert!(error.is_unreachable());
+
     let error = settings("redis://cache.example?require-auth=true").await.unwrap_err();
     assert_invalid(Err::<(), _>(&error), "require-auth is set");
 }

@@ -19,12 +19,15 @@ where
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("redis://{}", listener.local_addr().unwrap());
     let address = server.address();
+
     let task = tokio::spawn(async move {
         for _ in 0..100 {
             let (near, _) = listener.accept().await.unwrap();
             let far = tokio::net::TcpStream::connect(address).await.unwrap();
-            let ((mut near_in, mut near_out), (mut far_in, mut far_out)) = (near.into_split(), far.into_split());
+            let (mut near_in, mut near_out) = near.into_split();
+            let (mut far_in, mut far_out) = far.into_split();
             tokio::spawn(async move { tokio::io::copy(&mut near_in, &mut far_out).await.ok() });
+
             let mut change = changing();
             tokio::spawn(async move {
                 let mut buffer = vec![0; 65_536];
@@ -37,6 +40,7 @@ where
             });
         }
     });
+
     (url, task)
 }
 
@@ -88,6 +92,7 @@ async fn several_servers_behind_one_address_are_found() {
             });
         }
     });
+
     let report = diagnosis(&url).await;
     balancer.abort();
     assert_eq!(
@@ -103,6 +108,7 @@ async fn a_server_that_falls_silent_is_unreachable() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
     let silent = proxy.on(Matcher::command("TIME").on_connection(1)).nth(2).black_hole();
+
     let began = std::time::Instant::now();
     let result = crate::Keeper::builder().diagnose(&proxy.url(), None).await;
     assert!(result.as_ref().is_err_and(Error::is_unreachable), "{result:?}");

@@ -23,14 +23,17 @@ async fn a_quorum_is_checked_as_a_whole_and_node_by_node() {
     };
     let servers: Vec<_> = (0..5).map(|_| durable()).collect();
     let all: Vec<_> = servers.iter().collect();
+
     let report = quorum(&all, "durable=true").await;
     assert_eq!(report[0].guarantee.unwrap().id, "P8");
+
     let report = quorum(&all[..3], "durable=true").await;
     assert_eq!(report[0].guarantee.unwrap().id, "P7");
     assert!(ids(&report[0]).is_empty(), "{report:?}");
     for node in &report[1..] {
         assert!(ids(node).iter().all(|id| UNAVOIDABLE.contains(id)), "{node:?}");
     }
+
     // The nodes have only just started.
     let report = quorum(&all[..3], "quarantine=10m").await;
     assert_eq!(severity(&report[0], "no-quorum"), Some(Severity::Serious), "{report:?}");
@@ -52,6 +55,7 @@ async fn a_quorum_is_checked_as_a_whole_and_node_by_node() {
         if replicas == "1" { Ok(()) } else { Err(replicas) }
     })
     .await;
+
     let report = quorum(&all[..3], "durable=true").await;
     assert_eq!(
         severity(&report[1], "not-durable"),
@@ -79,6 +83,7 @@ async fn a_quorum_is_checked_as_a_whole_and_node_by_node() {
         Some(Severity::Warning),
         "{report:?}"
     );
+
     servers[4].kill();
     let report = quorum(&three, "durable=true").await;
     assert_eq!(severity(&report[0], "no-quorum"), Some(Severity::Serious), "{report:?}");
@@ -103,6 +108,7 @@ async fn a_duplicate_node_and_a_hidden_uptime_are_reported() {
     };
     let servers = [blind(), blind(), blind()];
     let hosts: Vec<_> = servers.iter().map(|server| server.address().to_string()).collect();
+
     let report = settings(&format!("quorum://blind:hunter2@{}", hosts.join(",")))
         .await
         .unwrap();

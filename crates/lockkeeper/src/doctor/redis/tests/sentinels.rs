@@ -23,6 +23,7 @@ async fn the_sentinels_of_a_master_are_checked() {
     }
     assert_eq!(severity(&report, "unconfirmed-replicas"), Some(Severity::Warning));
     assert_eq!(severity(&report, "old-master-goes-on"), Some(Severity::Warning));
+
     for name in ["min-replicas-to-write", "min-replicas-max-lag"] {
         let _: () = group.nodes()[0].query(&set(name, "1")).await;
     }
@@ -40,6 +41,7 @@ async fn the_sentinels_of_a_master_are_checked() {
     for id in ["unconfirmed-replicas", "not-all-confirm", "too-few-to-confirm"] {
         assert_eq!(severity(&report, id), None, "{report:?}");
     }
+
     let report = diagnosis(&with(1)).await;
     assert_eq!(
         severity(&report, "not-all-confirm"),
@@ -47,6 +49,7 @@ async fn the_sentinels_of_a_master_are_checked() {
         "{report:?}"
     );
     assert_eq!(report.guarantee.unwrap().id, guarded);
+
     let report = diagnosis(&with(3)).await;
     assert_eq!(
         severity(&report, "too-few-to-confirm"),
@@ -63,6 +66,7 @@ async fn the_sentinels_of_a_master_are_checked() {
         Some(Severity::Warning),
         "{report:?}"
     );
+
     if RedisFeature::SentinelUsers.exists() {
         let user = redis::cmd("ACL")
             .arg(&[
@@ -75,6 +79,7 @@ async fn the_sentinels_of_a_master_are_checked() {
             ])
             .to_owned();
         let _: () = group.sentinels()[2].query(&user).await;
+
         let url = format!("{}?sentinel-login=app:hunter2", of(&hosts[2..]));
         let report = diagnosis(&url).await;
         assert_eq!(
@@ -84,6 +89,7 @@ async fn the_sentinels_of_a_master_are_checked() {
         );
         assert_eq!(severity(&report, "sentinels-silent"), None, "{report:?}");
     }
+
     group.sentinels()[2].kill();
     let report = diagnosis(&group.url()).await;
     assert_eq!(
@@ -91,6 +97,7 @@ async fn the_sentinels_of_a_master_are_checked() {
         Some(Severity::Warning),
         "{report:?}"
     );
+
     let demanding = redis::cmd("SENTINEL")
         .arg(&["SET", MASTER_NAME, "quorum", "3"])
         .to_owned();
@@ -117,6 +124,7 @@ async fn a_replica_with_another_clock_is_found() {
         .await;
     let url = group.nodes()[0].url();
     assert_eq!(severity(&diagnosis(&url).await, "replica-clock"), None);
+
     for ahead in [45_000, -3_000] {
         group.nodes()[1].set_clock(ahead);
         let report = diagnosis(&url).await;
@@ -144,6 +152,7 @@ async fn disagreeing_sentinels_are_reported() {
     let group = ReplicatedGroup::start().await;
     let report = diagnosis(&group.url()).await;
     assert_eq!(severity(&report, "sentinels-disagree"), None, "{report:?}");
+
     let odd = &group.sentinels()[2];
     let sentinel_command = |words: &[&str]| redis::cmd("SENTINEL").arg(words).to_owned();
 
@@ -153,6 +162,7 @@ async fn disagreeing_sentinels_are_reported() {
     let _: () = odd
         .query(&sentinel_command(&["MONITOR", MASTER_NAME, &host, &port, "2"]))
         .await;
+
     let report = diagnosis(&group.url()).await;
     assert_eq!(
         severity(&report, "sentinels-disagree"),
