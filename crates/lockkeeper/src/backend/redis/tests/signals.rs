@@ -69,7 +69,8 @@ async fn messages_reach_their_channel_and_nothing_stays_subscribed() {
 async fn a_lock_that_is_freed_wakes_its_waiters() {
     let stage = Stage::new().await;
     for layout in BOTH {
-        let (target, owner) = (target(layout, &format!("{layout:?}")), owner());
+        let target = target(layout, &format!("{layout:?}"));
+        let owner = owner();
         stage.granted(&asking(&target, &owner)).await;
         let subscription = subscribed(&stage, target.channel()).await;
         let seen = subscription.channel().count();
