@@ -141,28 +141,32 @@ fn longest_gap<'a>(began: Instant, grants: impl Iterator<Item = &'a (Instant, u3
     times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
 }
 
-#[test(paused, model = Subject::ALL)]
-async fn a_crowd_takes_turns_without_timers_and_with_few_requests(subject: Subject) {
-    for (size, most_requests) in [(8, 11), (32, 11), (100, 13)] {
-        let crowd = Crowd::start(subject, size).await;
-        let round = WORK * 3 * size;
-        sleep(round).await;
-
-        let Figures {
-            gap,
-            wait,
-            requests_per_hold,
-        } = crowd.measure(round * 2).await;
-
-        note!("{size} processes: {gap:?} {wait:?} {requests_per_hold}");
-        assert!(gap < SIGNAL_TIMEOUT && wait < round);
-        // An election signals the start of a term too.
-        let signals_per_hold = if subject == Subject::Election { 2 } else { 1 };
-        assert!(requests_per_hold <= most_requests * signals_per_hold);
-    }
+fn crowds_of(size: u32) -> [(Subject, u32); Subject::ALL.len()] {
+    Subject::ALL.map(|subject| (subject, size))
 }
 
-#[test(paused, model = Subject::ALL)]
+#[test(paused, model = [crowds_of(8), crowds_of(32)].concat(), long = crowds_of(100))]
+async fn a_crowd_takes_turns_without_timers_and_with_few_requests((subject, size): (Subject, u32)) {
+    let crowd = Crowd::start(subject, size).await;
+    let round = WORK * 3 * size;
+    sleep(round).await;
+
+    let Figures {
+        gap,
+        wait,
+        requests_per_hold,
+    } = crowd.measure(round * 2).await;
+
+    note!("{size} processes: {gap:?} {wait:?} {requests_per_hold}");
+    assert!(gap < SIGNAL_TIMEOUT && wait < round);
+
+    let most_requests = if size <= 32 { 11 } else { 13 };
+    // An election signals the start of a term too.
+    let signals_per_hold = if subject == Subject::Election { 2 } else { 1 };
+    assert!(requests_per_hold <= most_requests * signals_per_hold);
+}
+
+#[test(paused, model = [Subject::Writers], long = Subject::ALL.into_iter().filter(|other| *other != Subject::Writers))]
 async fn everybody_is_served_although_a_third_of_the_signals_is_lost(subject: Subject) {
     let crowd = Crowd::start(subject, 16).await;
     crowd
