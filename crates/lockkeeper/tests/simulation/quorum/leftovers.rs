@@ -6,8 +6,8 @@ use lockkeeper::simulation::{CallKind, Matcher};
 use lockkeeper::{Lease, Unlocked};
 use tokio::time::sleep;
 
-use super::{Nodes, QUORUMS, THREE, on};
-use crate::fixture::{Client, ROUND_TRIP, ms, releases, secs};
+use super::{Nodes, QUORUMS, THREE, TWO_ROUNDS, on};
+use crate::fixture::{Client, ROUND_TRIP, acquires, ms, releases, secs, spawn, timed};
 
 /// Locks and unlocks 1,200 times, several times more than a keeper cleans up at once.
 async fn take_many_turns(client: &Client, lease: Lease) {
@@ -55,4 +55,33 @@ async fn a_queued_clean_up_ends_when_its_leftover_has_expired() {
     bed.network.clear_log();
     sleep(secs(1)).await;
     assert_eq!(client.link.count(&Matcher::kind(CallKind::Release)), 0);
+}
+
+#[test(paused, model = QUORUMS)]
+async fn a_ticket_that_reaches_a_node_after_its_grant_delays_nobody_and_expires(nodes: Nodes) {
+    let bed = nodes.bed();
+    let mutex = bed.client().mutex("a");
+    let guard = mutex.lock().await.unwrap();
+    let client = bed.client();
+    let waiter = spawn(async move { client.mutex("a").lock().await.unwrap() });
+    sleep(ms(20)).await;
+
+    // The waiter's next attempt overtakes this one on node 0.
+    let late = bed.network.on(acquires("a").on_node(0)).nth(1).hold_requests();
+    late.fired().await;
+    sleep(ROUND_TRIP).await;
+    guard.unlock().await.unwrap();
+    let guard = waiter.await.unwrap();
+
+    late.release();
+    sleep(ROUND_TRIP).await;
+    guard.unlock().await.unwrap();
+    assert!(bed.node(0).exists("lockkeeper_tickets:{a}"));
+
+    let (guard, took) = timed(mutex.lock()).await;
+    assert!(took <= TWO_ROUNDS, "{took:?}");
+    guard.unwrap().unlock().await.unwrap();
+
+    sleep(secs(2)).await;
+    assert!(!bed.node(0).exists("lockkeeper_tickets:{a}"));
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::Lease;
+use lockkeeper::simulation::RedisModel;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -15,6 +16,12 @@ use super::stores::{ANCHOR, Servers};
 
 /// How long the server keeps what no client looks after: a hold, then a place in a fair queue.
 const ORPHAN_EXPIRY: Duration = LEASE.saturating_add(Duration::from_secs(5)).saturating_mul(2);
+
+/// The prefixes of the keys that hold tickets, with their TTLs.
+const TICKET_KEYS: [(&str, Duration); 2] = [
+    ("lockkeeper_tickets:", Duration::from_secs(2)),
+    ("lockkeeper_readers:", Duration::from_secs(60)),
+];
 
 pub(crate) async fn check(world: &World) -> Result<(), Finding> {
     world.stop_faults();
@@ -37,7 +44,7 @@ pub(crate) async fn check(world: &World) -> Result<(), Finding> {
     }
     match &world.servers {
         // Closing only waits for the revocations. A lease would hide a leak, so nothing else is waited for.
-        Servers::Redis(..) => {
+        Servers::Redis(model, _) => {
             close(world, &clients).await?;
             sleep(faults_end.saturating_sub(world.now())).await;
             world.network.wait_until_idle().await;
@@ -50,6 +57,7 @@ pub(crate) async fn check(world: &World) -> Result<(), Finding> {
                     guard.unlock().await.unwrap();
                 }
             }
+            expire_stray_tickets(world, model);
         }
         // Closing would end the sessions, and hide an entry that one of them has forgotten.
         Servers::Session(..) => {
@@ -93,6 +101,26 @@ pub(crate) async fn check(world: &World) -> Result<(), Finding> {
     close(world, &clients).await?;
     remove_declared(world, &names).await?;
     check_no_permanent_data(world)
+}
+
+/// A ticket is returned with a single request, so a fault or an overtaken acquire can leave it to its TTL.
+///
+/// Waiting for that TTL would hide a leaked hold, so such tickets are removed at once.
+fn expire_stray_tickets(world: &World, model: &RedisModel) {
+    let faults = world.faults();
+    if faults.struck == 0 && !faults.has_overtaken_acquire {
+        return;
+    }
+
+    for server in model.servers() {
+        for key in server.keys() {
+            if let Some((_, ttl)) = TICKET_KEYS.iter().find(|(prefix, _)| key.starts_with(prefix))
+                && server.ttl(&key).is_some_and(|left| left <= *ttl + faults.stepped_back)
+            {
+                server.remove(&key);
+            }
+        }
+    }
 }
 
 fn check_no_permanent_data(world: &World) -> Result<(), Finding> {

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use lockkeeper::simulation::{CallKind, Fault, Link, Network};
+use lockkeeper::simulation::{Call, CallKind, Fault, Link, Network};
 use lockkeeper::{Error, Keeper};
 use tokio::sync::{SetOnce, mpsc};
 use tokio::time::sleep;
@@ -70,6 +70,31 @@ pub(crate) struct FaultRecord {
     pub(crate) suspended: Duration,
     /// By how much clocks have stepped back in all.
     pub(crate) stepped_back: Duration,
+    /// The acquires that jitter is delaying, each with the end of its delay.
+    delayed_acquires: Vec<(Call, Duration)>,
+    /// Whether an acquire may have run after a later request that removes its ticket.
+    pub(crate) has_overtaken_acquire: bool,
+}
+
+impl FaultRecord {
+    fn note_jitter(&mut self, call: &Call, delay: Option<Duration>) {
+        self.delayed_acquires.retain(|(_, until)| call.at <= *until);
+
+        if matches!(
+            call.kind,
+            CallKind::Acquire | CallKind::RaiseToken | CallKind::ReturnTicket
+        ) {
+            self.has_overtaken_acquire |= self.delayed_acquires.iter().any(|(acquire, _)| {
+                acquire.link == call.link && acquire.node == call.node && acquire.names == call.names
+            });
+        }
+
+        if call.kind == CallKind::Acquire
+            && let Some(delay) = delay
+        {
+            self.delayed_acquires.push((call.clone(), call.at + delay));
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -179,8 +204,9 @@ impl World {
             faults.calls += 1;
             let Some(mishap) = faults.plan.strikes(call.at) else {
                 // Without jitter, the same client would win every race.
-                return (has_jitter && fastrand::u8(..4) == 0)
-                    .then(|| Fault::DelayRequest(ms(fastrand::u64(1..=max_jitter_ms))));
+                let delay = (has_jitter && fastrand::u8(..4) == 0).then(|| ms(fastrand::u64(1..=max_jitter_ms)));
+                faults.note_jitter(call, delay);
+                return delay.map(Fault::DelayRequest);
             };
             (faults.struck, faults.last_struck) = (faults.struck + 1, Some(call.at));
             faults.has_crash |= mishap == Mishap::Call(Fault::Crash);
