@@ -26,6 +26,8 @@ pub enum RedisFeature {
     ClientProtocols,
     /// Cluster nodes can announce host names.
     ClusterHostNames,
+    /// `SSUBSCRIBE` and `SPUBLISH`.
+    ShardedChannels,
 }
 
 impl RedisFeature {
@@ -42,15 +44,17 @@ impl RedisFeature {
             Self::ReplicaMigrationSetting => (6, 2, 2),
             Self::MinReplicasInScripts if version.at_least(6, 2) => (6, 2, 7),
             Self::MinReplicasInScripts => (6, 0, 20),
-            Self::SubcommandRules | Self::PermissionQueries | Self::ClientProtocols | Self::ClusterHostNames => {
-                (7, 0, 0)
-            }
+            Self::SubcommandRules
+            | Self::PermissionQueries
+            | Self::ClientProtocols
+            | Self::ClusterHostNames
+            | Self::ShardedChannels => (7, 0, 0),
         };
         (version.major, version.minor, version.patch) >= since
     }
 
-    /// Ends the running test as skipped unless the feature exists. That is so with `CI=true` too, because CI runs an
-    /// old server on purpose.
+    /// Ends the running test as skipped unless the feature exists. That is so in `.ci/run` too, which runs an old
+    /// server on purpose.
     pub fn require(self) {
         if !self.exists() {
             skip(format!("this Redis is too old for {self:?}"));

@@ -16,14 +16,14 @@
 //! *heartbeat*, sends a `PING` if the connection has been silent.
 
 use std::convert::Infallible;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use redis::{PushInfo, PushKind, Value};
+use redis::{PushInfo, PushKind, ServerError, Value};
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::connection::Connection;
 use super::reply::text;
@@ -34,7 +34,8 @@ use crate::base::random::{HashMap, HashSet};
 use crate::base::task::spawn;
 use crate::base::timeouts::Backoff;
 use crate::base::timeouts::PING_INTERVAL;
-use crate::engine::{Channel, SignalChange, SignalTable};
+use crate::engine::{Cause, Channel, SignalChange, SignalTable};
+use crate::error::Refusal;
 
 /// The maximum number of subscription changes in one pipeline.
 const MAX_BATCH: usize = 500;
@@ -172,7 +173,7 @@ impl Subscriber {
                         return None;
                     }
                     if !pushes.had_traffic.swap(false, Ordering::AcqRel) {
-                        connection.request(&redis::cmd("PING"), next_heartbeat).await.ok()?;
+                        ping(connection, next_heartbeat).await?;
                     }
                 }
                 () = sleep_until(retry.unwrap_or(next_heartbeat)), if retry.is_some() => {
@@ -205,58 +206,80 @@ impl Subscriber {
     }
 
     /// Sends one command for each channel and notes the replies. Returns `None` if the connection is unusable.
+    ///
+    /// Only some versions of the driver take the confirmation of `SUNSUBSCRIBE` for a reply, but all pass it to the
+    /// push handler. So unsubscribes go last, and only the handler expects their confirmations. If the server refuses
+    /// one, the wait times out, and closing the connection ends that subscription.
     async fn send_batch(&mut self, connection: &Connection, pushes: &PushState, batch: Vec<Arc<str>>) -> Option<()> {
-        let config = &self.server.config;
-        // The command for a channel, and the kind of push that confirms it.
-        let command_for = |name: &str| match (self.wanted.contains_key(name), config.pub_sub) {
-            (true, PubSubKind::Ordinary) => ("SUBSCRIBE", PushKind::Subscribe),
-            (true, PubSubKind::Sharded) => ("SSUBSCRIBE", PushKind::SSubscribe),
-            (false, PubSubKind::Ordinary) => ("UNSUBSCRIBE", PushKind::Unsubscribe),
-            (false, PubSubKind::Sharded) => ("SUNSUBSCRIBE", PushKind::SUnsubscribe),
+        let (subscribe, confirmation, unsubscribe) = match self.server.config.pub_sub {
+            PubSubKind::Ordinary => ("SUBSCRIBE", PushKind::Subscribe, "UNSUBSCRIBE"),
+            PubSubKind::Sharded => ("SSUBSCRIBE", PushKind::SSubscribe, "SUNSUBSCRIBE"),
         };
+        let (added, removed): (Vec<_>, Vec<_>) = batch.into_iter().partition(|name| self.wanted.contains_key(name));
 
         let mut commands = redis::pipe();
-        for name in &batch {
-            commands.cmd(command_for(name).0).arg(&**name);
-            if !self.wanted.contains_key(name) {
-                pushes.expected_unsubscribes.fetch_add(1, Ordering::AcqRel);
-            }
+        for name in &added {
+            commands.cmd(subscribe).arg(&**name);
         }
+        if added.is_empty() {
+            // The driver awaits at least one reply to each pipeline. An error will do.
+            commands.cmd("PING");
+        }
+        let reply_count = commands.len();
+
+        for name in &removed {
+            commands.cmd(unsubscribe).arg(&**name);
+            self.subscribed.remove(name);
+        }
+        pushes.unsubscribing.send_replace(removed.into_iter().collect());
 
         let until = Instant::now() + PING_INTERVAL;
-        let replies = connection.request_all(&commands, until).await.ok()?;
+        let replies = connection.request_first(reply_count, &commands, until).await.ok()?;
         pushes.had_traffic.store(true, Ordering::Release);
 
-        for (name, reply) in batch.into_iter().zip(&replies) {
-            let is_confirmed = matches!(reply, Value::Push { kind, data }
-                if *kind == command_for(&name).1 && data.first().and_then(text) == Some(&name));
-            match (self.wanted.get(&name), reply) {
-                (Some(channel), _) if is_confirmed => {
-                    self.refused.remove(&name);
-                    self.subscribed.insert(name);
-                    channel.set_live(true);
+        for (name, reply) in added.into_iter().zip(replies) {
+            match reply {
+                Value::Push { kind, data } if kind == confirmation && data.first().and_then(text) == Some(&name) => {
+                    self.note_subscribed(name);
                 }
-                (None, _) if is_confirmed => drop(self.subscribed.remove(&name)),
-                (Some(_), Value::ServerError(error)) => {
-                    let now = Instant::now();
-                    let refused = self.refused.entry(name).or_insert(RefusedSubscription {
-                        retry_at: now,
-                        backoff: Backoff::after_denial(),
-                    });
-                    refused.retry_at = now + refused.backoff.next();
-
-                    if !std::mem::replace(&mut self.has_warned, true) {
-                        let error = format!("{} {}", error.code(), error.details().unwrap_or_default());
-                        tracing::warn!(
-                            server = %config.server(), %error,
-                            "the server refused a subscription; waiters poll instead"
-                        );
-                    }
-                }
+                Value::ServerError(error) => self.note_refused(name, &error),
                 _ => return None,
             }
         }
-        Some(())
+
+        timeout_at(until, pushes.wait_for_unsubscribes()).await.ok()
+    }
+
+    fn note_subscribed(&mut self, name: Arc<str>) {
+        self.wanted[&name].set_live(true);
+        self.refused.remove(&name);
+        self.subscribed.insert(name);
+    }
+
+    fn note_refused(&mut self, name: Arc<str>, error: &ServerError) {
+        let now = Instant::now();
+        let refused = self.refused.entry(name).or_insert(RefusedSubscription {
+            retry_at: now,
+            backoff: Backoff::after_denial(),
+        });
+        refused.retry_at = now + refused.backoff.next();
+
+        if !std::mem::replace(&mut self.has_warned, true) {
+            let error = format!("{} {}", error.code(), error.details().unwrap_or_default());
+            tracing::warn!(
+                server = %self.server.config.server(), %error,
+                "the server refused a subscription; waiters poll instead"
+            );
+        }
+    }
+}
+
+/// Returns `None` if the connection is unusable. A server that forbids or lacks `PING` has still replied.
+async fn ping(connection: &Connection, until: Instant) -> Option<()> {
+    let reply = connection.request(&redis::cmd("PING"), until).await;
+    match reply.map_err(|error| error.cause) {
+        Ok(_) | Err(Cause::Refused(Refusal::Permission | Refusal::Unsupported, _)) => Some(()),
+        Err(_) => None,
     }
 }
 
@@ -265,9 +288,8 @@ impl Subscriber {
 struct PushState {
     /// Whether the server sent anything since the last heartbeat.
     had_traffic: AtomicBool,
-    /// How many confirmations of `UNSUBSCRIBE` are outstanding. `handle` uses this to notice a subscription that the
-    /// server has ended by itself.
-    expected_unsubscribes: AtomicI64,
+    /// The channels whose `UNSUBSCRIBE` is sent and not yet confirmed.
+    unsubscribing: watch::Sender<HashSet<Arc<str>>>,
     /// Notified when the connection must be replaced.
     broken: Notify,
 }
@@ -276,23 +298,31 @@ impl PushState {
     /// Handles a push message. This runs in the driver's task and must not block.
     fn handle(&self, push: &PushInfo, table: &Weak<SignalTable>) {
         self.had_traffic.store(true, Ordering::Release);
+
+        let part = |index| push.data.get(index).and_then(text);
         match push.kind {
             PushKind::Message | PushKind::SMessage => {
-                let part = |index| push.data.get(index).and_then(text);
                 if let (Some(table), Some(name)) = (table.upgrade(), part(0)) {
                     Message::parse(part(1).unwrap_or_default()).deliver(&table, name);
                 }
             }
-            // Each such push should confirm one of the client's own requests. If none is outstanding, the server has
-            // ended a subscription by itself. The driver still takes the push for a reply, and would match all later
-            // replies to the wrong requests. So the connection must be replaced.
-            PushKind::Unsubscribe | PushKind::SUnsubscribe | PushKind::PUnsubscribe
-                if self.expected_unsubscribes.fetch_sub(1, Ordering::AcqRel) <= 0 =>
-            {
-                self.broken.notify_one();
+            PushKind::Unsubscribe | PushKind::SUnsubscribe | PushKind::PUnsubscribe => {
+                let name = part(0).unwrap_or_default();
+                let was_requested = self.unsubscribing.send_if_modified(|names| names.remove(name));
+
+                // The server ends a subscription by itself when its slot moves. Some versions of the driver take that
+                // push for a reply, and would match all later replies to the wrong requests.
+                if !was_requested {
+                    self.broken.notify_one();
+                }
             }
             PushKind::Disconnection => self.broken.notify_one(),
             _ => {}
         }
+    }
+
+    async fn wait_for_unsubscribes(&self) {
+        // This cannot fail, because `self` owns the sender.
+        let _ = self.unsubscribing.subscribe().wait_for(HashSet::is_empty).await;
     }
 }

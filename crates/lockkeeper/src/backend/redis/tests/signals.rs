@@ -2,14 +2,16 @@
 
 use std::time::Instant;
 
-use lockkeeper_testkit::{Matcher, Proxy, RedisFeature, wait_until};
+use lockkeeper_testkit::{Matcher, Proxy, RedisFeature, real_time, wait_until};
+use tokio::runtime::Handle;
 
 use super::*;
+use crate::backend::recipes::script::PubSubKind;
 use crate::base::timeouts::PING_INTERVAL;
 use crate::engine::{Channel, Subscription};
 
 async fn live(channel: &Channel) {
-    tokio::time::timeout(LONG_TIMEOUT, channel.becomes_live())
+    real_time::timeout(LONG_TIMEOUT, channel.becomes_live())
         .await
         .expect("the channel to be live");
 }
@@ -21,7 +23,7 @@ async fn subscribed(stage: &Stage, name: &str) -> Subscription {
 }
 
 async fn changed(channel: &Channel, seen: u64) {
-    tokio::time::timeout(LONG_TIMEOUT, channel.changed(seen))
+    real_time::timeout(LONG_TIMEOUT, channel.changed(seen))
         .await
         .expect("a signal");
 }
@@ -227,6 +229,33 @@ async fn channels_that_come_and_go_quickly_end_as_wanted() {
     drop(last);
     channels_become(&stage, &["other"]).await;
     is_delivered(&stage, other.channel()).await;
+}
+
+/// The subscriber task shares the test's thread, so it finds all changes of a round at once.
+#[test(wire, paused)]
+async fn batches_that_subscribe_and_unsubscribe_keep_the_connection() {
+    RedisFeature::ShardedChannels.require();
+    let _stopped = stop_timers();
+    let server = RedisServer::start();
+    let mut config = RedisConfig::from_url(&server.url()).unwrap();
+    config.pub_sub = PubSubKind::Sharded;
+    let engine = RedisEngine::connect(config, Arc::new(SystemClock), Handle::current())
+        .await
+        .unwrap();
+
+    for round in 0..3 {
+        let listen = |number| engine.listen(&format!("{round}:{number}"));
+        let subscriptions: Vec<_> = (0..1_000).map(listen).collect();
+        for subscription in &subscriptions {
+            live(subscription.channel()).await;
+        }
+    }
+
+    wait_until("all unsubscribes", LONG_TIMEOUT, async || {
+        server.calls("sunsubscribe").await == 3_000
+    })
+    .await;
+    assert_eq!(server.calls("ssubscribe").await, 3_000);
 }
 
 #[test(wire)]

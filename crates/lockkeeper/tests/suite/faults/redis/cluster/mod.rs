@@ -3,6 +3,7 @@
 mod failover;
 mod multi;
 mod removal;
+mod signals;
 
 use std::collections::HashSet;
 use std::time::Duration;
