@@ -58,7 +58,7 @@ jobs:
             target/servers
             ~/.m2
             ~/go/pkg/mod
-          key: servers-${{ hashFiles('.ci/stores', '.ci/servers', '.ci/oldest-redis', '.ci/zookeeper.xml', '**/pom.xml', '**/go.sum') }}
+          key: servers-${{ hashFiles('.ci/stores', '.ci/debian.sh', '.ci/servers', '.ci/oldest-redis', '.ci/zookeeper.xml', '**/pom.xml', '**/go.sum') }}
       - run: .ci/run ${{ (github.event_name == 'schedule' || inputs.nightly) && '--nightly' || '' }}
 
   # The container of all-checks may neither mount /proc in an empty root nor build an image.
@@ -82,9 +82,26 @@ jobs:
           rustup toolchain install "$version" --profile minimal
           cargo "+$version" check --locked --workspace --all-targets --all-features
 
+  # Users do not get our lock file. A new release of a dependency must not fail an unrelated pull request.
+  newest-dependencies:
+    if: github.event_name == 'schedule' || inputs.nightly
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    container:
+      image: rust:bookworm
+      options: --init --shm-size 1g
+    steps:
+      - uses: actions/checkout@v5
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: .ci/stores --with-java
+      - run: .ci/stores --kubernetes
+      - run: .ci/versions newest
+
   oldest-dependencies:
     runs-on: ubuntu-latest
-    timeout-minutes: 20
+    timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
       - run: .ci/minimums

@@ -19,6 +19,7 @@ pub(super) fn handshake(certificate: &Path, key: &Path) -> Result<Handshake, Con
         .map_err(|problem| unusable(certificate, problem.to_string()))?;
     let secret = PrivateKeyDer::from_pem_file(key).map_err(|problem| unusable(key, problem.to_string()))?;
 
+    #[allow(deprecated, reason = "ring has no post-quantum algorithms, but is quick to build")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let settings = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -52,6 +52,7 @@ impl ReconnectingConnection {
     pub(super) fn new(server: &Server) -> Result<Self, SaleError> {
         // The driver encrypts with the process's provider, and would panic in a build that has two.
         #[cfg(feature = "tls")]
+        #[allow(deprecated, reason = "ring has no post-quantum algorithms, but is quick to build")]
         drop(rustls::crypto::ring::default_provider().install_default());
 
         let misread = |_| SaleError::Refused("invalid server URL".to_owned());

@@ -125,6 +125,10 @@ impl TlsSettings {
 fn provider() -> Result<Arc<CryptoProvider>, Error> {
     let built_in: &[fn() -> CryptoProvider] = &[
         #[cfg(feature = "tls-ring")]
+        #[allow(
+            deprecated,
+            reason = "ring has no post-quantum algorithms, but the feature asks for it"
+        )]
         rustls::crypto::ring::default_provider,
         #[cfg(feature = "tls")]
         rustls::crypto::aws_lc_rs::default_provider,

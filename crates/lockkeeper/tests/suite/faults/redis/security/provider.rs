@@ -14,7 +14,7 @@ fn each_feature_compiles_only_its_own_provider() {
         let output = Command::new(env!("CARGO"))
             .args([
                 "tree",
-                "--frozen",
+                "--locked",
                 "-p",
                 "lockkeeper",
                 "--edges=normal",
@@ -39,6 +39,7 @@ fn no_provider_is_installed_and_the_programs_own_is_used() {
 }
 
 #[test(worker)]
+#[allow(deprecated, reason = "ring has no post-quantum algorithms, but is quick to build")]
 async fn installing_a_provider() {
     let closed = lockkeeper_testkit::free_address();
     let urls = ["rediss", "etcds", "zookeepers"].map(|scheme| format!("{scheme}://{closed}"));
