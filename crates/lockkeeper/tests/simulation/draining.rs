@@ -353,6 +353,24 @@ async fn consumers_whose_work_overlaps_do_not_keep_the_drain_going(store: Store)
     }
 }
 
+/// The job is no longer polled, so it stays registered after its loss.
+#[test(paused, model = STORES)]
+async fn work_that_has_lost_its_lock_lets_no_more_work_start(store: Store) {
+    let pair = Pair::on(store);
+    let job = job(&pair.closing).max_hold(secs(20));
+    let mut repeating = pin!(job.repeat(|_| pending::<Result<(), Error>>()));
+    timeout(secs(2), &mut repeating).await.unwrap_err();
+    let closed = pair.close();
+    sleep(secs(1)).await;
+    pair.abandon_payment().await;
+
+    sleep(secs(25)).await;
+    let carried = carry_nothing(&pair.closing).await;
+
+    assert!(!closed.is_finished(), "the payment is still draining");
+    assert!(matches!(carried, Err(Error::Closed)), "{carried:?}");
+}
+
 /// No renewal task watches a fixed lease, so only the drain can notice its end.
 #[test(paused, model = STORES)]
 async fn a_fixed_lease_bounds_the_drain_of_work_that_never_yields(store: Store) {

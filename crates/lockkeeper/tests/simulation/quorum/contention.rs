@@ -1,12 +1,12 @@
 //! Tests contenders that each win only some of the nodes. They never hold the lock together, and always make progress.
 
 use futures_util::future::join_all;
-use lockkeeper::simulation::{Fault, Matcher};
+use lockkeeper::simulation::{Fault, Matcher, ModelServer};
 use lockkeeper::{Error, Layout, Lease};
 use tokio::time::sleep;
 
 use super::{Nodes, QUORUMS};
-use crate::fixture::{Bed, acquires, ms, secs, timed};
+use crate::fixture::{Bed, acquires, locking, ms, secs, timed, until};
 
 /// Delays each request at random, so that the nodes see the contenders in different orders.
 fn shuffle_requests(bed: &Bed) {
@@ -36,6 +36,26 @@ async fn eight_contenders_all_get_their_turns(nodes: Nodes) {
     assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
     sleep(ms(100)).await;
     bed.nothing_left().await;
+}
+
+/// Otherwise each node would keep the free lock for another waiter, and none would get a majority.
+#[test(paused, model = QUORUMS)]
+async fn all_nodes_order_the_tickets_alike_from_the_start(nodes: Nodes) {
+    let bed = nodes.bed();
+    let _guard = bed.client().mutex("a").lock().await.unwrap();
+    let tickets_on = |node: &ModelServer| node.members("lockkeeper_tickets:{a}");
+    let servers = bed.model.servers();
+    shuffle_requests(&bed);
+
+    let waiters = [(); 8].map(|()| locking(&bed.client().mutex("a")));
+    until("all tickets", || {
+        servers.iter().all(|node| tickets_on(node).len() == waiters.len())
+    })
+    .await;
+
+    for node in servers {
+        assert_eq!(tickets_on(node), tickets_on(bed.node(0)));
+    }
 }
 
 #[test(paused, model = QUORUMS)]

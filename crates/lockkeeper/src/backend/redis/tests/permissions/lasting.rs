@@ -4,35 +4,25 @@ use lockkeeper_testkit::RedisFeature;
 
 use super::super::*;
 
-/// `None` before Redis 7, which brought selectors and lets a script ask for its permissions.
-async fn recent_stage() -> Option<Stage> {
-    let stage = Stage::new().await;
-    RedisFeature::PermissionQueries.exists().then_some(stage)
-}
-
-/// The same, with a user who may set an expiry only on the key `a`.
-async fn stage_with_selector() -> Option<Stage> {
-    let stage = recent_stage().await?;
-    let selector = "(+pexpire +pexpireat ~a)";
-    let rules = ["ACL", "SETUSER", "default", "-pexpire", "-pexpireat", selector];
-    stage.ask::<()>(&rules).await;
-    Some(stage)
-}
-
 #[test(wire)]
 async fn a_command_that_is_allowed_only_for_other_keys_is_refused() {
-    let Some(stage) = stage_with_selector().await else {
-        return;
-    };
+    RedisFeature::PermissionQueries.require();
+    let stage = Stage::new().await;
+    let only_on_a = "(+pexpire +pexpireat ~a)";
+    let rules = ["ACL", "SETUSER", "default", "-pexpire", "-pexpireat", only_on_a];
+    stage.ask::<()>(&rules).await;
+
     let step = asking(&target(Layout::Redisson, "b"), &owner());
     let error = stage.acquire(&step).await.unwrap_err();
+
     assert_eq!(stage.ask::<i64>(&["PTTL", "b"]).await, -2);
     assert!(format!("{error:?}").contains("'pexpire'"), "{error:?}");
 }
 
 #[test(wire)]
 async fn a_full_server_hands_off_nothing_without_an_expiry() {
-    let Some(stage) = recent_stage().await else { return };
+    RedisFeature::PermissionQueries.require();
+    let stage = Stage::new().await;
     let target = target(Layout::Redisson, "a");
     let holder = owner();
     stage.granted(&asking(&target, &holder)).await;

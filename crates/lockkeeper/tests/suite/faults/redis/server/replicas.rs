@@ -2,12 +2,13 @@
 
 use std::fmt::Debug;
 
+use futures_util::FutureExt;
 use lockkeeper::{Effect, Error, Keeper, Layout, Lease, Refusal};
 use lockkeeper_testkit::{RedisServer, free_address, wait_until};
 use redis::cmd;
 
 use crate::fixture::bed::locking;
-use crate::fixture::{Bed, HOUR, SOON, hourly, runs, soon};
+use crate::fixture::{Bed, HOUR, SOON, hour, hourly, runs, soon, succeeding};
 
 /// Makes a server a replica that keeps its data, and never catches up.
 async fn demote(server: &RedisServer) {
@@ -64,6 +65,46 @@ async fn calls_that_only_read_get_the_masters_data() {
     let scripts = replica.calls("evalsha").await;
     assert!(!runs(&hourly(&keeper, "job")).await.unwrap());
     assert_eq!(replica.calls("evalsha").await, scripts);
+}
+
+/// Without the master's mark, the loop would take the job for a new one, and wait for the next scheduled time.
+#[test(wire, multi_thread)]
+async fn a_repeated_job_catches_up_by_the_masters_mark() {
+    let bed = Bed::new(Layout::Redisson);
+    let direct = bed.cold().await;
+    assert!(runs(&hourly(&direct, "job")).await.unwrap());
+    let (keeper, _replica) = keeper_on_replica(&bed).await;
+
+    let job = keeper.job("job").once_per(HOUR);
+    let one_run = job.repeat(|_| succeeding(keeper.close().map(drop)));
+    soon("the missed run", one_run).await.unwrap();
+
+    assert!(direct.inspect("job").await.unwrap().mark > Some(hour(0)));
+}
+
+#[test(wire, multi_thread)]
+async fn any_mutex_finds_the_name_that_is_free_on_the_master() {
+    let bed = Bed::new(Layout::Redisson);
+    let names: Vec<_> = (0..50).map(|number| format!("worker:{number}")).collect();
+    let replica = RedisServer::start();
+    for name in &names {
+        for server in [bed.server(), &replica] {
+            let () = server.query(cmd("HSET").arg((name, "other:1", 1))).await;
+        }
+    }
+    let () = bed.ask(cmd("DEL").arg("worker:7")).await;
+
+    demote(&replica).await;
+    bed.proxy().set_upstream(replica.address());
+    // The names are read on the background connection. A scan opens it, and a refused write would replace it.
+    let builder = Keeper::builder().record_process(false);
+    let keeper = builder.connect(&bed.proxy().url()).await.unwrap();
+    keeper.scan("nothing").unwrap().next().await.unwrap();
+    bed.proxy().set_upstream(bed.server().address());
+
+    let guard = keeper.any_mutex(&names).try_lock().await.unwrap();
+
+    assert_eq!(guard.name(), "worker:7");
 }
 
 #[test(wire, multi_thread)]
