@@ -1,7 +1,7 @@
 //! Starts the servers of a deployment, and measures the load that the clients put on them.
 
 use std::net::SocketAddr;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -72,6 +72,8 @@ pub(crate) enum Server {
 
 impl Server {
     pub(crate) async fn start(deployment: Deployment) -> Self {
+        install_servers(deployment);
+
         // The default of Redis. A node that gets no core for a second must not count as failed.
         let configure = |node: ServerBuilder| node.config("cluster-node-timeout", "15000");
         match deployment {
@@ -96,7 +98,6 @@ impl Server {
     }
 
     async fn start_postgres(deployment: Deployment) -> Self {
-        install_stores();
         let delay_us = if deployment == Deployment::PostgresSlow {
             5_000
         } else {
@@ -118,7 +119,6 @@ impl Server {
     }
 
     async fn start_ensemble(store: Store, members: usize) -> Self {
-        install_stores();
         let mut builder = Ensemble::builder(store).members(members).durable();
         if store == Store::ZooKeeper {
             // The server would otherwise delete one contender's empty parents in the turn of another.
@@ -222,9 +222,19 @@ impl Server {
     }
 }
 
-fn install_stores() {
+fn install_servers(deployment: Deployment) {
+    let option = match deployment {
+        Deployment::Redis
+        | Deployment::Cluster
+        | Deployment::ChecksSlots
+        | Deployment::Replicated
+        | Deployment::Quorum => Some("--redis"),
+        Deployment::ZooKeeper | Deployment::ZooKeeperThree => Some("--with-java"),
+        _ => None,
+    };
+
     // A failure may concern only another store. Otherwise the start of the server reports it.
-    let _ = Command::new(INSTALLER).stdout(std::io::stderr()).status();
+    let _ = Command::new(INSTALLER).args(option).stdout(Stdio::null()).status();
 }
 
 async fn redis_totals(masters: &[&RedisServer], masters_per_lock: usize) -> Figures {

@@ -79,7 +79,7 @@ impl Browser {
     ///
     /// # Panics
     ///
-    /// If the installed browser does not start, or none is installed and the environment has `CI=true`.
+    /// If the installed browser does not start, or none is installed and [skips are forbidden](is_available).
     pub async fn open(window: Window) -> Option<Self> {
         let programs = programs();
         if !is_available(

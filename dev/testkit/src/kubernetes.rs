@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::sync::OnceCell;
 
-use crate::ensemble::stores_folder;
+use crate::programs::stores_folder;
 use crate::relay::RUNTIME;
 use crate::server::Running;
 use crate::skip::is_available;

@@ -1,6 +1,7 @@
 //! Loopback ports that parallel tests cannot take from each other.
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::ops::Range;
 use std::sync::Mutex;
@@ -31,7 +32,9 @@ pub(crate) fn free_cluster_address() -> SocketAddr {
 
 /// Random, so that two test processes seldom choose the same port.
 fn random_ports(ports: Range<u16>) -> impl Iterator<Item = u16> {
-    ports.clone().map(move |_| fastrand::u16(ports.clone()))
+    // The thread's own generator may have a constant seed.
+    let mut random = fastrand::Rng::with_seed(RandomState::new().hash_one(0));
+    ports.clone().map(move |_| random.u16(ports.clone()))
 }
 
 /// Returns the address of a port, unless it is in use or was reserved before.

@@ -98,6 +98,11 @@ fn line(message: impl Display) -> String {
 }
 
 fn write(line: &str) {
+    if cfg!(test) {
+        // The test runner captures only what the macros print.
+        return eprint!("{line}");
+    }
+
     // A closed standard error must not turn one failure into another.
     let _ = io::stderr().write_all(line.as_bytes());
 }

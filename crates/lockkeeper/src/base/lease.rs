@@ -217,6 +217,11 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(lockkeeper_testkit::first_seed()),
+            ..ProptestConfig::default()
+        })]
+
         #[test]
         fn the_key_lives_at_least_the_lease_and_the_holder_trusts_less(nanos in 0_u64..100_000_000_000_000) {
             let lease = Lease::renewed(Duration::from_nanos(nanos));

@@ -351,6 +351,11 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(lockkeeper_testkit::first_seed()),
+            ..ProptestConfig::default()
+        })]
+
         #[test]
         fn every_accepted_name_keeps_its_keys_in_one_slot(prefix in "[a{}é]{0,4}:", text in "[a-c{}:é\\r ]{1,12}") {
             if let Ok(name) = Prefix::new(&prefix).unwrap_or_default().name(&text) {

@@ -18,9 +18,6 @@ use super::stage::SOON;
 /// The environment variable that sets the load's duration in seconds.
 const SECONDS: &str = "LOCKKEEPER_INTEROP_SECONDS";
 
-/// The environment variable that replays a seed.
-const SEED: &str = "LOCKKEEPER_INTEROP_SEED";
-
 /// The contended objects, as `KIND:NAME` or `KIND:NAME:PERMITS`.
 const OBJECTS: [&str; 8] = [
     "mutex:hot",
@@ -59,10 +56,7 @@ fn clock_offset() -> i64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_of_each() {
     let seconds = std::env::var(SECONDS).map_or(8, |text| text.parse().expect("a number of seconds"));
-    let seed: u64 = std::env::var(SEED).map_or_else(
-        |_| fastrand::u64(..1 << 32),
-        |text| text.parse().expect("a seed, as a run prints it"),
-    );
+    let seed = lockkeeper_testkit::first_seed();
     println!("seed {seed}, {seconds} s");
     let server = RedisServer::start();
     let folder = tempfile::tempdir().unwrap();

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::member::{Member, relayed};
 use super::{Ensemble, Store};
+use crate::programs::stores_folder;
 use crate::{Authority, Identity};
 
 /// Options for an [`Ensemble`].
@@ -221,12 +222,6 @@ pub(super) fn java() -> Command {
 
 pub(super) fn etcd_program() -> PathBuf {
     env::var_os("LOCKKEEPER_ETCD").map_or_else(|| installed("etcd"), PathBuf::from)
-}
-
-/// The folder into which `.ci/stores` installs.
-pub(crate) fn stores_folder() -> PathBuf {
-    let default = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/stores");
-    env::var_os("LOCKKEEPER_STORES").unwrap_or(default.into()).into()
 }
 
 /// The path of a program or folder that `.ci/stores` installs.

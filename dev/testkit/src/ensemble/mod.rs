@@ -15,11 +15,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::OnceCell;
 
 pub use builder::EnsembleBuilder;
-pub(crate) use builder::stores_folder;
 pub(crate) use lossy::Framing;
 pub use lossy::LossyRelay;
 use member::Member;
 
+use crate::programs::stores_folder;
 use crate::skip::is_available;
 use crate::{Process, Relay, free_address, real_time, signal, wait_until};
 

@@ -4,14 +4,17 @@ use std::any::Any;
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::cell::{OnceCell, RefCell};
 use std::fmt::Display;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::panic::{self, AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
+use std::time::Duration;
 
-use super::Row;
 use super::gate::assert_servers_are_allowed;
 use super::notes::{TestNotes, add_note};
+use super::{Lane, Row};
+use crate::{first_seed, setting};
 
 /// A panic whose message starts with this is marked as a timeout.
 pub const TIMEOUT_PREFIX: &str = "timed out: ";
@@ -40,11 +43,41 @@ fn is_timeout(message: &str) -> bool {
 /// Counts the other panics on threads that tests have started. It is unknown which test that was.
 static STRAY_DANGERS: AtomicU64 = AtomicU64::new(0);
 
+/// What a running test shares with the runner.
+#[derive(Default)]
+struct TestState {
+    /// Whether the test's thread, or a task on it, has panicked for another reason than a timeout.
+    has_danger: AtomicBool,
+    /// How many times the watchdog may expire before the test counts as hung.
+    extensions: AtomicU64,
+}
+
 thread_local! {
-    /// On the thread of a test: whether it, or a task on it, has panicked for another reason than a timeout.
-    static OWN_DANGER: OnceCell<Arc<AtomicBool>> = const { OnceCell::new() };
+    /// Set only on the thread of a test.
+    static OWN_STATE: OnceCell<Arc<TestState>> = const { OnceCell::new() };
     static SKIP_REASON: RefCell<Option<String>> = const { RefCell::new(None) };
     static PANIC_LOCATION: RefCell<String> = const { RefCell::new(String::new()) };
+}
+
+fn own_state() -> Option<Arc<TestState>> {
+    OWN_STATE.try_with(|own| own.get().cloned()).ok().flatten()
+}
+
+/// Gives the running test `factor` times its lane's time before it counts as hung. Call this on its own thread.
+pub fn extend_watchdog(factor: u64) {
+    if let Some(state) = own_state() {
+        state.extensions.fetch_max(factor.saturating_sub(1), Ordering::SeqCst);
+    }
+}
+
+/// How many steps, rounds or seconds a test runs: `usual`, unless `variable` has another number.
+///
+/// A longer run gets proportionally more time before it counts as hung. For that, call this on the test's own thread.
+#[must_use]
+pub fn run_length(variable: &str, usual: u64) -> u64 {
+    let length = setting(variable).unwrap_or(usual);
+    extend_watchdog(length.div_ceil(usual.max(1)));
+    length
 }
 
 /// Reports the running test as skipped, unless it fails. The test should then return.
@@ -89,9 +122,9 @@ pub(super) fn record_panics() {
         // The thread may be ending.
         let _ = PANIC_LOCATION.try_with(|last| last.replace(location));
         if !is_timeout(&message_of(panic.payload())) {
-            match OWN_DANGER.try_with(|own| own.get().cloned()) {
-                Ok(Some(own)) => own.store(true, Ordering::SeqCst),
-                _ => drop(STRAY_DANGERS.fetch_add(1, Ordering::SeqCst)),
+            match own_state() {
+                Some(state) => state.has_danger.store(true, Ordering::SeqCst),
+                None => drop(STRAY_DANGERS.fetch_add(1, Ordering::SeqCst)),
             }
         }
         add_note(format!(
@@ -117,36 +150,71 @@ pub(super) enum Outcome {
     },
 }
 
+struct Failure {
+    location: String,
+    message: String,
+}
+
+type TestResult = Result<Outcome, Failure>;
+
 /// A test that hangs is left behind with its thread.
 pub(super) fn attempt(name: &str, row: &Row) -> Outcome {
-    let (sender, ended) = mpsc::channel();
-    let (body, timeout) = (row.body.clone(), row.lane.watchdog());
-    let (danger, strays) = (Arc::new(AtomicBool::new(false)), STRAY_DANGERS.load(Ordering::SeqCst));
-    let own_danger = Arc::clone(&danger);
+    let strays = STRAY_DANGERS.load(Ordering::SeqCst);
+    let state = Arc::new(TestState::default());
     let notes = TestNotes::begin(name);
-    let own_notes = notes.clone();
-    let run = move || {
-        own_notes.claim_this_thread();
-        OWN_DANGER.with(|own| drop(own.set(own_danger)));
-        drop(sender.send(match catch_unwind(AssertUnwindSafe(&*body)) {
-            Err(payload) if !payload.is::<MissingServer>() => Err((PANIC_LOCATION.take(), message_of(&*payload))),
-            _ => Ok(SKIP_REASON.take().map_or(Outcome::Passed, Outcome::Skipped)),
-        }));
+
+    let (sender, ended) = mpsc::channel();
+    let run = {
+        let row = row.clone();
+        let state = Arc::clone(&state);
+        let notes = notes.clone();
+        move || {
+            notes.claim_this_thread();
+            OWN_STATE.with(|own| drop(own.set(state)));
+            drop(sender.send(run_body(&row)));
+        }
     };
     thread::Builder::new()
         .name(name.to_owned())
         .spawn(run)
         .expect("a thread");
-    let hung = |_| {
-        Err((
-            "the watchdog".to_owned(),
-            format!("the test has not ended after {timeout:?}"),
-        ))
-    };
-    let ended = ended.recv_timeout(timeout).unwrap_or_else(hung);
-    ended.unwrap_or_else(|(location, message)| Outcome::Failed {
+
+    let result = wait_for_end(&ended, row.lane.watchdog(), &state);
+    let has_danger = state.has_danger.load(Ordering::SeqCst) || STRAY_DANGERS.load(Ordering::SeqCst) != strays;
+    result.unwrap_or_else(|Failure { location, message }| Outcome::Failed {
         location,
         message: message + "\n" + &notes.text(),
-        may_be_inconclusive: !danger.load(Ordering::SeqCst) && STRAY_DANGERS.load(Ordering::SeqCst) == strays,
+        may_be_inconclusive: !has_danger,
+    })
+}
+
+fn run_body(row: &Row) -> TestResult {
+    // This covers the library's jitter too. Tests on real servers are left out, because random ids keep them apart.
+    if row.lane == Lane::Model {
+        let hasher = BuildHasherDefault::<DefaultHasher>::new();
+        fastrand::seed(hasher.hash_one((first_seed(), thread::current().name())));
+    }
+
+    match catch_unwind(AssertUnwindSafe(&*row.body)) {
+        Err(payload) if !payload.is::<MissingServer>() => Err(Failure {
+            location: PANIC_LOCATION.take(),
+            message: message_of(&*payload),
+        }),
+        _ => Ok(SKIP_REASON.take().map_or(Outcome::Passed, Outcome::Skipped)),
+    }
+}
+
+fn wait_for_end(ended: &mpsc::Receiver<TestResult>, watchdog: Duration, state: &TestState) -> TestResult {
+    let mut expiries = 0_u32;
+    while u64::from(expiries) <= state.extensions.load(Ordering::SeqCst) {
+        if let Ok(result) = ended.recv_timeout(watchdog) {
+            return result;
+        }
+        expiries += 1;
+    }
+
+    Err(Failure {
+        location: "the watchdog".to_owned(),
+        message: format!("the test has not ended after {:?}", watchdog * expiries),
     })
 }

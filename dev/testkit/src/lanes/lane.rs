@@ -5,6 +5,8 @@ use std::num::NonZero;
 use std::thread::available_parallelism;
 use std::time::Duration;
 
+use crate::setting;
+
 /// A group of tests that need the same things and run at the same occasions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
@@ -34,13 +36,14 @@ impl Lane {
         per_core * available_parallelism().map_or(1, NonZero::get)
     }
 
-    /// The real time after which a test counts as hung. Long runs bound themselves, because variables lengthen them.
-    pub(super) const fn watchdog(self) -> Duration {
-        match self {
-            Self::Wire | Self::Stores | Self::Timed => Duration::from_secs(120),
-            Self::Model => Duration::from_secs(300),
-            Self::Long => Duration::MAX,
-        }
+    /// The real time after which a test of the usual [length](crate::run_length) counts as hung.
+    pub(super) fn watchdog(self) -> Duration {
+        let seconds = match self {
+            Self::Wire | Self::Stores | Self::Timed => 120,
+            Self::Model => 300,
+            Self::Long => 600,
+        };
+        Duration::from_secs(setting("LOCKKEEPER_WATCHDOG_SECONDS").unwrap_or(seconds))
     }
 }
 

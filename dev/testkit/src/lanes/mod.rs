@@ -21,6 +21,7 @@
 //! | `LOCKKEEPER_LANES` | the lanes to run, separated by commas, or `all` | `model` |
 //! | `LOCKKEEPER_SLICE` | `2/6` runs the second sixth of [`Lane::Long`] | all of it |
 //! | `LOCKKEEPER_SLOWEST` | how many of the slowest tests are printed | 20 |
+//! | `LOCKKEEPER_WATCHDOG_SECONDS` | when a test counts as hung | 120 to 600, by lane |
 
 mod attempt;
 mod gate;
@@ -40,7 +41,7 @@ pub use inventory::submit;
 use tokio::runtime::Builder;
 
 pub(crate) use self::attempt::before_a_server_starts;
-pub use self::attempt::{TIMEOUT_PREFIX, panic_of, skip};
+pub use self::attempt::{TIMEOUT_PREFIX, extend_watchdog, panic_of, run_length, skip};
 pub use self::lane::Lane;
 pub use self::notes::add_note;
 pub use self::runner::main;

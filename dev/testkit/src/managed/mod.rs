@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use self::gateway::{Gateway, Quirk};
-use crate::ensemble::stores_folder;
+use crate::programs::find_program;
 use crate::skip::is_available;
 use crate::{Process, RedisCluster, RedisServer, free_address, wait_until};
 
@@ -110,8 +110,12 @@ impl ManagedRedis {
 ///
 /// If it does not start.
 pub async fn twemproxy(server: &RedisServer) -> Option<(Process, String)> {
-    let program = stores_folder().join("nutcracker");
-    is_available("twemproxy", program.exists()).then_some(())?;
+    let program = find_program("nutcracker");
+    if !is_available("twemproxy", program.is_some()) {
+        return None;
+    }
+    let program = program?;
+
     let (address, file) = (free_address(), server.folder().join("twemproxy.yml"));
     let pool = format!(
         "pool:\n  listen: {address}\n  redis: true\n  servers:\n   - {}:1\n",

@@ -7,8 +7,9 @@ use std::process::{Child, Command, Stdio};
 use nix::sys::signal::{Signal, kill};
 use tempfile::TempDir;
 
-use super::programs::{pooler_program, server_folder};
+use super::programs::server_folder;
 use super::{PostgresServer, READY_TIMEOUT, SqlClient};
+use crate::programs::find_program;
 use crate::watchdog::Watchdog;
 use crate::{free_address, signal, wait_until};
 
@@ -32,7 +33,7 @@ impl Pgpool {
     /// If it does not start, with its log or with advice on installing it.
     pub async fn start(primary: &PostgresServer, standby: &PostgresServer) -> Self {
         crate::lanes::before_a_server_starts(super::is_balancer_available);
-        let program = pooler_program("pgpool").expect("Pgpool-II; run .ci/stores to install it");
+        let program = find_program("pgpool").expect("Pgpool-II; run .ci/stores to install it");
         let (address, folder) = (free_address(), server_folder());
         let (port, path) = (address.port(), folder.path().display());
         // Later versions have renamed `socket_dir` and `logdir`. Each version ignores the names that it does not know.
@@ -49,7 +50,6 @@ impl Pgpool {
             );
         }
         let mut command = Command::new(&program);
-        command.env("LD_LIBRARY_PATH", program.with_file_name("libraries"));
         for (option, name, text) in [("-f", "pgpool.conf", &*settings), ("-F", "pcp.conf", "")] {
             fs::write(folder.path().join(name), text).expect("the folder is writable");
             command.arg(option).arg(folder.path().join(name));

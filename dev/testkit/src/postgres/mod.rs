@@ -29,6 +29,7 @@ use postmaster::Postmaster;
 pub use statements::StatementRelay;
 
 use crate::ensemble::Framing;
+use crate::programs::find_program;
 use crate::server::wall_clock;
 use crate::skip::is_available;
 use crate::{LossyRelay, Relay, free_address, signal, wait_until};
@@ -41,11 +42,11 @@ pub(crate) fn is_server_available() -> bool {
 }
 
 pub(crate) fn is_pooler_available() -> bool {
-    is_server_available() && is_available("PgBouncer", programs::pooler_program("pgbouncer").is_some())
+    is_server_available() && is_available("PgBouncer", find_program("pgbouncer").is_some())
 }
 
 pub(crate) fn is_balancer_available() -> bool {
-    is_server_available() && is_available("Pgpool-II", programs::pooler_program("pgpool").is_some())
+    is_server_available() && is_available("Pgpool-II", find_program("pgpool").is_some())
 }
 
 /// Whether a primary waits for its standby.

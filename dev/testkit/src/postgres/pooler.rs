@@ -7,8 +7,9 @@ use std::process::{Command, Stdio};
 use tempfile::TempDir;
 use tokio::sync::OnceCell;
 
-use super::programs::{OTHER_USER, pooler_program, server_folder};
+use super::programs::{OTHER_USER, server_folder};
 use super::{PostgresServer, READY_TIMEOUT};
+use crate::programs::find_program;
 use crate::server::Running;
 use crate::{free_address, signal, wait_until};
 
@@ -28,7 +29,7 @@ impl PgBouncer {
     /// If it does not start, with its log or with advice on installing it.
     pub async fn start(server: &PostgresServer, pool_size: usize) -> Self {
         crate::lanes::before_a_server_starts(super::is_pooler_available);
-        let program = pooler_program("pgbouncer").expect("PgBouncer; run .ci/stores to install it");
+        let program = find_program("pgbouncer").expect("PgBouncer; run .ci/stores to install it");
         let (address, folder) = (free_address(), server_folder());
         // A backend that keeps the plans of hundreds of tests' schemas gets slow, so they are replaced often.
         let settings = format!(
@@ -45,7 +46,6 @@ impl PgBouncer {
         }
         let log = File::create(folder.path().join("log")).expect("the folder is writable");
         let mut command = Command::new(&program);
-        command.env("LD_LIBRARY_PATH", program.with_file_name("libraries"));
         command.args(OTHER_USER.iter().flat_map(|user| ["-u", &user.name]));
         command.arg("pgbouncer.ini").current_dir(folder.path());
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();

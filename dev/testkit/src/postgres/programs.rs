@@ -10,7 +10,7 @@ use std::{env, fs};
 use nix::unistd::{Uid, User};
 use tempfile::TempDir;
 
-use crate::ensemble::stores_folder;
+use crate::programs::{search_path, stores_folder};
 use crate::watchdog::Watchdog;
 
 /// The user for the servers if the tests run as root, which the servers refuse.
@@ -48,16 +48,6 @@ static TEMPLATE: LazyLock<PathBuf> = LazyLock::new(|| {
     data
 });
 
-pub(super) fn pooler_program(name: &str) -> Option<PathBuf> {
-    let folders = [stores_folder().join(name), "/usr/sbin".into()];
-    let mut programs = (folders.into_iter().chain(search_path())).map(|folder| folder.join(name));
-    programs.find(|program| program.is_file())
-}
-
-fn search_path() -> Vec<PathBuf> {
-    env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect()
-}
-
 /// Returns `folder`, or a copy if the other user cannot enter it.
 fn within_reach(folder: PathBuf) -> PathBuf {
     let is_open = |path: &Path| path.metadata().is_ok_and(|found| found.permissions().mode() & 1 == 1);
@@ -65,7 +55,7 @@ fn within_reach(folder: PathBuf) -> PathBuf {
         return folder;
     }
     let copy = SCRATCH.0.path().join("programs");
-    run(Command::new("cp").arg("-RP").args([&folder, &copy]));
+    run(Command::new("cp").arg("-RPp").args([&folder, &copy]));
     copy
 }
 

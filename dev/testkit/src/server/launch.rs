@@ -140,7 +140,7 @@ fn missing(binary: &Path, error: io::Error) -> io::Error {
     io::Error::new(
         ErrorKind::NotFound,
         format!(
-            "no server program {}: install Redis 6.0.6 or newer (packages: redis-server, redis) or Valkey, \
+            "no server program {}: run .ci/stores to install Redis, \
              or name the program in {BINARY_VARIABLE}",
             binary.display()
         ),

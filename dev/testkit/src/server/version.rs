@@ -8,14 +8,19 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{LazyLock, Mutex, PoisonError};
 
+use crate::programs::{find_on_path, find_program};
+
 /// Environment variable that names the server program.
 pub const BINARY_VARIABLE: &str = "LOCKKEEPER_REDIS_SERVER";
 
 /// The server program of the tests.
 pub(super) fn default_binary() -> PathBuf {
-    env::var_os(BINARY_VARIABLE)
-        .filter(|name| !name.is_empty())
-        .map_or_else(|| PathBuf::from("redis-server"), PathBuf::from)
+    let chosen = env::var_os(BINARY_VARIABLE).filter(|name| !name.is_empty());
+    chosen
+        .map(PathBuf::from)
+        .or_else(|| ["redis-server", "valkey-server"].into_iter().find_map(find_on_path))
+        .or_else(|| find_program("redis-server"))
+        .unwrap_or_else(|| "redis-server".into())
 }
 
 /// The two server programs that speak the same protocol.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use lockkeeper_testkit::lanes::{self, main};
-use lockkeeper_testkit::{RedisServer, block_until, skip};
+use lockkeeper_testkit::{RedisServer, block_until, first_seed, run_length, skip};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -24,6 +24,24 @@ fn numbered(number: i32) {
 #[test(model = [0_u64, 1, 200])]
 fn lasting(milliseconds: u64) {
     thread::sleep(Duration::from_millis(milliseconds));
+}
+
+#[test(long)]
+fn hangs() {
+    note!("{} rounds", run_length("ROUNDS", 10));
+    thread::sleep(TIMEOUT);
+}
+
+#[test]
+fn prints_its_seed() {
+    println!("\nran {}", first_seed());
+}
+
+#[test]
+fn draws_numbers() {
+    for _ in 0..8 {
+        println!("\nran {}", fastrand::u8(..));
+    }
 }
 
 #[test]

@@ -119,7 +119,10 @@ fn proves(history: &History, fault: &Fault, all: fn(&History) -> BTreeSet<u64>) 
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2_000))]
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(lockkeeper_testkit::first_seed()),
+        ..ProptestConfig::with_cases(2_000)
+    })]
 
     #[test]
     fn overlaps_are_those_of_all_pairs(history in histories()) {

@@ -126,7 +126,30 @@ fn a_skip_is_printed_with_its_reason_and_hides_no_failure() {
         assert!(printed.contains(part), "{printed}");
     }
     assert!(expect(101, "skips_and_fails").contains("it fails anyway"));
-    assert!(expect(101, "CI=true lacks_a_tool").contains("allows no skipping"));
+}
+
+#[test]
+fn only_our_own_variable_forbids_skips() {
+    assert!(expect(0, "CI=true lacks_a_tool").contains("1 ignored"));
+    assert!(expect(101, "LOCKKEEPER_FORBID_SKIPS=1 lacks_a_tool").contains("allows no skipping"));
+}
+
+#[test]
+fn the_seed_is_constant_unless_it_is_set() {
+    assert_eq!(rows("prints_its_seed"), rows("prints_its_seed"));
+    assert_eq!(rows("LOCKKEEPER_SEED=77 prints_its_seed"), [77]);
+
+    assert_eq!(rows("draws_numbers"), rows("draws_numbers"));
+    assert_ne!(rows("LOCKKEEPER_SEED=77 draws_numbers"), rows("draws_numbers"));
+}
+
+#[test(model = [(10, "2s"), (20, "4s")])]
+fn a_long_test_counts_as_hung_after_a_time_that_grows_with_its_length((rounds, time): (i32, &str)) {
+    let line = format!("LOCKKEEPER_LANES=long LOCKKEEPER_WATCHDOG_SECONDS=2 ROUNDS={rounds} hangs");
+
+    let printed = expect(101, &line);
+
+    assert!(printed.contains(&format!("has not ended after {time}")), "{printed}");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use lockkeeper::{Error, Keeper};
 use lockkeeper_testkit::lanes::worker;
-use lockkeeper_testkit::{Process, setting, wait_until};
+use lockkeeper_testkit::{Process, run_length, wait_until};
 use tempfile::TempDir;
 
 use crate::log::Log;
@@ -142,7 +142,7 @@ impl Trial<'_> {
 async fn a_failure_stays_in_the_work_and_a_shutdown_lets_it_finish(work: Work) {
     on_each_store(async |url, _server| {
         let observer = Keeper::connect_lazy(&url).unwrap();
-        for round in 0..setting("LOCKKEEPER_ROUNDS").unwrap_or(1) {
+        for round in 0..run_length("LOCKKEEPER_ROUNDS", 1) {
             let trial = Trial {
                 url: &url,
                 observer: &observer,

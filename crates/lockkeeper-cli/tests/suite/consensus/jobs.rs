@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::join_all;
-use lockkeeper_testkit::{Need, PgBouncer, RedisServer, delayed, needs, setting, wait_until};
+use lockkeeper_testkit::{Need, PgBouncer, RedisServer, delayed, needs, run_length, wait_until};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
@@ -154,7 +154,7 @@ impl Job {
 async fn in_rounds(backend: Backend, round: impl AsyncFn(&Deployment)) {
     needs!(backend);
     let deployment = backend.deploy().await;
-    for rounds in Vec::from_iter(0..setting("LOCKKEEPER_ROUNDS").unwrap_or(1)).chunks(10) {
+    for rounds in Vec::from_iter(0..run_length("LOCKKEEPER_ROUNDS", 1)).chunks(10) {
         join_all(rounds.iter().map(|_| round(&deployment))).await;
     }
 }
@@ -278,7 +278,7 @@ async fn a_run_that_outlasts_its_period_excludes_the_next(backend: Backend) {
 async fn a_crowd_of_replicas_runs_the_job_once(backend: Backend) {
     in_rounds(backend, async |deployment| {
         let job = Job::new(&deployment.url);
-        let calls = Vec::from_iter((0..setting("LOCKKEEPER_REPLICAS").unwrap_or(20)).map(|_| job.call(ONCE)));
+        let calls = Vec::from_iter((0..run_length("LOCKKEEPER_REPLICAS", 20)).map(|_| job.call(ONCE)));
         wait_until("the start", CALL_TIMEOUT, async || job.log() == "start").await;
         job.let_finish();
         job.assert_done(calls, "start end").await;

@@ -166,7 +166,7 @@ async fn watch_fits_80_columns() {
     let server = RedisServer::start();
     let _holder = holder(&server, &[], "nightly:report").await;
     let mut command = super::stage::lockkeeper(&server.url());
-    command.arg("watch");
+    command.arg("watch").stderr(std::process::Stdio::piped());
     let mut watch = lockkeeper_testkit::Process::from_command(command).expect("the CLI");
     for (start, part) in [("name", "waiters"), ("nightly:report", "mutex held  sh on")] {
         let line = start.to_owned() + &watch.line_starting_with(start, TIMEOUT).await.expect("a line");

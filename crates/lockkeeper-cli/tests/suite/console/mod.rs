@@ -6,8 +6,10 @@ mod foreign;
 mod http;
 pub(crate) mod listing;
 mod monitoring;
+#[cfg(feature = "__browser-tests")]
 mod page;
 mod prefix;
+#[cfg(feature = "__browser-tests")]
 mod scene;
 pub(crate) mod stage;
 mod takeover;

@@ -1,5 +1,5 @@
 //! The locks of a small shop, in light mode, in dark mode and on a phone. To update the README's screenshots, run
-//! `LOCKKEEPER_SCREENSHOTS=1 ./test --lanes long -p lockkeeper-cli --test suite console::scene`.
+//! `LOCKKEEPER_SCREENSHOTS=1 ./test --lanes long -p lockkeeper-cli --all-features console::scene`.
 //!
 //! The scene needs several hosts and old holds, so it is written in the stored formats.
 

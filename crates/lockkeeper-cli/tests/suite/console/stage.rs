@@ -104,7 +104,8 @@ pub(crate) async fn holder(server: &RedisServer, options: &[&str], name: &str) -
     command
         .arg("run")
         .args(options)
-        .args([name, "--", "sh", "-c", "echo started; cat"]);
+        .args([name, "--", "sh", "-c", "echo started; cat"])
+        .stderr(Stdio::piped());
     let mut process = Process::from_command(command).expect("a process");
     process
         .line_starting_with("started", TIMEOUT)

@@ -3,10 +3,14 @@
 use super::stage::{JAVA, JAVA_SHOWN, TIMEOUT, execute, lockkeeper};
 use lockkeeper_testkit::{Process, RedisServer, wait_until};
 use serde_json::Value;
+use std::process::Stdio;
 
 pub(crate) fn watching(url: &str, words: &[&str]) -> Process {
     let mut command = lockkeeper(url);
-    command.args(["watch", "--every", "50ms"]).args(words);
+    command
+        .args(["watch", "--every", "50ms"])
+        .args(words)
+        .stderr(Stdio::piped());
     Process::from_command(command).expect("a process")
 }
 
@@ -103,7 +107,7 @@ async fn a_terminal_is_redrawn_and_restored() {
     let child = lockkeeper(&server.url())
         .args(["watch", "--every", "50ms"])
         .env("TERM", "xterm")
-        .stdin(std::process::Stdio::null())
+        .stdin(Stdio::null())
         .stdout(open())
         .spawn()
         .expect("the CLI");

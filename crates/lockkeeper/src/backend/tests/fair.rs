@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lockkeeper_testkit::{RedisFeature, RedisServer, wait_until};
+use lockkeeper_testkit::{RedisFeature, RedisServer, real_time, wait_until};
 use tokio::runtime::Handle;
 
 use super::stage::Side;
@@ -136,7 +136,7 @@ impl FairQueueStage {
         };
         let subscription = self.engine.subscribe(&self.target, &topic);
         let live = subscription.channel().becomes_live();
-        tokio::time::timeout(Duration::from_secs(10), live).await.unwrap();
+        real_time::timeout(Duration::from_secs(10), live).await.unwrap();
         subscription
     }
 }
@@ -154,7 +154,7 @@ fn owner(caller: u64) -> Owner {
 
 async fn heard(subscription: &Subscription, seen: u64) {
     let changed = subscription.channel().changed(seen);
-    tokio::time::timeout(Duration::from_secs(10), changed).await.unwrap();
+    real_time::timeout(Duration::from_secs(10), changed).await.unwrap();
     assert_eq!(subscription.channel().last_message(), Some(0));
 }
 

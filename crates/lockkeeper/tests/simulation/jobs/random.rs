@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use lockkeeper::{HoldState, HoldView, JobRun, Lease, Token};
-use lockkeeper_testkit::{first_seed, setting};
+use lockkeeper_testkit::{first_seed, repetitions, run_length};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::*;
@@ -141,7 +141,7 @@ async fn follow_schedule(fleet: &Fleet, history: &RefCell<History>, began: Insta
 #[test(paused, model = STORES)]
 async fn jobs_keep_their_promises_under_random_faults(store: Store) {
     let first = first_seed();
-    for seed in (0..setting("LOCKKEEPER_JOB_RUNS").unwrap_or(30)).map(|run| first.wrapping_add(run)) {
+    for seed in (0..run_length("LOCKKEEPER_JOB_RUNS", repetitions(30))).map(|run| first.wrapping_add(run)) {
         note!("LOCKKEEPER_SEED={seed}");
         let (fleet, began) = (Fleet::on(store, seed), Instant::now());
         let one_in = fastrand::u8(3..30);

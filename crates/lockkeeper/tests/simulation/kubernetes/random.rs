@@ -6,7 +6,7 @@ use std::time::Duration;
 use lockkeeper::simulation::{Call, Fault, Link, seed};
 use lockkeeper::{Election, Keeper, Lease, Token};
 use lockkeeper_testkit::lanes::Runtime;
-use lockkeeper_testkit::{first_seed, setting};
+use lockkeeper_testkit::{first_seed, repetitions, run_length};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Cluster, NAME};
@@ -107,7 +107,8 @@ async fn run() -> u64 {
 fn an_election_survives_random_faults() {
     let (mut terms, mut next_seed) = (0, first_seed());
     // A term lasts for seconds and has many requests, so it counts as several holds.
-    while terms < setting("LOCKKEEPER_HOLDS").map_or(300, |holds| holds / 5) {
+    let wanted = run_length("LOCKKEEPER_HOLDS", repetitions(1_500)).div_ceil(5);
+    while terms < wanted {
         let _seeded = seed(next_seed);
         let result = std::panic::catch_unwind(|| Runtime::Paused.build().block_on(run()));
         terms += result.unwrap_or_else(|_| panic!("replay this with LOCKKEEPER_SEED={next_seed}"));

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use lockkeeper::simulation::{CallKind, Fault, Matcher};
 use lockkeeper::{HoldState, Lease, Token};
+use lockkeeper_testkit::is_thorough;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
@@ -76,11 +77,17 @@ async fn run(plan: Plan) -> Option<CallKind> {
 
 #[test(paused, model = QUORUMS)]
 async fn no_failed_request_leaves_a_record_or_gives_two_holders(nodes: Nodes) {
+    // Five nodes take much longer, so they only lose requests and replies. So does a quick run.
+    let faults = if nodes.0 == 3 && is_thorough() {
+        &FAULTS[..]
+    } else {
+        &FAULTS[..2]
+    };
+
     for stopped in [0, nodes.minority().len()] {
         // One request, or as many as a whole round has.
         for count in [1, nodes.0 - stopped] {
-            // Five nodes take much longer, so they only lose requests and replies.
-            for fault in FAULTS.into_iter().take(if nodes.0 == 3 { FAULTS.len() } else { 2 }) {
+            for &fault in faults {
                 let mut kinds = Vec::new();
                 for first in 0..100 {
                     let plan = Plan {

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use lockkeeper::simulation::Fault;
+use lockkeeper_testkit::is_thorough;
 
 use super::plan::{CLOCK_STEPS, LATE_REQUEST, Mishap, PARTITION, Plan, SLOW_REPLY};
 use super::scenario::{LEASE, Object, Scenario, Store, ms};
@@ -169,5 +170,6 @@ fn a_long_hold_survives_a_partition_after_a_slow_reply(store: Store) {
 fn a_long_hold_survives_a_suspend_before_each_reply(store: Store) {
     // One ends before the deadline, and one between that deadline and the one which the reply would confirm.
     let plans = |call| [LEASE / 3, LEASE * 3 / 4].map(|length| Plan::at([(call, Mishap::Suspend(length))]));
-    survives(Extent::Whole, &long_hold(store), |calls| (0..calls).flat_map(plans));
+    let extent = if is_thorough() { Extent::Whole } else { Extent::Sample };
+    survives(extent, &long_hold(store), |calls| (0..calls).flat_map(plans));
 }

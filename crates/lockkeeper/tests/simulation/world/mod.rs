@@ -35,6 +35,7 @@ mod stores;
 mod turn;
 
 use lockkeeper::Error;
+use lockkeeper_testkit::repetitions;
 
 use self::guard::Guard;
 use self::run::{run, run_with};
@@ -51,14 +52,14 @@ fn subjects() -> impl Iterator<Item = (Store, Object)> {
 
 #[test(model = subjects())]
 fn survives_random_faults((store, object): (Store, Object)) {
-    soak(30, || Scenario::random(store, object));
+    soak(repetitions(30), || Scenario::random(store, object));
 }
 
 #[test(model = subjects().filter(|(_, object)| !matches!(object, Object::Latch | Object::Barrier)))]
 fn survives_interleaved_steps((store, object): (Store, Object)) {
     // A read-write lock has the most kinds of steps that can meet.
     let holds = if object == Object::RwLock { 400 } else { 30 };
-    soak(holds, || Scenario::interleaved(store, object));
+    soak(repetitions(holds), || Scenario::interleaved(store, object));
 }
 
 #[test(long = subjects())]

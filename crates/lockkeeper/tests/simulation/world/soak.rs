@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper_testkit::{first_seed, setting};
+use lockkeeper_testkit::{first_seed, is_thorough, run_length, setting};
 
 use super::run::{Outcome, run};
 use super::scenario::Scenario;
@@ -10,7 +10,7 @@ use super::scenario::Scenario;
 /// How much of a list of cases a test runs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Extent {
-    /// About a seventh, which the seed chooses.
+    /// A part that the seed chooses: one in 7 in a thorough run, and otherwise one in 35.
     Sample,
     Whole,
 }
@@ -20,7 +20,8 @@ impl Extent {
         let mut cases = Vec::from_iter(cases);
         if matches!(self, Self::Sample) {
             fastrand::Rng::with_seed(seed).shuffle(&mut cases);
-            cases.truncate(cases.len().div_ceil(7));
+            let one_in = if is_thorough() { 7 } else { 35 };
+            cases.truncate(cases.len().div_ceil(one_in));
         }
         cases
     }
@@ -44,7 +45,7 @@ pub(crate) fn survive(seed: u64, scenario: impl Fn() -> Scenario) -> Outcome {
     let shown = setting("LOCKKEEPER_TRACE").map_or(TRACE_TAIL, |lines| lines.try_into().unwrap());
     panic!(
         "{}\n\n{:?}\n\n{violation:?} {detail}\n\nReplay this run with:\n\
-         LOCKKEEPER_SEED={seed} LOCKKEEPER_HOLDS=1 LOCKKEEPER_LANES=all \
+         LOCKKEEPER_SEED={seed} LOCKKEEPER_HOLDS=1 LOCKKEEPER_THOROUGH=1 LOCKKEEPER_LANES=all \
          cargo test -p lockkeeper --test simulation -- --exact {}",
         trace[trace.len().saturating_sub(shown)..].join("\n"),
         outcome.scenario,
@@ -54,7 +55,7 @@ pub(crate) fn survive(seed: u64, scenario: impl Fn() -> Scenario) -> Outcome {
 
 /// Runs random scenarios until they have had this many holds, or as many as `LOCKKEEPER_HOLDS` says.
 pub(crate) fn soak(holds: u64, scenario: impl Fn() -> Scenario) {
-    let (wanted, first) = (setting("LOCKKEEPER_HOLDS").unwrap_or(holds), first_seed());
+    let (wanted, first) = (run_length("LOCKKEEPER_HOLDS", holds), first_seed());
     let (mut runs, mut holds, mut faults, mut longest_wait) = (0, 0, 0, Duration::ZERO);
     while holds < wanted && runs < wanted {
         let outcome = survive(first.wrapping_add(runs), &scenario);

@@ -9,7 +9,7 @@ use fastrand::Rng;
 use lockkeeper::Keeper;
 use lockkeeper_testkit::history::History;
 use lockkeeper_testkit::register::RegisterServer;
-use lockkeeper_testkit::{boot_time_ns, wait_until};
+use lockkeeper_testkit::{boot_time_ns, lanes, setting, wait_until};
 use tempfile::TempDir;
 
 use super::caller::Callers;
@@ -76,8 +76,12 @@ impl Run {
         mut inject: impl AsyncFnMut(&mut Self, F),
     ) {
         self.is_served(1).await;
-        let end =
-            Instant::now() + lockkeeper_testkit::setting("LOCKKEEPER_SOAK_SECONDS").map_or(length, Duration::from_secs);
+
+        let length = setting("LOCKKEEPER_SOAK_SECONDS").map_or(length, Duration::from_secs);
+        // Without a soak, a scenario takes up to about a minute.
+        lanes::extend_watchdog(1 + length.as_secs() / 60);
+
+        let end = Instant::now() + length;
         loop {
             self.inject(faults, &mut inject).await;
             let grants = self

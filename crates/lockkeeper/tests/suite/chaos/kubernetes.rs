@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lockkeeper::{Candidacy, Election, Keeper, Lease, Token};
-use lockkeeper_testkit::{KubernetesCluster, Relay, first_seed, setting, wait_until};
+use lockkeeper_testkit::{KubernetesCluster, Relay, first_seed, run_length, wait_until};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -57,7 +57,7 @@ async fn disturb(relay: &Relay, kind: u8) {
 
 #[test(long, multi_thread)]
 async fn leaders_change_under_faults() {
-    let (changes, seed) = (setting("LOCKKEEPER_CHANGES").unwrap_or(25), first_seed());
+    let (changes, seed) = (run_length("LOCKKEEPER_CHANGES", 25), first_seed());
     note!("LOCKKEEPER_SEED={seed}");
     let mut random = fastrand::Rng::with_seed(seed);
     let cluster = KubernetesCluster::start(2).await;

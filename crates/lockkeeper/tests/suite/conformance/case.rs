@@ -67,7 +67,7 @@ pub(crate) fn run(topology: Option<Topology>, layout: Layout, needs: &[&[Capabil
 
     if let Some(topology) = topology {
         if let Some(lacked) = needs.iter().find(|need| topology.lacks().contains(need)) {
-            return lanes::skip(format!("{} lacks {lacked:?}", topology.name()));
+            return lanes::skip(format!("not offered by {}: {lacked:?}", topology.name()));
         }
         lockkeeper_testkit::needs!(topology);
     }

@@ -11,7 +11,7 @@ mod walk;
 use std::sync::Arc;
 use std::thread;
 
-use lockkeeper_testkit::{Need, RedisServer, first_seed, needs, real_time, setting};
+use lockkeeper_testkit::{Need, RedisServer, first_seed, needs, real_time, run_length};
 
 use self::moves::Moves;
 use self::tally::Tally;
@@ -63,7 +63,7 @@ async fn walk(server: &RedisServer, seed: u64, steps: u64, altered: Alteration) 
         real_time::timeout(LONG_TIMEOUT, some_moves).await.unwrap()?;
     }
 
-    walk.end().await
+    real_time::timeout(LONG_TIMEOUT, walk.end()).await.unwrap()
 }
 
 #[test(wire = [20_000_u64], long = [100_000_u64])]
@@ -71,7 +71,7 @@ fn both_engines_answer_alike(steps: u64) {
     needs!(Need::StoppedClock);
 
     let seed = seed();
-    let steps = setting("LOCKKEEPER_STEPS").unwrap_or(steps);
+    let steps = run_length("LOCKKEEPER_STEPS", steps);
     let run = |number| {
         let server = RedisServer::builder().own_clock().start();
         let seed = seed.wrapping_add(number);

@@ -60,6 +60,14 @@ impl<'a> Sides<'a> {
         Ok(self.embedded.perform_now(step)?.reply)
     }
 
+    /// Waits until all signals that Redis has published so far have arrived.
+    ///
+    /// They share one connection, on which the confirmation of a new subscription cannot overtake them.
+    pub(super) async fn wait_for_signals(&self) {
+        let subscription = self.redis.listen("the end of the walk");
+        subscription.channel().becomes_live().await;
+    }
+
     /// Lets these milliseconds pass on both engines, or a few more if a key would expire just then.
     ///
     /// Redis keeps a key during the millisecond of its expiry, and the model does not.

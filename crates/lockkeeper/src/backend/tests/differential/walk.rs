@@ -180,18 +180,13 @@ impl<'a> Walk<'a> {
 
     /// Checks that both engines published the same signals.
     pub(super) async fn end(self) -> Result<Tally, Disagreement> {
+        self.sides.wait_for_signals().await;
+
         for ((pair, counts), handoffs) in self.heard.iter().zip(&self.counts).zip(&self.handoffs) {
             let since = |side: usize| pair[side].channel().count().saturating_sub(counts[side]);
             let expected = since(1);
             let what = format!("{expected} signals on {}", pair[1].channel().name());
 
-            // A signal that never comes is a disagreement too, and may be all that shows a planted difference.
-            let all_arrived = async {
-                while since(0) < expected {
-                    tokio::time::sleep(Duration::from_millis(1)).await;
-                }
-            };
-            let _ = tokio::time::timeout(LONG_TIMEOUT, all_arrived).await;
             if since(0) != expected {
                 return Err(self.disagree(format!("redis sent {} instead of {what}", since(0))));
             }

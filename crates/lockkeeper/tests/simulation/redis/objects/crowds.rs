@@ -4,7 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lockkeeper::simulation::{CallKind, Fault, Matcher};
-use lockkeeper::{Error, Layout, Polling};
+use lockkeeper::{Error, Layout, Polling, Refusal};
+use lockkeeper_testkit::is_thorough;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -187,7 +188,8 @@ async fn a_clock_that_steps_back_starves_nobody(subject: Subject) {
     for server in crowd.bed.model.servers() {
         server.step_clock_back(secs(3_600));
     }
-    let wait = crowd.measure(secs(3)).await.wait;
+    let length = if is_thorough() { secs(3) } else { ms(1_200) };
+    let wait = crowd.measure(length).await.wait;
 
     assert!(wait < secs(1), "{wait:?}");
 }
@@ -200,6 +202,54 @@ async fn a_slow_poller_is_served_beside_a_crowd() {
 
     assert!(timed(lock.read()).await.1 < secs(2));
     assert!(timed(lock.write()).await.1 < secs(2));
+}
+
+#[test(paused)]
+async fn a_waiter_that_cannot_subscribe_is_served_beside_a_crowd() {
+    let crowd = Crowd::start(Subject::Writers, 32).await;
+    let client = crowd.bed.client();
+    let subscriptions = Matcher::kind(CallKind::Subscribe);
+    client.link.on(subscriptions).refuse(Refusal::Permission);
+    sleep(ms(100)).await;
+
+    let result = client.rwlock("a").max_wait(secs(2)).write().await;
+
+    assert!(result.is_ok(), "{result:?}");
+}
+
+#[test(paused)]
+async fn a_release_of_many_permits_wakes_as_many_processes() {
+    let bed = Bed::new(Layout::Redisson);
+    let all = bed.client().semaphore("a").permits(40).acquire_many(40).await.unwrap();
+    let mut waiters = JoinSet::new();
+    for _ in 0..40 {
+        let semaphore = bed.client().semaphore("a");
+        waiters.spawn(async move { semaphore.acquire().await.unwrap() });
+    }
+    sleep(ms(100)).await;
+
+    drop(all);
+    let waited = timed(waiters.join_all()).await.1;
+
+    assert!(waited < SIGNAL_TIMEOUT, "{waited:?}");
+}
+
+#[test(paused)]
+async fn a_waiter_has_one_ticket_after_its_requests_have_failed() {
+    let bed = Bed::new(Layout::Redisson);
+    let _guard = bed.client().rwlock("a").write().await.unwrap();
+    let client = bed.client();
+    let lock = client.rwlock("a");
+    spawn(async move { lock.write().await });
+    sleep(ms(100)).await;
+
+    let refusal = client.link.on(acquires("a")).refuse(Refusal::ReadOnly);
+    sleep(ms(1_200)).await;
+    refusal.remove();
+    sleep(ms(500)).await;
+
+    assert!(refusal.times_fired() > 0);
+    assert_eq!(client.inspect("a").await.unwrap().waiting.len(), 1);
 }
 
 #[test(paused)]

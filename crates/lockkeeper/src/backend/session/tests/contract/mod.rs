@@ -13,7 +13,7 @@ use std::panic::AssertUnwindSafe;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
-use lockkeeper_testkit::{first_seed, setting, wait_until};
+use lockkeeper_testkit::{first_seed, run_length, wait_until};
 
 use self::subject::Subject;
 use self::subject::Where::{self, Model, Real};
@@ -64,7 +64,7 @@ async fn a_store_answers_like_its_model(flavour: Flavour) {
 #[test(long = [Etcd, ZooKeeper, Postgres])]
 async fn a_store_answers_like_its_model_with_new_seeds(flavour: Flavour) {
     let first = first_seed();
-    for number in 0..setting("LOCKKEEPER_WALKS").unwrap_or(5) {
+    for number in 0..run_length("LOCKKEEPER_WALKS", 5) {
         compare(flavour, first.wrapping_add(number)).await;
     }
 }
