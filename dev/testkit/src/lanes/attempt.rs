@@ -63,6 +63,11 @@ fn own_state() -> Option<Arc<TestState>> {
     OWN_STATE.try_with(|own| own.get().cloned()).ok().flatten()
 }
 
+/// Whether this is the thread of a test that our runner has started.
+pub(crate) fn is_in_our_runner() -> bool {
+    own_state().is_some()
+}
+
 /// Gives the running test `factor` times its lane's time before it counts as hung. Call this on its own thread.
 pub fn extend_watchdog(factor: u64) {
     if let Some(state) = own_state() {

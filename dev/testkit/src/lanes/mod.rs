@@ -40,8 +40,8 @@ use std::sync::Arc;
 pub use inventory::submit;
 use tokio::runtime::Builder;
 
-pub(crate) use self::attempt::before_a_server_starts;
 pub use self::attempt::{TIMEOUT_PREFIX, extend_watchdog, panic_of, run_length, skip};
+pub(crate) use self::attempt::{before_a_server_starts, is_in_our_runner};
 pub use self::lane::Lane;
 pub use self::notes::add_note;
 pub use self::runner::main;

@@ -125,6 +125,7 @@ fn a_skip_is_printed_with_its_reason_and_hides_no_failure() {
     ] {
         assert!(printed.contains(part), "{printed}");
     }
+    assert!(!printed.contains("SKIPPED"), "reported twice: {printed}");
     assert!(expect(101, "skips_and_fails").contains("it fails anyway"));
 }
 
