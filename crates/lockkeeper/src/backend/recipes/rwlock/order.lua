@@ -48,10 +48,10 @@ local function reader_turn(mode)
   return {${BUSY}, now, left, retry, enqueue_reader(mode, writer)}
 end
 
--- Removes the ticket of a reader that has entered. That ends the readers' turn, so later groups keep their tickets.
+-- Removes the ticket of a reader that has entered.
 local function reader_entered()
-  if ARGV.ticket ~= '' and pcall('ZREM', KEYS.readers, ARGV.ticket) == 1 then
-    extend(KEYS.readers, ${READERS_TTL_MS})
+  if ARGV.ticket ~= '' then
+    pcall('ZREM', KEYS.readers, ARGV.ticket)
   end
 end
 

@@ -65,15 +65,12 @@ fn enqueue_reader(store: &mut Store<'_>, target: &Target, ticket: &Ticket, lock:
     Some(rank(store, number, signed(writers_ahead) + i64::from(lock.is_some())))
 }
 
-/// Removes the ticket of a reader that has entered. That ends the readers' turn, so later groups keep their tickets.
+/// Removes the ticket of a reader that has entered.
+///
+/// The key's TTL stays as it is. If each reader extended it, the ticket of a dead one would never expire.
 pub(super) fn reader_entered(store: &mut Store<'_>, step: &Acquire) {
-    let Some(ticket) = step.ticket_role.ticket() else {
-        return;
-    };
-
-    let readers = step.target.readers_key();
-    if store.remove_score(&readers, &ticket.member()).is_some() {
-        store.extend(&readers, READERS_TTL_MS);
+    if let Some(ticket) = step.ticket_role.ticket() {
+        store.remove_score(&step.target.readers_key(), &ticket.member());
     }
 }
 

@@ -297,6 +297,22 @@ fn readers_that_died_waiting_cost_writers_one_turn(side: Side) {
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_reader_that_enters_does_not_prolong_the_turn_of_a_dead_one(side: Side) {
+    let stage = Stage::on(side);
+    let (read, write) = &sides("a");
+    let writer = stage.holder(write);
+    let [_dead, living] = stage.waiters([read; 2]);
+    writer.releases();
+    assert_eq!(writer.ask_as(TicketRole::Respects).unwrap().time_left_ms, Some(250));
+
+    living.enters();
+    living.releases();
+    stage.pass(250);
+
+    assert_eq!(writer.ask_as(TicketRole::Respects), None);
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_reader_keeps_its_turn_when_the_clock_has_stepped_back(side: Side) {
     let stage = Stage::on(side);
     let (read, write) = &sides("a");
