@@ -55,7 +55,8 @@ macro_rules! run_and_carry {
             ///
             /// # Cancelling
             /// A waiting caller leaves the queue, and its work never starts. Work that has started runs to its end
-            /// under the hold, and its result is dropped.
+            /// under the hold, and its result is dropped. If the caller's runtime shuts down first, it drops the work,
+            /// and a warning is logged.
             pub async fn $carry<T, E, F>(&self, work: impl FnOnce($view) -> F) -> Result<T, E>
             where
                 F: Future<Output = Result<T, E>> + Send + 'static,

@@ -15,6 +15,7 @@ use tokio::sync::{SetOnce, watch};
 use super::Core;
 use super::attempt::WaitTimeout;
 use super::flush::Unflushed;
+use super::in_flight::PendingRelease;
 use super::operation::operate_until;
 use super::retry::FailureStreak;
 use super::traffic::RequestClass;
@@ -161,7 +162,12 @@ impl BarrierParticipant {
     }
 
     fn leave(&self) {
-        let _ = self.heartbeat.should_leave.set(self.heartbeat.core.flush.begin());
+        let core = &self.heartbeat.core;
+        let overdue = core.clock_now().plus(core.settings.response_timeout);
+        let _ = self.heartbeat.should_leave.set(PendingLeave {
+            _unflushed: core.flush.begin(),
+            _release: core.releases.begin(&self.heartbeat.arrival.target, Some(overdue)),
+        });
     }
 }
 
@@ -183,10 +189,15 @@ struct BarrierHeartbeat {
     has_timeout: bool,
     should_open: SetOnce<()>,
     /// Set when the caller leaves.
-    ///
-    /// The `Unflushed` in it delays the exit of the process (`flush.rs`), so that the request to leave is still sent.
-    /// That delay ends when this struct is dropped.
-    should_leave: SetOnce<Option<Unflushed>>,
+    should_leave: SetOnce<PendingLeave>,
+}
+
+/// Makes the exit of the process, and the keeper's queries of the barrier, wait for the request to leave.
+///
+/// They wait until the heartbeat is dropped.
+struct PendingLeave {
+    _unflushed: Option<Unflushed>,
+    _release: PendingRelease,
 }
 
 impl BarrierHeartbeat {

@@ -1,12 +1,13 @@
 //! Tracks unfinished work, so that other code can wait for it.
 //!
-//! - [`InFlightReleases`] has the keeper's unanswered releases. An attempt to acquire a name first waits for those of
-//!   that name.
+//! - [`InFlightReleases`] has the keeper's unanswered releases. An attempt to acquire a name, or a query of it, first
+//!   waits for those of that name.
 //! - A [`TaskCount`] counts background tasks. A closing keeper waits until they have ended.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::sync::{Notify, SetOnce};
 
@@ -74,12 +75,25 @@ impl InFlightReleases {
 }
 
 impl Core {
-    /// Waits for the releases of the target's name that are pending now. It ignores those that begin later.
-    pub(super) async fn wait_for_releases(&self, target: &Target) {
+    /// Lets the pending releases of a name go first, so that a query does not find the hold of a dropped guard.
+    ///
+    /// It waits at most for `timeout`, and returns how long it has waited.
+    pub(crate) async fn let_releases_pass(&self, name: &Name, timeout: Duration) -> Duration {
+        if !self.releases.includes(name) {
+            return Duration::ZERO;
+        }
+
+        let started = self.now();
+        Box::pin(self.timeout_at(started.plus(timeout), self.wait_for_releases(name))).await;
+        self.clock_now().since(started).min(timeout)
+    }
+
+    /// Waits for the releases of a name that are pending now. It ignores those that begin later.
+    pub(super) async fn wait_for_releases(&self, name: &Name) {
         let mut before = self.releases.next_serial.load(Ordering::Acquire);
         // Go from the newest release to the oldest. The newest usually ends last, so the others are gone by then, and
         // the caller is woken only once.
-        while let Some((serial, release)) = self.releases.latest(&target.name, before) {
+        while let Some((serial, release)) = self.releases.latest(name, before) {
             self.timeout_at(release.overdue, release.ended.wait()).await;
             before = serial;
         }

@@ -1,6 +1,7 @@
 //! A closing keeper lets running jobs and carried work finish, and starts only the work that they may need.
 
 use std::future::pending;
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -15,6 +16,7 @@ use crate::fixture::fleet::{Fleet, STORES, Store};
 use crate::fixture::{WallClock, Warnings, hourly, locking, ms, runs, secs, soon, spawn, succeeding, timed, utc};
 use crate::jobs::mark_writes;
 use crate::winding_down::{assert_just_after, stop_slowly};
+use crate::world::in_virtual_time;
 
 /// Longer than a lease, so the work finishes only if the drain renews it.
 const WORK: Duration = secs(40);
@@ -396,4 +398,34 @@ async fn work_under_another_keepers_lock_is_still_part_of_the_outer_work() {
     let working = mutex.carry(async move |_| inner.mutex("b").carry(closing).await);
 
     assert!(soon("the work", working).await.unwrap());
+}
+
+const WORK_DROPPED: &str = "carried work was cut short";
+
+/// Carries work on a runtime of its own, cancels the caller, and then shuts that runtime down.
+fn carry_on_a_short_lived_runtime(work: impl Future<Output = ()> + Send + 'static) {
+    in_virtual_time(async {
+        let mutex = Keeper::embedded().mutex("a");
+        let carried = mutex.carry(|_| work.map(Ok::<(), Error>));
+        drop(timeout(secs(1), AssertUnwindSafe(carried).catch_unwind()).await);
+    });
+}
+
+#[test]
+fn carried_work_that_its_runtime_drops_is_logged() {
+    let warnings = Warnings::collect();
+
+    carry_on_a_short_lived_runtime(pending());
+
+    assert_eq!(warnings.count(WORK_DROPPED), 1);
+}
+
+#[test]
+fn carried_work_that_ends_or_panics_is_not_logged_as_dropped() {
+    let warnings = Warnings::collect();
+
+    carry_on_a_short_lived_runtime(async {});
+    carry_on_a_short_lived_runtime(async { resume_unwind(Box::new("planted")) });
+
+    assert_eq!(warnings.count(WORK_DROPPED), 0);
 }

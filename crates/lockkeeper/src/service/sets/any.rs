@@ -93,7 +93,7 @@ async fn try_others(
     // Wait for this process's pending releases. A read that overtook one would find the name busy.
     let released = async {
         for queue in &others {
-            core.wait_for_releases(&queue.target).await;
+            core.wait_for_releases(&queue.target.name).await;
         }
     };
     core.timeout_at(timeout.after(response_timeout), released).await;

@@ -1,52 +1,49 @@
 //! A dispatcher's ticket in the ticket queue (`backend/recipes/turns/tickets.rs`): when it takes one, and returns it.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::WaitQueue;
 use super::waiter::LocalWaiter;
+use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
 use crate::engine::{Channel, ELECTION, Rank, ReturnTicket, Step, StepOrigin, Ticket, TicketRole, WRITER};
 use crate::service::traffic::RequestClass;
 
-/// A waiter without signals notices its turn late, which slows the whole queue. So it first tries this long without it.
+/// A waiter without signals notices its turn late, which slows the whole queue. So it joins only once its process has
+/// found the object busy for this long, without a grant.
+///
+/// Time in the local queue does not count. In a backlog, every waiter would otherwise join at once, each grant would
+/// wait for a poll, and the backlog would never end.
 const POLLER_JOINS_AFTER: Duration = Duration::from_secs(1);
 
 /// The ticket that a dispatcher has sent, from then until a grant or its return.
-///
-/// If the head of the wait queue gives up, the next local waiter inherits its ticket, unless either wants several
-/// permits. A series of such calls could otherwise hold up all other processes forever, although each times out.
 #[derive(Default)]
 pub(super) struct TicketSlot {
     ticket: Option<Ticket>,
-    /// The waiter of the latest attempt.
-    waiter: Weak<LocalWaiter>,
 }
 
 impl TicketSlot {
-    /// Decides how the next attempt for `waiter` takes part in the queue. `releases` is the dispatcher's subscription.
+    /// Decides how the next attempt for `waiter` takes part in the queue.
+    ///
+    /// `releases` is the dispatcher's subscription, and `busy_since` its first busy reply since the last grant.
     pub(super) fn role_for(
         &mut self,
         queue: &WaitQueue,
-        waiter: &Arc<LocalWaiter>,
+        waiter: &LocalWaiter,
         releases: Option<&Channel>,
+        busy_since: Option<Moment>,
     ) -> TicketRole {
         let spec = queue.target.spec;
         let permits = waiter.request.spec.permits;
-
-        let previous = std::mem::replace(&mut self.waiter, Arc::downgrade(waiter));
-        let is_inheritable = permits == 1 && self.ticket.as_ref().is_some_and(|ticket| ticket.permits == 1);
-        if !is_inheritable && !previous.ptr_eq(&self.waiter) {
-            self.give_back(queue);
-        }
-
         if !queue.target.has_tickets_for(permits) {
             return TicketRole::Ignores;
         }
 
         // A dispatcher without a subscription makes one right after its first busy reply.
         let gets_signals = waiter.request.polling.is_none() && releases.is_none_or(Channel::is_live);
-        let waited = queue.core.clock_now().since(waiter.since);
+        let now = queue.core.clock_now();
+        let waited = now.since(waiter.since);
 
         // The head of a queue polls. A fleet whose leader has never changed needs no order, and stays quiet.
         if spec == &ELECTION && releases.is_none_or(|channel| channel.messages() == 0) {
@@ -58,7 +55,8 @@ impl TicketSlot {
         }
 
         let is_queued = self.ticket.as_ref().is_some_and(|ticket| ticket.number.is_some());
-        if is_queued || gets_signals || waited >= POLLER_JOINS_AFTER {
+        let is_passed_over = busy_since.is_some_and(|since| now.since(since) >= POLLER_JOINS_AFTER);
+        if is_queued || gets_signals || is_passed_over {
             TicketRole::Joins(self.ticket(queue, permits, waited))
         } else if spec == &WRITER {
             // Overlapping readers never leave the lock free by chance.

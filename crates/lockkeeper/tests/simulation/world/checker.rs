@@ -19,6 +19,8 @@ pub(crate) enum Violation {
     TokenFell,
     /// A hold was valid again after its deadline had passed.
     Revived,
+    /// The error of an upgrade and its guard disagree on whether the read lock is still held.
+    UpgradeMisreported,
     LatchOpenedEarly,
     BarrierOpenedShort,
     /// An operation was lost or counted twice.

@@ -1,18 +1,17 @@
 //! One interface that acquires and releases every kind of object that can be held.
 
 use lockkeeper::{
-    CountingSemaphore, Error, HoldView, Keeper, Layout, MultiLock, MultiLockGuard, MutexGuard, Polling,
+    CountingSemaphore, Effect, Error, HoldState, HoldView, Keeper, Layout, MultiLock, MultiLockGuard, MutexGuard,
     RwLockReadGuard, RwLockWriteGuard, SemaphorePermit,
 };
 
-use super::checker::{HeldName, Share};
-use super::scenario::{LEASE, Object, PERMITS, Store, ms, one_of};
+use super::checker::{Finding, HeldName, Share, Violation};
+use super::scenario::{LEASE, Object, PERMITS, Store, one_of};
+use super::state::World;
 use super::turn::{Turn, Wait};
 
 /// The names in use. An object with one name has the first.
 pub(crate) const NAMES: [&str; 3] = ["a", "b", "c"];
-
-const POLLING: Polling = Polling::every(ms(2)).growing(2.0, ms(128));
 
 #[derive(Debug)]
 pub(crate) enum Guard {
@@ -35,13 +34,20 @@ macro_rules! call {
     };
 }
 
+/// Gives a handle a turn's way of waiting.
+macro_rules! with_polling {
+    ($handle:expr, $turn:expr) => {
+        match $turn.polling {
+            Some(polling) => $handle.polling(polling),
+            None => $handle,
+        }
+    };
+}
+
 /// Gives a handle the lease of a turn, and its way of waiting.
 macro_rules! configured {
     ($handle:expr, $turn:expr) => {
-        match $turn.wait {
-            Wait::Polling => $handle.lease($turn.lease).polling(POLLING),
-            _ => $handle.lease($turn.lease),
-        }
+        with_polling!($handle.lease($turn.lease), $turn)
     };
 }
 
@@ -85,7 +91,25 @@ fn mixed_set(keeper: &Keeper, store: Store, turn: &Turn) -> (MultiLock, Vec<Shar
     (set, shares)
 }
 
+/// Checks that a failed upgrade says whether its read lock is still held.
+pub(crate) fn check_failed_upgrade(guard: &RwLockReadGuard, error: &Error) -> Result<(), Finding> {
+    let is_lost = matches!(guard.state(), HoldState::Lost(_));
+    let says_lost = error.is_lost() || error.effect() == Effect::Possible;
+    if is_lost != says_lost {
+        return Err((Violation::UpgradeMisreported, format!("{error:?} with {guard:?}")));
+    }
+    Ok(())
+}
+
 impl Guard {
+    /// Creates the object, if its first acquire would not.
+    pub(crate) async fn prepare(keeper: &Keeper, object: Object) {
+        if object == Object::CountingSemaphore {
+            let semaphore = keeper.counting_semaphore(NAMES[0]);
+            semaphore.try_set_permits(PERMITS).await.unwrap();
+        }
+    }
+
     pub(crate) async fn acquire(keeper: &Keeper, store: Store, object: Object, turn: &Turn) -> Result<Self, Error> {
         let (name, permits) = (NAMES[0], one_of([1, 1, 2]));
         let layout = if object == Object::PlainMutex {
@@ -115,7 +139,7 @@ impl Guard {
                 call!(semaphore, turn, acquire_many, try_acquire_many, permits).map(Self::Permits)
             }
             Object::CountingSemaphore => {
-                let semaphore = keeper.counting_semaphore(name);
+                let semaphore = with_polling!(keeper.counting_semaphore(name), turn);
                 call!(semaphore.clone(), turn, acquire_many, try_acquire_many, permits)
                     .map(|()| Self::Counted(semaphore, permits))
             }
@@ -174,11 +198,16 @@ impl Guard {
     }
 
     /// Upgrades a reader, and downgrades a writer. A reader whose upgrade fails keeps its guard.
-    pub(crate) async fn convert(self) -> Result<Self, Error> {
+    pub(crate) async fn convert(self, world: &World) -> Result<Self, Error> {
         match self {
             Self::Read(guard) => match guard.try_upgrade().await {
                 Ok(guard) => Ok(Self::Write(guard)),
-                Err(failed) => Ok(Self::Read(failed.guard)),
+                Err(failed) => {
+                    if let Err(finding) = check_failed_upgrade(&failed.guard, &failed.error) {
+                        world.report(finding);
+                    }
+                    Ok(Self::Read(failed.guard))
+                }
             },
             Self::Write(guard) => guard.downgrade().await.map(Self::Read),
             other => Ok(other),

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::checker::{Finding, Violation};
 use super::guard::{Guard, NAMES};
-use super::scenario::{LEASE, Object, PERMITS, ms};
+use super::scenario::{LEASE, ms};
 use super::state::{Client, World};
 use super::turn::{End, Turn, Wait};
 
@@ -23,10 +23,8 @@ const MIN_TURNS: usize = 4;
 /// Runs all callers to their end.
 pub(crate) async fn play(world: &Rc<World>) -> Result<(), Finding> {
     let scenario = &world.scenario;
-    let counter = world.observer.counting_semaphore(NAMES[0]);
-    if scenario.object == Object::CountingSemaphore {
-        counter.try_set_permits(PERMITS).await.unwrap();
-    }
+    Guard::prepare(&world.observer, scenario.object).await;
+
     let callers = scenario.clients * scenario.callers_per_client;
     let served = Rc::new(RefCell::new(vec![None; callers]));
     let start = |caller| spawn_local(take_turns(Rc::clone(world), caller, Rc::clone(&served)));
@@ -93,12 +91,12 @@ async fn take_turn(world: &World, client: &Client, turn: &Turn) -> Result<bool, 
             (_, guard @ Guard::Counted(..)) => judge(guard.unlock().await),
             (End::Drop, _) => Ok(()),
             (End::CancelledUnlock, guard) => guard.unlock().now_or_never().map_or(Ok(()), judge),
-            (End::CancelledConvert(after), guard) => timeout(after, guard.convert())
+            (End::CancelledConvert(after), guard) => timeout(after, guard.convert(world))
                 .await
                 .map_or(Ok(()), |result| judge(result.map(drop))),
             (End::Convert, guard @ (Guard::Read(_) | Guard::Write(_))) => {
                 let token = world.checker.last_token(NAMES[0]);
-                let guard = match guard.convert().await {
+                let guard = match guard.convert(world).await {
                     Ok(guard) => guard,
                     Err(error) => return judge(Err(error)),
                 };

@@ -5,6 +5,7 @@
 //!
 //! - **Exclusion and token order** at each grant ([`checker`]), and the rounds of a [`latch`] or [`barrier`].
 //! - **That a loss is final**, even if a reply from before a suspend is handled after it.
+//! - **That the error of a failed upgrade agrees with its guard** on whether the read lock is still held.
 //! - **Progress.** Each call ends within [`PROGRESS_BOUND`](state::PROGRESS_BOUND) of the last fault, while the other
 //!   callers keep contending. Without a fault, no call fails, no hold is lost, and no waiter needs its recheck.
 //! - **That nothing outlives its owner** ([`leftovers`]).
@@ -37,11 +38,14 @@ mod turn;
 use lockkeeper::Error;
 use lockkeeper_testkit::repetitions;
 
-use self::guard::Guard;
+pub(crate) use self::guard::Guard;
+pub(crate) use self::run::in_virtual_time;
 use self::run::{run, run_with};
-use self::scenario::{Object, Scenario, Store};
+use self::scenario::Scenario;
+pub(crate) use self::scenario::{Object, Store};
 use self::soak::{Extent, soak, survive};
-use self::turn::Turn;
+pub(crate) use self::stores::Servers;
+pub(crate) use self::turn::{Turn, Wait};
 
 fn subjects() -> impl Iterator<Item = (Store, Object)> {
     let all = Store::ALL

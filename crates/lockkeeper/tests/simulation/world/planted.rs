@@ -7,7 +7,7 @@ use lockkeeper::{Keeper, Lease};
 
 use super::checker::Violation;
 use super::exhaustive::{long_hold, partitions_after_slow_replies};
-use super::guard::NAMES;
+use super::guard::{NAMES, check_failed_upgrade};
 use super::plan::{Mishap, Plan};
 use super::run::run;
 use super::scenario::{Defect, LEASE, Meddler, Object, Scenario, Store};
@@ -116,6 +116,18 @@ fn falling_tokens_of_a_session_store_are_found() {
         Object::Mutex,
         defect
     )));
+}
+
+#[test(paused)]
+async fn a_busy_upgrade_whose_guard_is_lost_is_found() {
+    let lock = Keeper::embedded().rwlock("a").lease(Lease::fixed(LEASE));
+    let _other_reader = lock.read().await.unwrap();
+    let failed = lock.read().await.unwrap().try_upgrade().await.unwrap_err();
+
+    failed.guard.lost().await;
+    let (violation, _) = check_failed_upgrade(&failed.guard, &failed.error).unwrap_err();
+
+    assert_eq!(violation, Violation::UpgradeMisreported);
 }
 
 /// What a client does in secret, in a run without faults.

@@ -68,9 +68,7 @@ pub(crate) fn run_with(
     play: impl AsyncFnOnce(&Rc<World>) -> Result<(), Finding>,
 ) -> Outcome {
     let (_seeded, panics_before) = (simulation::seed(seed), panics());
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime = builder.enable_time().start_paused(true).build().unwrap();
-    LocalSet::new().block_on(&runtime, async {
+    in_virtual_time(async {
         let (world, mut calls) = (Rc::new(World::new(scenario(), is_traced)), 0);
         let played = async {
             play(&world).await?;
@@ -96,6 +94,13 @@ pub(crate) fn run_with(
             trace: trace_of(&world),
         }
     })
+}
+
+/// Runs a future on a new runtime with paused time, on which it may spawn local tasks.
+pub(crate) fn in_virtual_time<F: Future>(future: F) -> F::Output {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_time().start_paused(true).build().unwrap();
+    LocalSet::new().block_on(&runtime, future)
 }
 
 async fn meddle(world: &World) {

@@ -61,6 +61,18 @@ impl Servers {
         servers
     }
 
+    /// The servers of a store, for keepers with the default options.
+    pub(crate) fn with_defaults(network: &Network, store: Store) -> Self {
+        let sessions = |flavour| Self::Session(SessionModel::new(network, flavour), SessionOptions::default());
+        match store {
+            Store::Redis => Self::Redis(RedisModel::new(network), ModelOptions::default()),
+            Store::Quorum => Self::Redis(RedisModel::quorum(network, 3), ModelOptions::default()),
+            Store::Etcd => sessions(Flavour::Etcd),
+            Store::ZooKeeper => sessions(Flavour::ZooKeeper),
+            Store::Postgres => sessions(Flavour::Postgres),
+        }
+    }
+
     pub(crate) fn keeper(&self, link: &Link, builder: KeeperBuilder) -> Keeper {
         match self {
             Self::Redis(model, options) => model.keeper_with(link, builder, *options),

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use lockkeeper::Lease;
+use lockkeeper::{Lease, Polling};
 
 use super::scenario::{LEASE, ms, one_of};
+
+const POLLING: Polling = Polling::every(ms(2)).growing(2.0, ms(128));
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wait {
     Unlimited,
-    Polling,
     /// Without a timeout, but the future is not polled for this long after its first poll.
     Stalled(Duration),
     Try,
@@ -21,7 +22,7 @@ pub(crate) enum Wait {
 impl Wait {
     /// Whether the call must end with a grant.
     pub(crate) const fn is_unbounded(self) -> bool {
-        matches!(self, Self::Unlimited | Self::Polling | Self::Stalled(_))
+        matches!(self, Self::Unlimited | Self::Stalled(_))
     }
 }
 
@@ -44,6 +45,7 @@ pub(crate) struct Turn {
     /// The time before the call.
     pub(crate) pause: Duration,
     pub(crate) wait: Wait,
+    pub(crate) polling: Option<Polling>,
     pub(crate) lease: Lease,
     /// Whether a read-write lock is acquired for reading.
     pub(crate) reads: bool,
@@ -56,6 +58,7 @@ impl Turn {
         Self {
             pause: Duration::ZERO,
             wait: Wait::Unlimited,
+            polling: None,
             lease: Lease::renewed(LEASE),
             reads: false,
             work,
@@ -98,16 +101,17 @@ impl Turn {
 
     fn short() -> Self {
         let soon = || ms(one_of([fastrand::u64(..4), fastrand::u64(..30)]));
-        let wait = match fastrand::u8(..20) {
+        let way_of_waiting = fastrand::u8(..20);
+        let wait = match way_of_waiting {
             0..=1 => Wait::Try,
             2..=3 => Wait::Within(one_of([soon(), soon(), ms(700)])),
             4..=6 => Wait::Cancelled(one_of([soon(), soon(), ms(700)])),
-            7 => Wait::Polling,
             _ => Wait::Unlimited,
         };
         Self {
             pause: one_of([Duration::ZERO, soon()]),
             wait,
+            polling: (way_of_waiting == 7).then_some(POLLING),
             lease: match fastrand::u8(..8) {
                 0 => Lease::fixed(LEASE),
                 // Such a hold has another session than the others of its keeper.

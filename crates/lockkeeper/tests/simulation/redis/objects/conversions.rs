@@ -83,6 +83,35 @@ async fn an_unanswered_conversion_leaves_nothing(conversion: Conversion) {
     assert!(report.unconfirmed.is_empty() && !report.timed_out, "{report:?}");
 }
 
+/// The first request may still arrive and end the read hold, so `Busy` would promise too much.
+#[test(paused)]
+async fn an_upgrade_that_is_busy_after_an_unanswered_request_reports_the_loss() {
+    let bed = bed();
+    let client = bed.client();
+    let reader = client.rwlock("a").read().await.unwrap();
+    let _other_reader = bed.client().rwlock("a").read().await.unwrap();
+    client.link.on(Upgrade.requests()).times(1).cut_after_request();
+
+    let failed = reader.try_upgrade().await.unwrap_err();
+
+    assert_eq!(failed.guard.state(), HoldState::Lost(LossReason::GoneOnServer));
+    assert!(failed.error.is_lost(), "{:?}", failed.error);
+}
+
+#[test(paused)]
+async fn an_upgrade_that_is_refused_until_the_deadline_reports_the_loss() {
+    let bed = bed();
+    let client = bed.client();
+    let lock = client.rwlock("a").lease(Lease::fixed(secs(3)));
+    let reader = lock.read().await.unwrap();
+    client.link.on(Upgrade.requests()).refuse_connections();
+
+    let failed = reader.try_upgrade().await.unwrap_err();
+
+    assert_eq!(failed.guard.state(), HoldState::Lost(LossReason::DeadlinePassed));
+    assert!(failed.error.is_lost(), "{:?}", failed.error);
+}
+
 /// The caller is cancelled while the request or its reply is in flight.
 #[test(paused, model = [Upgrade, Downgrade])]
 async fn a_cancelled_conversion_leaves_nothing(conversion: Conversion) {

@@ -1,0 +1,117 @@
+//! A query does not overtake the release of a guard that its keeper has just dropped.
+//!
+//! The embedded engine releases before `drop` returns, so only a network can show that.
+
+use lockkeeper::simulation::{CallKind, Matcher};
+use lockkeeper::{Keeper, Layout};
+use tokio::time::{sleep, timeout};
+
+use crate::fixture::fleet::{Fleet, STORES, Store};
+use crate::fixture::{Bed, ms, releases, secs, timed};
+
+/// Drops a guard, and delays the request that follows. That is its release, unless a query overtakes it.
+async fn drop_slowly<G>(fleet: &Fleet, guard: G) {
+    let writes = Matcher::kinds([CallKind::Release, CallKind::Remove, CallKind::Commit]).named("a");
+    let delay = fleet.network.on(writes).times(1).delay_requests(ms(50));
+    drop(guard);
+    delay.fired().await;
+}
+
+fn connect(store: Store) -> (Fleet, Keeper) {
+    let fleet = Fleet::on(store, 1);
+    let (_, keeper) = fleet.process(Keeper::builder());
+    (fleet, keeper)
+}
+
+#[test(paused, model = STORES)]
+async fn a_semaphore_counts_a_dropped_permit_as_available(store: Store) {
+    let (fleet, keeper) = connect(store);
+    let semaphore = keeper.semaphore("a").permits(5);
+
+    drop_slowly(&fleet, semaphore.acquire().await.unwrap()).await;
+    assert_eq!(semaphore.available_permits().await.unwrap(), 5);
+
+    drop_slowly(&fleet, semaphore.acquire().await.unwrap()).await;
+    assert_eq!(semaphore.acquired_permits().await.unwrap(), 0);
+
+    drop_slowly(&fleet, semaphore.acquire().await.unwrap()).await;
+    assert_eq!(semaphore.drain_permits().await.unwrap(), 5);
+}
+
+#[test(paused, model = STORES)]
+async fn a_dropped_mutex_is_not_locked(store: Store) {
+    let (fleet, keeper) = connect(store);
+
+    for mutex in [keeper.mutex("a"), keeper.fair_mutex("a")] {
+        drop_slowly(&fleet, mutex.lock().await.unwrap()).await;
+        assert!(!mutex.is_locked().await.unwrap());
+    }
+}
+
+#[test(paused, model = STORES)]
+async fn a_dropped_term_has_no_leader(store: Store) {
+    let (fleet, keeper) = connect(store);
+    let election = keeper.election("a");
+
+    drop_slowly(&fleet, election.campaign().await.unwrap()).await;
+    assert_eq!(election.leader().await.unwrap(), None);
+
+    drop_slowly(&fleet, election.campaign().await.unwrap()).await;
+    assert_eq!(election.observe().changed().await.unwrap(), None);
+}
+
+#[test(paused, model = STORES)]
+async fn an_operator_finds_no_dropped_hold(store: Store) {
+    let (fleet, keeper) = connect(store);
+    let lock = keeper.rwlock("a");
+
+    drop_slowly(&fleet, lock.read().await.unwrap()).await;
+    assert!(!keeper.inspect("a").await.unwrap().is_held());
+
+    drop_slowly(&fleet, lock.write().await.unwrap()).await;
+    assert!(keeper.scan("*").unwrap().next().await.unwrap().is_none());
+
+    drop_slowly(&fleet, lock.write().await.unwrap()).await;
+    assert!(!keeper.force_unlock("a").await.unwrap());
+}
+
+#[test(paused)]
+async fn a_counting_semaphore_counts_the_permit_of_a_cancelled_call_as_available() {
+    let bed = Bed::new(Layout::Redisson);
+    let semaphore = bed.client().counting_semaphore("a");
+    semaphore.try_set_permits(5).await.unwrap();
+    bed.network.on(Matcher::kind(CallKind::Acquire)).lose_replies();
+    bed.network.on(releases("a")).delay_requests(ms(50));
+
+    timeout(ms(10), semaphore.acquire()).await.unwrap_err();
+
+    assert_eq!(semaphore.available_permits().await.unwrap(), 5);
+}
+
+#[test(paused, model = STORES)]
+async fn a_barrier_is_broken_once_a_wait_is_dropped(store: Store) {
+    let (fleet, keeper) = connect(store);
+    let barrier = keeper.barrier("a", 2);
+    let mut wait = Box::pin(barrier.wait());
+    timeout(secs(1), &mut wait).await.unwrap_err();
+
+    let requests = Matcher::kinds([CallKind::Operate, CallKind::Commit]).named("a");
+    fleet.network.on(requests).times(1).delay_requests(ms(50));
+    drop(wait);
+    sleep(ms(1)).await;
+
+    assert!(barrier.is_broken().await.unwrap());
+}
+
+#[test(paused)]
+async fn a_query_waits_for_a_lost_release_only_for_the_response_timeout() {
+    let bed = Bed::new(Layout::Redisson);
+    let semaphore = bed.client_within(ms(200)).semaphore("a").permits(5);
+    bed.network.on(releases("a")).black_hole();
+
+    drop(semaphore.acquire().await.unwrap());
+    let (available, took) = timed(semaphore.available_permits()).await;
+
+    assert_eq!(available.unwrap(), 4);
+    assert!(took < ms(210), "{took:?}");
+}

@@ -1,0 +1,152 @@
+//! Bad states that have outlasted their cause, each in one exact situation.
+
+use std::time::Duration;
+
+use lockkeeper::simulation::Flavour;
+use lockkeeper::{Error, Keeper, Layout};
+use tokio::time::{Instant, sleep};
+
+use super::load::{Comparison, Demand, Disturbance, Waiting, Workload};
+use crate::fixture::fleet::{Fleet, STORES, Store};
+use crate::fixture::{Bed, ROUND_TRIP, ms, secs, spawn, timed};
+use crate::world::{self, Object};
+
+/// The `max_wait` of the callers that time out and come back.
+const SHORT_WAIT: Duration = secs(1);
+
+/// Starts two tasks that repeat a call for a minute, so that one of them is always waiting.
+async fn retry_in_two_tasks<F>(call: impl Fn() -> F + Clone + Send + 'static)
+where
+    F: Future<Output = Result<(), Error>> + Send,
+{
+    for _ in 0..2 {
+        let call = call.clone();
+        spawn(async move {
+            let end = Instant::now() + secs(60);
+            while Instant::now() < end {
+                drop(call().await);
+            }
+        });
+        sleep(SHORT_WAIT / 2).await;
+    }
+}
+
+fn new_keeper(fleet: &Fleet) -> Keeper {
+    fleet.process(Keeper::builder()).1
+}
+
+#[test(paused, model = STORES)]
+async fn writers_that_time_out_and_come_back_let_new_readers_in(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let reading = new_keeper(&fleet).rwlock("a").max_wait(secs(4));
+    let writing = new_keeper(&fleet).rwlock("a").max_wait(SHORT_WAIT);
+    let _long_read = reading.read().await.unwrap();
+
+    retry_in_two_tasks(move || {
+        let writing = writing.clone();
+        async move { writing.write().await.map(drop) }
+    })
+    .await;
+
+    for _ in 0..10 {
+        let (guard, waited) = timed(reading.read()).await;
+        drop(guard.unwrap());
+        assert!(waited < SHORT_WAIT * 2, "{waited:?}");
+        sleep(ms(370)).await;
+    }
+}
+
+#[test(paused, model = STORES)]
+async fn calls_for_many_permits_that_time_out_and_come_back_let_single_ones_in(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let modest = new_keeper(&fleet).semaphore("a").permits(3).max_wait(secs(4));
+    let greedy = new_keeper(&fleet).semaphore("a").permits(3).max_wait(SHORT_WAIT);
+    let _long_hold = modest.acquire().await.unwrap();
+
+    retry_in_two_tasks(move || {
+        let greedy = greedy.clone();
+        async move { greedy.acquire_many(3).await.map(drop) }
+    })
+    .await;
+
+    for _ in 0..10 {
+        let (permit, waited) = timed(modest.acquire()).await;
+        drop(permit.unwrap());
+        assert!(waited < SHORT_WAIT * 2, "{waited:?}");
+        sleep(ms(370)).await;
+    }
+}
+
+#[test(paused, model = [Flavour::Etcd, Flavour::ZooKeeper, Flavour::Postgres])]
+async fn a_writer_that_was_already_waiting_inherits_the_place_of_one_that_times_out(flavour: Flavour) {
+    let fleet = Fleet::on(Some(flavour), 1);
+    let holding = new_keeper(&fleet).rwlock("a");
+    let writing = new_keeper(&fleet).rwlock("a");
+    let late = new_keeper(&fleet).rwlock("a");
+    let guard = holding.write().await.unwrap();
+
+    let impatient = writing.clone().max_wait(SHORT_WAIT);
+    spawn(async move { impatient.write().await });
+    let heir = spawn(async move { writing.write().await.unwrap().token() });
+    sleep(SHORT_WAIT / 2).await;
+    let latecomer = spawn(async move { late.write().await.unwrap().token() });
+    sleep(SHORT_WAIT).await;
+    drop(guard);
+
+    assert!(heir.await.unwrap() < latecomer.await.unwrap());
+}
+
+#[test(model = [Waiting::PollsEvery(ms(100)), Waiting::LacksChannels])]
+fn waiters_without_signals_work_off_a_backlog(waiting: Waiting) {
+    let workload = Workload {
+        store: world::Store::Redis,
+        object: Object::PlainMutex,
+        processes: vec![waiting; 4],
+        demands: vec![Demand {
+            reads: false,
+            max_wait: None,
+        }],
+        interval: ms(25),
+        work: ms(5),
+        lease: secs(30),
+    };
+
+    let comparison = Comparison::of(&workload, Disturbance::LongHold, 1).expect("a healthy workload");
+
+    assert!(comparison.has_recovered(), "{comparison:#?}");
+}
+
+#[test(paused)]
+async fn a_reader_that_is_killed_while_it_waits_costs_only_one_short_write() {
+    let bed = Bed::new(Layout::Redisson);
+    let writing = bed.client().rwlock("a").max_wait(ms(100));
+    let guard = writing.write().await.unwrap();
+
+    let killed = bed.client();
+    let doomed = killed.rwlock("a");
+    spawn(async move { doomed.read().await });
+    bed.somebody_listens("a").await;
+    killed.link.crash();
+    guard.unlock().await.unwrap();
+
+    let reading = bed.client().rwlock("a");
+    spawn(async move {
+        for _ in 0..1_000 {
+            let reading = reading.clone();
+            spawn(async move {
+                let _guard = reading.read().await.unwrap();
+                sleep(ROUND_TRIP).await;
+            });
+            sleep(ms(12)).await;
+        }
+    });
+
+    let mut failed_writes = Vec::new();
+    for number in 0..10 {
+        sleep(secs(1)).await;
+        if writing.write().await.is_err() {
+            failed_writes.push(number);
+        }
+    }
+    assert_eq!(failed_writes, [0]);
+}
