@@ -221,6 +221,11 @@ impl Backoff {
         Self::between(Duration::from_millis(1), Duration::from_millis(100))
     }
 
+    /// The pauses of a closing keeper, which has time for only a few retries.
+    pub(crate) const fn before_exit() -> Self {
+        Self::between(Duration::from_millis(10), MIN_POLL_PAUSE)
+    }
+
     /// The pauses after an error reply whose cause only an operator can fix, such as a missing permission.
     pub(crate) const fn after_denial() -> Self {
         Self::between(Duration::from_secs(1), Duration::from_secs(30))

@@ -26,7 +26,7 @@ use crate::base::random::HashMap;
 use crate::base::timeouts::RetryDeadline;
 use crate::engine::{Cause, Engine, StepError};
 
-/// The number of slots of each [`RequestClass`], and of direct slots.
+/// The number of slots of each [`RequestClass`] except `Leftover`, and of direct slots.
 ///
 /// On a store with sessions, the engine combines concurrent steps into one request. The number is high enough to fill
 /// several such requests at a time.
@@ -39,6 +39,9 @@ const MAX_CALLS: usize = 128;
 /// revocation leaves the backlog.
 const MAX_BACKLOG: usize = 4_096;
 
+/// How many leftovers a closing keeper retries at the same time. A slow master has time for only one round of them.
+const MAX_LEFTOVERS: usize = 4_096;
+
 /// A class of requests on the keeper's thread. Each class has its own slots, which it gives out in order of arrival.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum RequestClass {
@@ -47,6 +50,8 @@ pub(super) enum RequestClass {
     /// The attempts of dispatchers. If they waited behind a burst, their queue entries or handed-off locks could
     /// expire.
     Waiter,
+    /// The last releases of a closing keeper on a minority of a quorum's masters.
+    Leftover,
     /// All other requests, such as first attempts and operations.
     Call,
 }
@@ -55,7 +60,7 @@ pub(super) enum RequestClass {
 #[derive(Debug)]
 pub(super) struct ServerTraffic {
     /// The slots of each [`RequestClass`].
-    slots: [Semaphore; 3],
+    slots: [Semaphore; 4],
     /// The slots for requests that callers send from their own futures.
     direct: Semaphore,
     /// When the server last replied to any request of this keeper.
@@ -68,7 +73,7 @@ pub(super) struct ServerTraffic {
 impl Default for ServerTraffic {
     fn default() -> Self {
         Self {
-            slots: [MAX_CALLS; 3].map(Semaphore::new),
+            slots: [MAX_CALLS, MAX_CALLS, MAX_LEFTOVERS, MAX_CALLS].map(Semaphore::new),
             direct: Semaphore::new(MAX_CALLS),
             answered: AtomicMoment::default(),
             backlog: AtomicUsize::new(0),

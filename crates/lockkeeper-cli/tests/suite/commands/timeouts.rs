@@ -72,6 +72,27 @@ fn a_frozen_server_adds_nothing_to_the_wait() {
     assert!((0..5).any(is_on_time));
 }
 
+#[test(timed = [true, false])]
+fn a_failed_node_of_a_quorum_does_not_delay_the_exit(is_frozen: bool) {
+    let nodes = [(); 3].map(|()| RedisServer::start());
+    let hosts = nodes.each_ref().map(|node| node.address().to_string());
+    let url = format!("quorum://{}?durable=true", hosts.join(","));
+    let holder = Background::start(&nodes[0], &["--url", &url], "job").started();
+
+    if is_frozen {
+        nodes[0].freeze();
+    } else {
+        nodes[0].kill();
+    }
+    let finished = Instant::now();
+    holder.finish_command();
+    let (status, errors) = holder.ended();
+    let took = finished.elapsed();
+
+    assert!(status.success(), "{errors}");
+    assert_in_time!(took < Duration::from_secs(1), "{took:?}");
+}
+
 #[test(long)]
 fn a_server_that_answers_nothing_does_not_outlast_the_wait() {
     let server = RedisServer::start();

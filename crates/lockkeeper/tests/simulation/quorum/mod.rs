@@ -1,6 +1,7 @@
 //! Tests the quorum engine, in which a majority of several independent Redis servers decides.
 
 mod absent;
+mod closing;
 mod contention;
 mod each_request;
 mod leftovers;

@@ -52,6 +52,24 @@ async fn the_last_keeper_waits_for_the_release_of_another_thread(is_in_runtime: 
     assert!((ms(300)..SOON).contains(&began.elapsed()));
 }
 
+#[test(timed = [true, false])]
+async fn the_end_of_a_thread_does_not_wait_for_a_failed_node_of_a_quorum(is_frozen: bool) {
+    let bed = Bed::quorum(3, Layout::Redisson);
+    let builder = Keeper::builder().flush_timeout(LONG_TIMEOUT);
+    let keeper = builder.connect(&bed.url()).await.unwrap();
+    let guard = keeper.mutex("a").lock().await.unwrap();
+    bed.everywhere("a", 3).await;
+
+    if is_frozen {
+        bed.servers[0].freeze();
+    } else {
+        bed.servers[0].kill();
+    }
+    let waited = time_to_end((guard, keeper));
+
+    assert_in_time!(waited < ms(1_000), "{waited:?}");
+}
+
 #[test(timed)]
 async fn nothing_waits_without_a_release_or_after_closing() {
     let (bed, keeper, guard) = stuck(LONG_TIMEOUT).await;
