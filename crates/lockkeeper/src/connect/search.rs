@@ -9,7 +9,8 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
-use super::{HostAddress, Race, authority, resolve};
+use super::lookup::resolve;
+use super::{HostAddress, Race, authority};
 use crate::engine::{Cause, StepError};
 
 /// A search in two levels: a [`Race`] between the hosts, and for each host a race between its addresses.

@@ -18,12 +18,19 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 static NAMES: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTreeMap::new());
 
-pub(super) fn addresses_of(host: &str) -> Option<Vec<SocketAddr>> {
+/// Waits for the host's delay, if it has one, and returns its published addresses.
+pub(super) async fn look_up(host: &str) -> Option<Vec<SocketAddr>> {
+    if let Some(delay) = super::lookup_tests::delay_of(host) {
+        time::sleep(delay).await;
+    }
     NAMES.lock().unwrap().get(host).cloned()
 }
 
 fn publish(host: &str, relays: &[&Relay]) {
-    let addresses = relays.iter().map(|relay| relay.address()).collect();
+    publish_addresses(host, relays.iter().map(|relay| relay.address()).collect());
+}
+
+pub(super) fn publish_addresses(host: &str, addresses: Vec<SocketAddr>) {
     NAMES.lock().unwrap().insert(host.to_owned(), addresses);
 }
 
@@ -158,7 +165,7 @@ async fn a_silent_address_does_not_hide_the_refusal_of_another() {
 
     let hosts = [("half-silent.test".to_owned(), 1)];
     let addresses = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
-    NAMES.lock().unwrap().insert(hosts[0].0.clone(), addresses.into());
+    publish_addresses(&hosts[0].0, addresses.into());
 
     let denied = StepError::none(Cause::Refused(crate::Refusal::Permission, String::new()));
     let search = super::HostSearch {

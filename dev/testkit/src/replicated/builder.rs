@@ -19,6 +19,7 @@ pub struct GroupBuilder {
     sentinel_password: Option<String>,
     lines: Vec<(String, String)>,
     own_clocks: bool,
+    announces_names: bool,
     /// Options shared by nodes and sentinels.
     all: ServerBuilder,
 }
@@ -35,6 +36,7 @@ impl GroupBuilder {
             sentinel_password: None,
             lines: Vec::new(),
             own_clocks: false,
+            announces_names: false,
             all: RedisServer::builder(),
         }
     }
@@ -96,6 +98,12 @@ impl GroupBuilder {
     pub fn own_clocks(mut self) -> Self {
         self.own_clocks = true;
         self
+    }
+
+    /// Makes the sentinels announce a promoted replica by this name, which must resolve to the loopback address.
+    pub fn announce_host(mut self, name: &str) -> Self {
+        self.announces_names = true;
+        self.config("replica-announce-ip", name)
     }
 
     /// Adds a line to the configuration of the master and of each replica.
@@ -170,6 +178,11 @@ impl GroupBuilder {
             .config("sentinel", &of_master("parallel-syncs", "8"));
         if let Some(password) = &self.password {
             builder = builder.config("sentinel", &of_master("auth-pass", password));
+        }
+        if self.announces_names {
+            builder = builder
+                .config("sentinel", "resolve-hostnames yes")
+                .config("sentinel", "announce-hostnames yes");
         }
         if let Some(password) = &self.sentinel_password {
             // A sentinel also logs in to the others with its own password.

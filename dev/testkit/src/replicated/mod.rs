@@ -176,11 +176,13 @@ impl ReplicatedGroup {
         for sentinel in self.sentinels.iter().filter(|one| one.is_running()) {
             let command = named_master_command();
             // Skip frozen sentinels.
-            let Some((host, port)) = try_query::<(String, u16)>(sentinel, &command).await else {
+            let Some((_, port)) = try_query::<(String, u16)>(sentinel, &command).await else {
                 continue;
             };
-            let address: SocketAddr = format!("{host}:{port}").parse().ok()?;
-            let index = self.nodes.iter().position(|node| node.address_for_peers() == address)?;
+            let index = self
+                .nodes
+                .iter()
+                .position(|node| node.address_for_peers().port() == port)?;
             if named.is_some_and(|before| before != index) {
                 return None;
             }

@@ -10,6 +10,8 @@ pub enum RedisFeature {
     ChannelRules,
     /// Sentinels have ACL users.
     SentinelUsers,
+    /// Sentinels can announce host names.
+    SentinelHostNames,
     /// `CLIENT PAUSE .. WRITE` and `CLIENT UNPAUSE`.
     PausingWrites,
     /// `CLIENT LIST` shows to which port a client has connected.
@@ -41,6 +43,7 @@ impl RedisFeature {
         let version = ServerVersion::of_binary(&default_binary()).expect("a Redis server is installed");
         let since = match self {
             Self::ChannelRules | Self::SentinelUsers | Self::PausingWrites | Self::ClientPorts => (6, 2, 0),
+            Self::SentinelHostNames => (6, 2, 0),
             Self::ReplicaMigrationSetting => (6, 2, 2),
             Self::MinReplicasInScripts if version.at_least(6, 2) => (6, 2, 7),
             Self::MinReplicasInScripts => (6, 0, 20),

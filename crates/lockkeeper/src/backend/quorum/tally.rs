@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use super::Quorum;
+use crate::base::dns::lookup_note;
 use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::engine::{Cause, NoQuorum, StepError, no_reply};
 use crate::error::{Effect, NodeOutcome, NodeReport, Refusal};
@@ -62,7 +63,10 @@ impl<'a> NodeTally<'a> {
             // Even a healthy node can be silent for up to `NO_REPLY_AFTER`. A request with a shorter timeout therefore
             // does not show that the node is unreachable.
             Cause::NoReply(_, silence) if *silence < NO_REPLY_AFTER => NodeOutcome::Pending,
-            Cause::NoReply(_, silence) => NodeOutcome::Unreachable(no_reply("reply", *silence)),
+            Cause::NoReply(_, silence) => {
+                let note = lookup_note(&self.quorum.nodes[node].name);
+                NodeOutcome::Unreachable(no_reply(&format!("reply{note}"), *silence))
+            }
             Cause::Late | Cause::Revoked => NodeOutcome::Unreachable("too slow".to_owned()),
             Cause::ResultLost => NodeOutcome::Unreachable("the reply was lost".to_owned()),
             Cause::Refused(refusal, detail) => NodeOutcome::Refused(*refusal, detail.clone()),

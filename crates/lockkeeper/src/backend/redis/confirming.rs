@@ -18,6 +18,7 @@ use super::connection::Connection;
 use super::pool::Pool;
 use super::server::Server;
 use super::steps::needs_confirmation;
+use crate::base::dns::lookup_note;
 use crate::engine::{Cause, Step, StepError};
 
 /// How many acquire requests may wait for replicas at the same time. Further ones are queued.
@@ -75,10 +76,11 @@ impl ConfirmingPool {
             Ok(self.wrap(connection, slot))
         };
 
-        let missing = "free connection on which replicas could confirm";
-        timeout_at(until, checkout)
-            .await
-            .map_err(|_| StepError::none(Cause::NoReply(missing.to_owned(), began.elapsed())))?
+        timeout_at(until, checkout).await.map_err(|_| {
+            let note = lookup_note(&self.pool.server.description());
+            let missing = format!("free connection on which replicas could confirm{note}");
+            StepError::none(Cause::NoReply(missing, began.elapsed()))
+        })?
     }
 
     /// Opens a second connection for a step whose first one is silent, so that `hedging.rs` can send the step again.

@@ -18,7 +18,7 @@ use crate::engine::StepError;
 
 /// Connections that are used by one caller at a time.
 pub(super) struct Pool {
-    server: Arc<Server>,
+    pub(super) server: Arc<Server>,
     /// The runtime on the keeper's thread, which drives the connections.
     keeper: Handle,
     idle: Mutex<Vec<Connection>>,

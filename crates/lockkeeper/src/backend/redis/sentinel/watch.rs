@@ -19,6 +19,7 @@ use crate::base::lock;
 use crate::base::task::spawn;
 use crate::base::timeouts::Backoff;
 use crate::base::timeouts::PING_INTERVAL;
+use crate::connect::timeout_unless_resolving;
 
 /// The channel on which a sentinel announces a failover.
 const FAILOVER_CHANNEL: &str = "+switch-master";
@@ -111,7 +112,8 @@ impl Sentinels {
             let reply = driver.multiplexed.send_packed_command(&command).await.ok()?;
             (!matches!(reply, Value::ServerError(_))).then_some(driver)
         };
-        let Ok(Some(mut driver)) = timeout(self.query_timeout(), subscribing).await else {
+        let subscribed = timeout_unless_resolving(self.query_timeout(), || sentinel.server(), subscribing).await;
+        let Ok(Some(mut driver)) = subscribed else {
             return SubscriptionEnd::NeverBegan;
         };
 
