@@ -77,13 +77,14 @@ impl InFlightReleases {
 impl Core {
     /// Lets the pending releases of a name go first, so that a query does not find the hold of a dropped guard.
     ///
-    /// It waits at most for `timeout`, and returns how long it has waited.
-    pub(crate) async fn let_releases_pass(&self, name: &Name, timeout: Duration) -> Duration {
+    /// Returns how long it has waited. If a release is lost, the query still has half of its time.
+    pub(crate) async fn let_releases_pass(&self, name: &Name) -> Duration {
         if !self.releases.includes(name) {
             return Duration::ZERO;
         }
 
         let started = self.now();
+        let timeout = self.settings.response_timeout.min(self.settings.unreachable_after) / 2;
         Box::pin(self.timeout_at(started.plus(timeout), self.wait_for_releases(name))).await;
         self.clock_now().since(started).min(timeout)
     }

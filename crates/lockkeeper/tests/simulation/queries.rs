@@ -2,12 +2,14 @@
 //!
 //! The embedded engine releases before `drop` returns, so only a network can show that.
 
-use lockkeeper::simulation::{CallKind, Matcher};
+use std::time::Duration;
+
+use lockkeeper::simulation::{CallKind, Matcher, ModelOptions};
 use lockkeeper::{Keeper, Layout};
 use tokio::time::{sleep, timeout};
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{Bed, ms, releases, secs, timed};
+use crate::fixture::{Bed, ROUND_TRIP, ms, releases, secs, timed};
 
 /// Drops a guard, and delays the request that follows. That is its release, unless a query overtakes it.
 async fn drop_slowly<G>(fleet: &Fleet, guard: G) {
@@ -103,15 +105,20 @@ async fn a_barrier_is_broken_once_a_wait_is_dropped(store: Store) {
     assert!(barrier.is_broken().await.unwrap());
 }
 
-#[test(paused)]
-async fn a_query_waits_for_a_lost_release_only_for_the_response_timeout() {
+#[test(paused, model = [(ms(200), secs(10)), (secs(2), ms(200))])]
+async fn a_lost_release_leaves_a_query_half_of_its_time((response_timeout, unreachable_after): (Duration, Duration)) {
     let bed = Bed::new(Layout::Redisson);
-    let semaphore = bed.client_within(ms(200)).semaphore("a").permits(5);
+    let options = ModelOptions {
+        response_timeout,
+        ..ModelOptions::default()
+    };
+    let client = bed.client_with(Keeper::builder().unreachable_after(unreachable_after), options);
+    let semaphore = client.semaphore("a").permits(5);
     bed.network.on(releases("a")).black_hole();
 
     drop(semaphore.acquire().await.unwrap());
     let (available, took) = timed(semaphore.available_permits()).await;
 
     assert_eq!(available.unwrap(), 4);
-    assert!(took < ms(210), "{took:?}");
+    assert_eq!(took, ms(100) + ROUND_TRIP);
 }

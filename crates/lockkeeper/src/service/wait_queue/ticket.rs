@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::WaitQueue;
 use super::waiter::LocalWaiter;
-use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
 use crate::engine::{Channel, ELECTION, Rank, ReturnTicket, Step, StepOrigin, Ticket, TicketRole, WRITER};
 use crate::service::traffic::RequestClass;
@@ -26,13 +25,13 @@ pub(super) struct TicketSlot {
 impl TicketSlot {
     /// Decides how the next attempt for `waiter` takes part in the queue.
     ///
-    /// `releases` is the dispatcher's subscription, and `busy_since` its first busy reply since the last grant.
+    /// `releases` is the dispatcher's subscription, and `place_age` how long it has tried without a grant.
     pub(super) fn role_for(
         &mut self,
         queue: &WaitQueue,
         waiter: &LocalWaiter,
         releases: Option<&Channel>,
-        busy_since: Option<Moment>,
+        place_age: Duration,
     ) -> TicketRole {
         let spec = queue.target.spec;
         let permits = waiter.request.spec.permits;
@@ -42,8 +41,7 @@ impl TicketSlot {
 
         // A dispatcher without a subscription makes one right after its first busy reply.
         let gets_signals = waiter.request.polling.is_none() && releases.is_none_or(Channel::is_live);
-        let now = queue.core.clock_now();
-        let waited = now.since(waiter.since);
+        let waited = queue.core.clock_now().since(waiter.since);
 
         // The head of a queue polls. A fleet whose leader has never changed needs no order, and stays quiet.
         if spec == &ELECTION && releases.is_none_or(|channel| channel.messages() == 0) {
@@ -55,8 +53,7 @@ impl TicketSlot {
         }
 
         let is_queued = self.ticket.as_ref().is_some_and(|ticket| ticket.number.is_some());
-        let is_passed_over = busy_since.is_some_and(|since| now.since(since) >= POLLER_JOINS_AFTER);
-        if is_queued || gets_signals || is_passed_over {
+        if is_queued || gets_signals || place_age >= POLLER_JOINS_AFTER {
             TicketRole::Joins(self.ticket(queue, permits, waited))
         } else if spec == &WRITER {
             // Overlapping readers never leave the lock free by chance.

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use lockkeeper::simulation::Flavour;
-use lockkeeper::{Error, Keeper, Layout};
+use lockkeeper::simulation::{Flavour, Matcher};
+use lockkeeper::{Error, Keeper, Layout, Polling};
 use tokio::time::{Instant, sleep};
 
 use super::load::{Comparison, Demand, Disturbance, Waiting, Workload};
@@ -94,6 +94,55 @@ async fn a_writer_that_was_already_waiting_inherits_the_place_of_one_that_times_
     drop(guard);
 
     assert!(heir.await.unwrap() < latecomer.await.unwrap());
+}
+
+#[test(paused, model = STORES)]
+async fn a_crowd_of_writers_that_time_out_sends_few_requests(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let _guard = new_keeper(&fleet).rwlock("a").write().await.unwrap();
+    let (link, keeper) = fleet.process(Keeper::builder());
+    let writing = keeper.rwlock("a").max_wait(SHORT_WAIT);
+
+    for _ in 0..1_000 {
+        let writing = writing.clone();
+        spawn(async move { writing.write().await });
+        sleep(ms(5)).await;
+    }
+
+    let requests = link.count(&Matcher::requests());
+    assert!(requests < 100, "{requests}");
+}
+
+#[test(paused)]
+async fn a_poller_takes_its_turn_although_the_tries_of_its_process_succeed() {
+    let bed = Bed::new(Layout::Redisson);
+    let busy = bed.client().semaphore("a").permits(5);
+    let polling = bed.client().semaphore("a").permits(5);
+
+    // These holds overlap, so all permits are never free by chance.
+    spawn(async move {
+        for _ in 0..400 {
+            let busy = busy.clone();
+            spawn(async move {
+                let _permit = busy.acquire().await.unwrap();
+                sleep(ms(60)).await;
+            });
+            sleep(ms(25)).await;
+        }
+    });
+    let trying = polling.clone();
+    spawn(async move {
+        for _ in 0..20 {
+            drop(trying.try_acquire().await);
+            sleep(ms(500)).await;
+        }
+    });
+    sleep(ms(100)).await;
+
+    let (permits, waited) = timed(polling.polling(Polling::every(ms(100))).acquire_many(5)).await;
+
+    drop(permits.unwrap());
+    assert!(waited < ms(1_500), "{waited:?}");
 }
 
 #[test(model = [Waiting::PollsEvery(ms(100)), Waiting::LacksChannels])]

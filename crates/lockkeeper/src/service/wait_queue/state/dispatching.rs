@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::countdown::Countdown;
+use super::place::Place;
 use crate::base::clock::Moment;
 use crate::engine::{Channel, Seen, Topic};
 use crate::error::BusyCause;
@@ -26,6 +27,8 @@ pub(super) struct DispatcherState {
     /// The attempt whose owner id waits in the server's queue. The dispatcher runs this same attempt again, so that the
     /// process keeps its position there.
     pub(super) entry: Option<Arc<Attempt>>,
+    /// Set from the first attempt until the dispatcher gets a grant.
+    pub(super) place: Option<Place>,
     pub(super) subscription: Option<(Topic, Arc<Channel>)>,
 }
 
