@@ -72,6 +72,22 @@ jobs:
       - run: docker build -t lockkeeper .
       - run: docker run --rm lockkeeper --version
 
+  # The container of all-checks may not create a network namespace.
+  dropped-packets:
+    if: github.event_name == 'schedule' || inputs.nightly
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    env:
+      LOCKKEEPER_FORBID_SKIPS: 1
+    steps:
+      - uses: actions/checkout@v5
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: sudo apt-get update -qq && sudo apt-get install -qq --no-install-recommends nftables
+      - run: .ci/stores --kubernetes
+      - run: .ci/packets
+
   oldest-rust:
     runs-on: ubuntu-latest
     timeout-minutes: 20

@@ -18,6 +18,7 @@
 //! | [`certificates`] | create a certificate authority and valid or invalid certificates |
 //! | [`proxy`] | delay, hold, lose, duplicate and cut traffic at an exact request or reply |
 //! | [`relay`] | hold back or cut the traffic of any protocol |
+//! | [`network`] | make the kernel drop packets, in a private network namespace |
 //! | [`process`] | run worker programs and kill or freeze them |
 //! | `browser` | open pages in a real headless browser (feature `browser`) |
 //! | [`history`] | record which process held which lock when, and check the record |
@@ -42,6 +43,7 @@ pub mod independent;
 pub mod kubernetes;
 pub mod lanes;
 pub mod managed;
+pub mod network;
 pub mod port;
 pub mod postgres;
 pub mod process;
@@ -78,6 +80,7 @@ pub use lanes::run_length;
 pub use lockkeeper_testkit_macros::test;
 pub use managed::{ManagedRedis, Restriction};
 pub use need::Need;
+pub use network::Network;
 pub use port::free_address;
 pub use postgres::{
     PgBouncer, Pgpool, PostgresBuilder, PostgresServer, Replication, SqlClient, SqlError, StatementRelay,

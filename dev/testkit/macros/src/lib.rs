@@ -5,7 +5,7 @@ use quote::quote;
 use syn::punctuated::Punctuated;
 use syn::{Error, Ident, ItemFn, Meta, Token, parse_macro_input};
 
-const USAGE: &str = "expected a lane (model, wire, stores, timed or long), `LANE = values`, `on = table`, \
+const USAGE: &str = "expected a lane (model, wire, stores, timed, long or packets), `LANE = values`, `on = table`, \
                      `worker`, `paused` or `multi_thread`";
 
 /// Adds a function's rows to the table of tests.
@@ -52,7 +52,7 @@ fn register(arguments: &Punctuated<Meta, Token![,]>, function: &ItemFn) -> syn::
                 rows.push(quote!(rows.extend((#table).rows(#name));));
                 continue;
             }
-            "model" | "wire" | "stores" | "timed" | "long" => word[..1].to_uppercase() + &word[1..],
+            "model" | "wire" | "stores" | "timed" | "long" | "packets" => word[..1].to_uppercase() + &word[1..],
             _ => return Err(Error::new_spanned(argument, USAGE)),
         };
         let lane = Ident::new(&lane, Span::call_site());

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::member::{Member, relayed};
 use super::{Ensemble, Store};
 use crate::programs::stores_folder;
-use crate::{Authority, Identity};
+use crate::{Authority, Identity, network};
 
 /// Options for an [`Ensemble`].
 #[derive(Clone, Debug)]
@@ -93,8 +93,9 @@ impl EnsembleBuilder {
         ensemble
     }
 
+    /// In a [`Network`](crate::Network), the kernel isolates a member, and relays would acknowledge its packets.
     pub(super) fn has_relays(&self) -> bool {
-        self.members > 1 && !self.durable
+        self.members > 1 && !self.durable && !network::is_private()
     }
 
     /// The address at which the other members reach a member's listener.

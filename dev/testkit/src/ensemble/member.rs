@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::Store;
 use crate::server::Running;
-use crate::{Relay, free_address, signal};
+use crate::{Relay, free_address, network, signal};
 
 /// Timeout for a reply to a status request.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -80,6 +80,7 @@ impl Member {
     pub(super) fn spawn(&self, command: &mut Command) -> io::Result<()> {
         let log = File::create(self.folder().join("server.log"))?;
         command.current_dir(self.folder()).stdin(Stdio::null());
+        network::give_own_group(command);
         let child = command.stdout(log.try_clone()?).stderr(log).spawn()?;
         self.condition().running = Some(Running::watched(child, self.folder())?);
         Ok(())

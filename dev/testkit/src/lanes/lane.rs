@@ -1,4 +1,4 @@
-//! The five lanes, and how the tests of each are run.
+//! The lanes, and how the tests of each are run.
 
 use std::fmt;
 use std::num::NonZero;
@@ -20,9 +20,12 @@ pub enum Lane {
     Timed,
     /// Load, chaos, browsers, and every case on every deployment.
     Long,
+    /// Chaos in which the kernel drops packets. It needs the [`Network`](crate::Network) of `.ci/packets`.
+    Packets,
 }
 
 impl Lane {
+    /// The lanes that `all` stands for. [`Packets`](Self::Packets) needs root, so it runs only if it is named.
     pub(super) const ALL: [Self; 5] = [Self::Model, Self::Wire, Self::Stores, Self::Timed, Self::Long];
 
     /// How many tests run at once.
@@ -31,7 +34,7 @@ impl Lane {
             Self::Model => 2,
             // These wait for a server more than they compute.
             Self::Wire | Self::Stores => 3,
-            Self::Timed | Self::Long => 1,
+            Self::Timed | Self::Long | Self::Packets => 1,
         };
         per_core * available_parallelism().map_or(1, NonZero::get)
     }
@@ -41,7 +44,7 @@ impl Lane {
         let seconds = match self {
             Self::Wire | Self::Stores | Self::Timed => 120,
             Self::Model => 300,
-            Self::Long => 600,
+            Self::Long | Self::Packets => 600,
         };
         Duration::from_secs(setting("LOCKKEEPER_WATCHDOG_SECONDS").unwrap_or(seconds))
     }

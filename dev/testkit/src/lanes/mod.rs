@@ -18,7 +18,7 @@
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
-//! | `LOCKKEEPER_LANES` | the lanes to run, separated by commas, or `all` | `model` |
+//! | `LOCKKEEPER_LANES` | the lanes to run, separated by commas, or `all` for all but `packets` | `model` |
 //! | `LOCKKEEPER_SLICE` | `2/6` runs the second sixth of [`Lane::Long`] | all of it |
 //! | `LOCKKEEPER_SLOWEST` | how many of the slowest tests are printed | 20 |
 //! | `LOCKKEEPER_WATCHDOG_SECONDS` | when a test counts as hung | 120 to 600, by lane |

@@ -85,6 +85,7 @@ impl Selection {
             return Ok(());
         }
         match left_out {
+            Some(Lane::Packets) => Err("this test is in another lane: use .ci/packets".to_owned()),
             Some(lane) => Err(format!("this test is in another lane: use ./test --lanes {lane}")),
             None if is_nextest => Err(format!("there is no test {:?}", self.filters)),
             None => Ok(()),
@@ -97,7 +98,8 @@ fn lanes(list: &str) -> Result<Vec<Lane>, String> {
         return Ok(Lane::ALL.to_vec());
     }
     let lane = |word: &str| {
-        let known = Lane::ALL.into_iter().find(|lane| lane.to_string() == word);
+        let mut lanes = Lane::ALL.into_iter().chain([Lane::Packets]);
+        let known = lanes.find(|lane| lane.to_string() == word);
         known.ok_or_else(|| format!("there is no lane {word:?}: use model, wire, stores, timed, long or all"))
     };
     list.split(',').map(lane).collect()

@@ -32,7 +32,7 @@ use crate::ensemble::Framing;
 use crate::programs::find_program;
 use crate::server::wall_clock;
 use crate::skip::is_available;
-use crate::{LossyRelay, Relay, free_address, signal, wait_until};
+use crate::{LossyRelay, Relay, free_address, network, signal, wait_until};
 
 /// Timeout for starting, recovering and catching up.
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
@@ -224,6 +224,7 @@ impl PostgresServer {
         if self.builder.own_clock {
             wall_clock::wind(&mut command, self.folder());
         }
+        network::give_own_group(&mut command);
         let child = command.stdout(log.try_clone().expect("a file")).stderr(log).spawn();
         *self.running() = Some(Postmaster::watched(child.expect("postgres runs"), self.folder()));
         wait_until("PostgreSQL", READY_TIMEOUT, async || {

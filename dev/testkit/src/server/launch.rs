@@ -219,6 +219,7 @@ fn launch(builder: &ServerBuilder, folder: &Path) -> Result<Running, Failure> {
     if builder.own_clock {
         wall_clock::wind(&mut command, folder);
     }
+    crate::network::give_own_group(&mut command);
     let child = command
         .arg(folder.join("server.conf"))
         .args(&builder.arguments)

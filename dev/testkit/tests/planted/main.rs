@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 static HAS_READ_AN_ORDER: AtomicBool = AtomicBool::new(false);
 static COMPANION_RUNS: AtomicBool = AtomicBool::new(false);
 
-#[test(model = [1, 2], wire = [3, 4], stores = [5], timed = [6], long = 7..=13)]
+#[test(model = [1, 2], wire = [3, 4], stores = [5], timed = [6], long = 7..=13, packets = [14])]
 fn numbered(number: i32) {
     // The runner may have begun a line.
     println!("\nran {number}");

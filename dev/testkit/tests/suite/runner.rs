@@ -49,6 +49,7 @@ fn each_row_runs_once_and_only_in_its_lane() {
         ("stores", 5..=5),
         ("timed", 6..=6),
         ("long", 7..=13),
+        ("packets", 14..=14),
         ("stores,wire,wire", 3..=5),
         ("all", 1..=13),
     ] {

@@ -5,11 +5,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lockkeeper::{Candidacy, Election, Keeper, Lease, Token};
-use lockkeeper_testkit::{KubernetesCluster, Relay, first_seed, run_length, wait_until};
+use lockkeeper_testkit::{KubernetesCluster, Network, Relay, first_seed, run_length, wait_until};
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::fixture::{LONG_TIMEOUT, ms, spawn};
+use super::packets::ClientFault;
+use crate::fixture::{LONG_TIMEOUT, SOON, ms, spawn};
 
 const CANDIDATES: usize = 3;
 const LEASE: Duration = Duration::from_secs(3);
@@ -137,4 +138,29 @@ async fn leaders_change_under_faults() {
     checker.abort();
     assert!(checker.await.unwrap_err().is_cancelled());
     note!("{changes} changes of leader: {counts:?}");
+}
+
+/// The successor is in time only if its watch has recovered, or if it polls.
+#[test(packets, multi_thread)]
+async fn a_leader_keeps_its_term_under_short_cuts_and_loss() {
+    let network = Network::private();
+    let cluster = KubernetesCluster::start(1).await;
+    let url = cluster.url(&cluster.fresh_namespace());
+    let stand = |_| Keeper::connect_lazy(&url).unwrap().election("janitor").stand().unwrap();
+    let candidacies = Candidacies::new(Mutex::new((0..CANDIDATES).map(stand).collect()));
+    let checker = spawn(keep_checking(candidacies.clone()));
+    let current_leader = async || leaders(&candidacies).pop().ok_or("none");
+    let (leader, term) = wait_until("a leader", LONG_TIMEOUT, current_leader).await;
+
+    for fault in ClientFault::CUTS_AND_LOSS {
+        fault.inject(&network, &[cluster.address()]).await;
+    }
+    assert_eq!(leaders(&candidacies), [(leader, term)]);
+
+    let candidacy = candidacies.lock().unwrap().remove(leader);
+    candidacy.resign().await.unwrap();
+    wait_until("a successor", SOON, current_leader).await;
+
+    checker.abort();
+    assert!(checker.await.unwrap_err().is_cancelled());
 }

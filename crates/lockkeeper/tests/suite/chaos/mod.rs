@@ -11,6 +11,7 @@ mod cluster;
 mod driver;
 mod job;
 mod kubernetes;
+mod packets;
 mod postgres;
 pub(crate) mod processes;
 mod quorum;

@@ -61,11 +61,10 @@ pub(super) async fn keeper(server: &RedisServer) -> Keeper {
         .unwrap()
 }
 
-#[test(multi_thread, long = [Fault::CutConnections, Fault::FlushScripts, Fault::FlushData, Fault::Freeze, Fault::RestartEmpty, Fault::RunOutOfMemory, Fault::BecomeReplica])]
-async fn no_holds_overlap_under_a_repeated_fault(fault: Fault) {
-    let loses_data = matches!(fault, Fault::FlushData | Fault::RestartEmpty);
+/// A job for each object. The semaphore's permits must be set first.
+pub(super) fn jobs() -> Vec<Job> {
     let job = Job::new(ms(3_000), Some(ms(4_000)));
-    let jobs = vec![
+    vec![
         job.doing(&[Work::Mutex], &[HOT]),
         job.doing(&[Work::Fair], &["fair"]),
         job.doing(&[Work::Fenced], &["fenced"]),
@@ -75,8 +74,13 @@ async fn no_holds_overlap_under_a_repeated_fault(fault: Fault) {
         job.doing(&[Work::Upgrade], &["upgrade"]),
         job.doing(&[Work::Permit], &[SEMAPHORE]),
         job.doing(&[Work::Election], &["election"]),
-    ];
-    let (server, mut run) = (RedisServer::start(), Run::new(jobs, SOON));
+    ]
+}
+
+#[test(multi_thread, long = [Fault::CutConnections, Fault::FlushScripts, Fault::FlushData, Fault::Freeze, Fault::RestartEmpty, Fault::RunOutOfMemory, Fault::BecomeReplica])]
+async fn no_holds_overlap_under_a_repeated_fault(fault: Fault) {
+    let loses_data = matches!(fault, Fault::FlushData | Fault::RestartEmpty);
+    let (server, mut run) = (RedisServer::start(), Run::new(jobs(), SOON));
     let keepers = [keeper(&server).await, keeper(&server).await];
     let semaphore = keepers[0].semaphore(SEMAPHORE);
     semaphore.set_permits(PERMITS).await.unwrap();
