@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Shared};
 use futures_util::{FutureExt, TryStreamExt};
@@ -30,6 +31,13 @@ use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
 const OLDEST_SERVER: i32 = 14;
+
+/// How long the kernel keeps a socket whose peer is silent, which is much longer than on the other stores.
+///
+/// The keeper closes a connection when a call on it times out. If the network is cut, the kernel must keep resending
+/// that close until the cut ends. Otherwise the server would keep the connection for hours, and a few short cuts would
+/// use up its `max_connections`. No call waits for this timeout, because each has its own, and waiters poll.
+const SOCKET_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An SQL comment that makes the pooler Pgpool-II send a query to the primary. Without it, Pgpool-II may send a
 /// `SELECT` to a standby. Calls of procedures need no such comment, because they always go to the primary.
@@ -120,7 +128,10 @@ impl PostgresConnection {
 
         let stream = match &address {
             // No TLS yet, because PostgreSQL negotiates it within its own protocol.
-            Some(address) => address.open(None).await,
+            Some(address) => address
+                .open_tcp(SOCKET_TIMEOUT)
+                .await
+                .map(|stream| Box::new(stream) as ServerStream),
             None => open_socket(&config.session.members[0]).await,
         };
         let stream = stream.map_err(|error| StepError::not_sent(format!("{server}: {error}")))?;
