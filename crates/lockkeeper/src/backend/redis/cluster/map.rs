@@ -13,7 +13,7 @@ use crate::backend::redis::{RedisConfig, connecting_error};
 use crate::engine::{Cause, StepError};
 use crate::error::Error;
 
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct SlotRange {
     first: u16,
     last: u16,
@@ -21,7 +21,7 @@ struct SlotRange {
 }
 
 /// The slot ranges as one node reported them, in ascending order.
-#[derive(Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct SlotMap(Vec<SlotRange>);
 
 impl SlotMap {
