@@ -281,12 +281,19 @@ impl CallQueue {
             search.round_trips.fetch_add(1, Ordering::Relaxed);
         }
 
+        // On an old primary, a heartbeat can fail without ending its connection, for example with a lock timeout. The
+        // next one must not prefer that connection.
+        let is_heartbeat = matches!(self.kind, CallKind::Heartbeat(_));
+        if is_heartbeat {
+            pooled.has_confirmed = false;
+        }
+
         // If this fails, the call itself is never sent, so the error has no effect.
         let admitted = admit(connection, &mut pooled.schema, call.purpose, timeout).await;
         admitted.map_err(|error| StepError::none(error.cause))?;
 
         let reply = within(timeout, &connection.server, call.run(connection, self.flush_lock)).await?;
-        if matches!(self.kind, CallKind::Heartbeat(_)) {
+        if is_heartbeat {
             // A heartbeat is flushed, so its success shows that this server is the real primary. Make it the server
             // that the keeper's other calls use.
             let confirmed = time::timeout(timeout, search.confirm(connection)).await;

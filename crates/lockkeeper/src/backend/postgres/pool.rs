@@ -93,7 +93,7 @@ pub(super) struct PooledConnection {
     pub(super) connection: PostgresConnection,
     /// What this connection has found out about the schema. `None` before its first call.
     pub(super) schema: Option<SchemaFacts>,
-    /// Whether a heartbeat has succeeded on this connection.
+    /// Whether the latest heartbeat on this connection has succeeded.
     ///
     /// Heartbeats then keep using this connection, even if another server becomes current. That matters after a
     /// failover:
@@ -241,8 +241,8 @@ impl ConnectionPool {
         // Ignore a failure to connect from before this caller began to wait. The caller gets a fresh attempt.
         let failure = state.failure.as_ref().filter(|(time, _)| *time >= asked);
 
-        // Drop the connections that no call may use: closed ones, and those to a server that is not current, unless a
-        // heartbeat has succeeded on them.
+        // Drop the connections that no call may use: closed ones, and those to a server that is not current, unless
+        // their latest heartbeat has succeeded.
         let is_current = |idle: &PooledConnection| self.search.is_current(&idle.connection);
         (state.idle).retain(|_, idle| !idle.connection.is_closed() && (idle.has_confirmed || is_current(idle)));
 

@@ -12,7 +12,7 @@
 //! The old primary can become current again, simply by accepting a new connection. Two rules limit the harm:
 //!
 //! - If a flush fails on the current server, the next search for the primary tries that server last.
-//! - The pool keeps a connection on which a heartbeat has succeeded, even if its server is not current
+//! - The pool keeps a connection whose latest heartbeat has succeeded, even if its server is not current
 //!   (`PooledConnection::has_confirmed`).
 
 use std::sync::atomic::AtomicU64;

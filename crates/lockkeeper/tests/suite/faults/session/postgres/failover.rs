@@ -6,7 +6,7 @@ use lockkeeper::{HoldState, Lease, Refusal};
 use lockkeeper_testkit::{PostgresServer, Replication, free_address, wait_until, with_parameters};
 
 use super::fence::{STALE, fenced};
-use super::{HOUR, LONG_TIMEOUT, assert_refused, enqueue, is_busy, lock, mutex, quiet, try_connect};
+use super::{HOUR, LONG_TIMEOUT, assert_refused, enqueue, is_busy, lock, mutex, next_heartbeat, quiet, try_connect};
 use crate::fixture::{soon, spawn};
 
 const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND application_name LIKE 'lockkeeper%'";
@@ -129,6 +129,34 @@ async fn a_deposed_primary_expires_no_session() {
     let holders = "SELECT token FROM lockkeeper.exclusive_holder('a')";
     assert_eq!(primary.sql(holders).await, [guard.token().to_string()]);
     wait_until("a renewal", LONG_TIMEOUT, async || guard.extend(HOUR).await).await;
+}
+
+/// A backend that waits for the lost standby keeps its row locks. If it has locked the session's row, heartbeats fail
+/// there with a lock timeout, which leaves their connection open.
+#[test(timed, multi_thread)]
+async fn heartbeats_leave_a_deposed_primary_on_which_their_session_is_locked() {
+    let (primary, standby) = pair(Replication::Synchronous).await;
+    let url = PostgresServer::url_of(&[primary.address(), standby.address()]);
+    let keeper = try_connect(&url).await.unwrap();
+    let guard = keeper.mutex("a").lock().await.unwrap();
+    next_heartbeat(&guard).await;
+
+    // A keeper runs this step after it has lost a reply.
+    let settle = "SELECT lockkeeper.settle(id, generation) FROM lockkeeper.session";
+    let client = primary.client().await;
+    standby.upstream().hold();
+    let _stuck = spawn(async move { client.try_sql(settle).await });
+    standby.promote().await;
+    let blocked = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
+    primary.wait_for_rows(blocked, &["1"]).await;
+
+    // This call fails on a second connection, and so finds the new primary.
+    drop(keeper.mutex("b").max_wait(LONG_TIMEOUT).lock().await.unwrap());
+
+    tokio::select! {
+        () = next_heartbeat(&guard) => {}
+        reason = guard.lost() => panic!("the heartbeats have stayed with the old primary: {reason:?}"),
+    }
 }
 
 /// Such a backend outlives its connection, so each retry could use up another of `max_connections`.
