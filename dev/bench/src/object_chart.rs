@@ -20,32 +20,32 @@ struct ChartRow {
 const ROWS: &[ChartRow] = &[
     ChartRow {
         line: "mutex",
-        heading: ["Mutex", "32 clients"],
+        heading: ["Mutex, 5 ms holds", "32 clients"],
         peer: Redisson,
     },
     ChartRow {
         line: "fair-mutex",
-        heading: ["Fair mutex", "32 clients"],
+        heading: ["Fair mutex, 5 ms holds", "32 clients"],
         peer: Redisson,
     },
     ChartRow {
         line: "readers",
-        heading: ["Read lock", "800 readers"],
+        heading: ["Read lock, 20 ms holds", "800 readers"],
         peer: Redisson,
     },
     ChartRow {
         line: "writers",
-        heading: ["Write lock", "32 clients"],
+        heading: ["Write lock, 5 ms holds", "32 clients"],
         peer: Redisson,
     },
     ChartRow {
         line: "multi-lock",
-        heading: ["Multi lock", "128 callers, 2 of 10 names"],
+        heading: ["Multi lock, 5 ms holds", "128 callers, 2 of 10 names"],
         peer: Redisson,
     },
     ChartRow {
         line: "4-permits",
-        heading: ["Semaphore", "32 clients, 4 permits"],
+        heading: ["Semaphore, 20 ms holds", "32 clients, 4 permits"],
         peer: Redisson,
     },
     ChartRow {
@@ -55,12 +55,12 @@ const ROWS: &[ChartRow] = &[
     },
     ChartRow {
         line: "redlock",
-        heading: ["Redlock", "32 clients, 3 nodes"],
+        heading: ["Redlock, 5 ms holds", "32 clients, 3 nodes"],
         peer: Rslock,
     },
     ChartRow {
         line: "free-mutex",
-        heading: ["Uncontended mutex", "64 callers, 64 names"],
+        heading: ["Uncontended mutex", "64 names, empty holds"],
         peer: Rslock,
     },
 ];

@@ -199,12 +199,28 @@ fn links_between_chapters_work_on_a_code_host_and_in_rustdoc() {
 
 /// The README leads newcomers to these chapters, as Markdown files.
 #[test]
-fn the_first_chapters_use_nothing_that_only_rustdoc_renders() {
+fn the_first_chapters_have_no_links_that_only_rustdoc_renders() {
     for chapter in [include_str!("tutorial.md"), include_str!("redisson.md")] {
-        for (index, part) in chapter.split("```").enumerate() {
-            let is_code = index % 2 == 1;
-            let rustdoc_only = if is_code { "\n# " } else { "`]" };
-            assert!(!part.contains(rustdoc_only), "{part}");
+        for prose in chapter.split("```").step_by(2) {
+            assert!(!prose.contains("`]"), "{prose}");
+        }
+    }
+}
+
+/// A code host shows such lines, and they do not compile when they are pasted.
+#[test]
+fn no_example_has_lines_that_rustdoc_hides() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/guide");
+    for entry in fs::read_dir(folder).expect("the guide") {
+        let path = entry.expect("the guide").path();
+        if path.extension().is_none_or(|extension| extension != "md") {
+            continue;
+        }
+
+        let text = fs::read_to_string(&path).expect("a chapter");
+        let examples = text.split("```").filter(|part| part.starts_with("rust"));
+        for line in examples.flat_map(str::lines) {
+            assert!(!line.trim_start().starts_with("# "), "{path:?}: {line}");
         }
     }
 }

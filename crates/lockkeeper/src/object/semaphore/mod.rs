@@ -276,6 +276,9 @@ impl Semaphore {
 
     /// Returns the number of available permits. It is negative if more are held than the total allows.
     ///
+    /// This reads the server's number, which is 0 until it is set. A total that [`permits`](Self::permits) declares is
+    /// stored only by the first acquire.
+    ///
     /// # Errors
     /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
