@@ -1,4 +1,11 @@
 //! Draws workloads from seeds, and checks that each recovers from a disturbance.
+//!
+//! The draw leaves out two kinds of workload that are known not to recover. The guide warns of both:
+//!
+//! - **Pollers in a queue with a strict order**, which are those of a fair mutex and all outside Redis. All waiters
+//!   wait for each poll of the first, so a backlog may never end.
+//! - **Writers whose waits are shorter than two reads**, among overlapping readers. Once one has timed out, the next
+//!   takes a new place with only the rest of its wait, and so on.
 
 use std::time::Duration;
 
@@ -63,10 +70,6 @@ fn draw_workload(random: &mut Rng) -> Workload {
     }
 }
 
-/// Whether the draw includes pollers.
-///
-/// In a queue with a strict order, all waiters wait for each poll of the first, so a backlog may never end. The guide
-/// advises against polling there.
 fn may_poll(store: Store, object: Object) -> bool {
     let has_strict_order = object == Object::FairMutex || !matches!(store, Store::Redis | Store::Quorum);
     let has_polling_option = object != Object::AnyOf;
