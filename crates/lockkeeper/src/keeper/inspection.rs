@@ -6,11 +6,10 @@
 use futures_util::future::BoxFuture;
 
 use super::Keeper;
-use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
-use crate::engine::{Freshness, Holder, Inspect, Inspection};
+use crate::engine::{Freshness, Holder, Inspection};
 use crate::error::Error;
-use crate::service::operation::ask_once;
+use crate::service::operation::inspect;
 
 impl Keeper {
     /// Reads the state of any kind of object, without changing it.
@@ -83,13 +82,6 @@ impl Keeper {
 
     /// Inspects `name` without looking up the processes of its holders and waiters.
     pub(super) async fn read_name(&self, name: &Name, freshness: Freshness) -> Result<Inspection, Error> {
-        let step = Inspect {
-            name: name.clone(),
-            freshness,
-        };
-        // `ask_once` needs the wanted kind for the message of `Error::WrongKind`. An inspection accepts every kind, so
-        // this is only a placeholder.
-        let wanted = ObjectKind::Other("name");
-        Ok(*ask_once(&self.core, step, "inspecting", name, wanted).await?)
+        inspect(&self.core, name, freshness).await
     }
 }

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use tokio::sync::{Notify, SetOnce};
 
@@ -77,16 +76,12 @@ impl InFlightReleases {
 impl Core {
     /// Lets the pending releases of a name go first, so that a query does not find the hold of a dropped guard.
     ///
-    /// Returns how long it has waited. If a release is lost, the query still has half of its time.
-    pub(crate) async fn let_releases_pass(&self, name: &Name) -> Duration {
-        if !self.releases.includes(name) {
-            return Duration::ZERO;
+    /// If a release is lost, the query still has half of its time.
+    pub(crate) async fn let_releases_pass(&self, name: &Name) {
+        if self.releases.includes(name) {
+            let timeout = self.settings.response_timeout.min(self.settings.unreachable_after) / 2;
+            Box::pin(self.timeout_at(self.now().plus(timeout), self.wait_for_releases(name))).await;
         }
-
-        let started = self.now();
-        let timeout = self.settings.response_timeout.min(self.settings.unreachable_after) / 2;
-        Box::pin(self.timeout_at(started.plus(timeout), self.wait_for_releases(name))).await;
-        self.clock_now().since(started).min(timeout)
     }
 
     /// Waits for the releases of a name that are pending now. It ignores those that begin later.

@@ -122,3 +122,15 @@ async fn a_lost_release_leaves_a_query_half_of_its_time((response_timeout, unrea
     assert_eq!(available.unwrap(), 4);
     assert_eq!(took, ms(100) + ROUND_TRIP);
 }
+
+#[test(paused)]
+async fn an_inspection_after_a_drop_has_its_whole_response_timeout() {
+    let bed = Bed::new(Layout::Redisson);
+    let client = bed.client_within(ms(200));
+    let guard = client.mutex("a").lock().await.unwrap();
+    client.link.on(Matcher::requests()).delay_requests(ms(120));
+
+    drop(guard);
+
+    assert!(!client.inspect("a").await.unwrap().is_held());
+}
