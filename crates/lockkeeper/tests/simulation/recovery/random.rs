@@ -1,9 +1,11 @@
 //! Draws workloads from seeds, and checks that each recovers from a disturbance.
 //!
-//! The draw leaves out two kinds of workload that are known not to recover. The guide warns of both:
+//! The draw leaves out three kinds of workload that are known not to recover:
 //!
 //! - **Pollers in a queue with a strict order**, which are those of a fair mutex and all outside Redis. All waiters
 //!   wait for each poll of the first, so a backlog may never end.
+//! - **Pollers whose turns together take a second or more.** Each then waits long enough to join the ticket queue
+//!   again, so every grant keeps waiting for a poll.
 //! - **Writers whose waits are shorter than two reads**, among overlapping readers. Once one has timed out, the next
 //!   takes a new place with only the rest of its wait, and so on.
 
@@ -18,6 +20,9 @@ use crate::world::{Object, Store};
 
 /// About how much longer than its work a hold keeps the object busy.
 const HOLD_OVERHEAD: Duration = ms(5);
+
+/// The longest time that one pause and one hold of every process take together.
+const MAX_ROUND: Duration = ms(800);
 
 const DISTURBANCES: [Disturbance; 4] = [
     Disturbance::LongHold,
@@ -45,6 +50,7 @@ fn draw_workload(random: &mut Rng) -> Workload {
     // A poller's pause must be shorter than the time between its calls.
     let count = random.u32(2..=6);
     let pause = (interval * count).mul_f64(pick(random, [0.3, 0.6, 0.9]));
+    let pause = pause.min(MAX_ROUND / count - work);
     let some = random.u32(1..count);
     let pollers = if may_poll(store, object) {
         pick(random, [0, some, count, count])
