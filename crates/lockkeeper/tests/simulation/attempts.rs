@@ -6,7 +6,7 @@ use lockkeeper::{Error, Keeper, Layout, Polling};
 use tokio::time::sleep;
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{Bed, locking, ms, secs, timed};
+use crate::fixture::{SimulatedRedis, locking, ms, secs, timed};
 
 const FOUR: Polling = Polling::every(ms(200)).attempts(4);
 
@@ -46,11 +46,11 @@ async fn all_callers_give_up_together(store: Store) {
 
 #[test(paused)]
 async fn a_caller_gives_up_behind_one_that_keeps_waiting() {
-    let bed = Bed::new(Layout::Redisson);
-    let held = bed.client().mutex("a").lock().await.unwrap();
-    let mutex = bed.client().mutex("a");
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let held = redis.client().mutex("a").lock().await.unwrap();
+    let mutex = redis.client().mutex("a");
     let patient = locking(&mutex);
-    bed.somebody_listens("a").await;
+    redis.wait_for_subscriber("a").await;
     gives_up(mutex.polling(FOUR).lock()).await;
     held.unlock().await.unwrap();
     let (served, took) = timed(patient).await;
@@ -59,10 +59,10 @@ async fn a_caller_gives_up_behind_one_that_keeps_waiting() {
 
 #[test(paused)]
 async fn the_members_of_a_multi_lock_share_the_attempts() {
-    let bed = Bed::new(Layout::Redisson);
-    bed.server().occupy("a", bed.layout, Some(ms(380)));
-    bed.server().occupy("b", bed.layout, Some(secs(60)));
-    gives_up(bed.client().multi_lock(["a", "b"]).polling(FOUR).lock()).await;
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    redis.server().occupy("a", redis.layout, Some(ms(380)));
+    redis.server().occupy("b", redis.layout, Some(secs(60)));
+    gives_up(redis.client().multi_lock(["a", "b"]).polling(FOUR).lock()).await;
 }
 
 #[test(paused, model = STORES)]
@@ -97,8 +97,8 @@ async fn the_last_attempt_waits_for_a_slow_server(store: Store) {
 
 #[test(paused)]
 async fn the_shorter_of_attempts_and_wait_timeout_wins() {
-    let bed = Bed::new(Layout::Redisson);
-    let mutex = bed.client().mutex("a").polling(FOUR);
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let mutex = redis.client().mutex("a").polling(FOUR);
     let _held = mutex.lock().await.unwrap();
     gives_up(mutex.clone().max_wait(ms(700)).lock()).await;
     let (result, took) = timed(mutex.max_wait(ms(300)).lock()).await;
@@ -108,9 +108,9 @@ async fn the_shorter_of_attempts_and_wait_timeout_wins() {
 
 #[test(paused, model = [1_u32, 4])]
 async fn a_silent_server_is_not_reported_as_busy(attempts: u32) {
-    let bed = Bed::new(Layout::Redisson);
-    bed.network.freeze(0);
-    let mutex = bed.client().mutex("a").polling(FOUR.attempts(attempts));
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    redis.network.freeze(0);
+    let mutex = redis.client().mutex("a").polling(FOUR.attempts(attempts));
     let (result, took) = timed(mutex.lock()).await;
     assert!(result.as_ref().is_err_and(Error::is_unreachable), "{result:?}");
     assert!(took < secs(11), "{took:?}");

@@ -8,7 +8,7 @@ use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, MutexGuard, Unlocked};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::fixture::{Bed, ROUND_TRIP, acquires, hour, ms, releases, runs, secs, spawn, timed};
+use crate::fixture::{ROUND_TRIP, SimulatedRedis, acquires, hour, ms, releases, runs, secs, spawn, timed};
 
 /// It takes the server longer than a response timeout.
 const BURST: usize = 1_000;
@@ -165,13 +165,13 @@ async fn a_timeout_covers_the_queue_and_leaves_nothing_behind(family: Family) {
 
 #[test(paused)]
 async fn a_silent_shard_delays_no_other_and_is_not_hidden_by_it() {
-    let bed = Bed::new(Layout::Redisson);
-    bed.network.keep_log(false);
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    redis.network.keep_log(false);
     let options = ModelOptions {
         shard_of: |name| name.starts_with("silent").into(),
         ..ModelOptions::default()
     };
-    let client = bed.client_with(Keeper::builder(), options);
+    let client = redis.client_with(Keeper::builder(), options);
     let is_silent = Matcher::any().when(|call| call.names.iter().any(|name| name.starts_with("silent")));
     client.link.on(is_silent).black_hole();
     let silent = tries(&client, "silent", BURST);
@@ -181,7 +181,7 @@ async fn a_silent_shard_delays_no_other_and_is_not_hidden_by_it() {
         let (guard, took) = timed(client.mutex("healthy").lock()).await;
         drop(guard.unwrap());
         sleep(ROUND_TRIP).await;
-        assert_eq!((took, bed.server().exists("healthy")), (ROUND_TRIP, false));
+        assert_eq!((took, redis.server().exists("healthy")), (ROUND_TRIP, false));
     }
     for (ended, took) in join_all(silent).await.into_iter().map(Result::unwrap) {
         assert_eq!((ended.unwrap_err().is_unreachable(), took), (true, secs(2)));
@@ -191,7 +191,7 @@ async fn a_silent_shard_delays_no_other_and_is_not_hidden_by_it() {
 /// As in a buffered stream whose consumer takes another lock.
 #[test(paused)]
 async fn callers_that_are_not_polled_block_no_other() {
-    let client = Bed::new(Layout::Redisson).client();
+    let client = SimulatedRedis::new(Layout::Redisson).client();
     let mutexes = Vec::from_iter((0..1_000).map(|number| client.mutex(&format!("row{number}"))));
     let mut stalled = Vec::from_iter(mutexes.iter().map(|mutex| Box::pin(mutex.lock())));
     for locking in &mut stalled {
@@ -204,7 +204,7 @@ async fn callers_that_are_not_polled_block_no_other() {
 /// The first request is lost, and the renewals of another hold show that the server works.
 #[test(paused)]
 async fn a_try_is_retried_while_the_server_answers_others() {
-    let client = Bed::new(Layout::Redisson).client();
+    let client = SimulatedRedis::new(Layout::Redisson).client();
     let _chatty = chatty_hold(&client).await;
     client.link.on(acquires("a")).times(1).black_hole();
     drop(client.mutex("a").try_lock().await.unwrap());
@@ -248,7 +248,7 @@ async fn chatty_hold(keeper: &Keeper) -> MutexGuard {
 
 #[test(paused, model = [false, true])]
 async fn an_unlock_that_is_not_polled_blocks_no_later_caller(waits: bool) {
-    let client = Bed::new(Layout::Redisson).client();
+    let client = SimulatedRedis::new(Layout::Redisson).client();
     let (_chatty, mutex) = (chatty_hold(&client).await, client.mutex("a"));
     let mut stalled = Box::pin(mutex.lock().await.unwrap().unlock());
     assert!(poll_immediate(&mut stalled).await.is_none());
@@ -263,7 +263,7 @@ async fn an_unlock_that_is_not_polled_blocks_no_later_caller(waits: bool) {
 
 #[test(paused)]
 async fn reading_a_leader_ends_although_the_server_answers_others() {
-    let client = Bed::new(Layout::Redisson).client();
+    let client = SimulatedRedis::new(Layout::Redisson).client();
     let _chatty = chatty_hold(&client).await;
     client.link.on(Matcher::requests().named("seat")).black_hole();
     let (leader, took) = timed(client.election("seat").leader()).await;

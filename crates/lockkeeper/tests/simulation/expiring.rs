@@ -7,7 +7,7 @@ use tokio::runtime::Handle;
 use tokio::time::sleep;
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{Bed, Warnings, locking, ms, secs, timed};
+use crate::fixture::{SimulatedRedis, Warnings, locking, ms, secs, timed};
 
 const LEASE: Duration = secs(10);
 const FIXED: Lease = Lease::fixed(LEASE);
@@ -49,8 +49,8 @@ async fn local_waiters_wait_for_the_expiry_and_nothing_is_logged(store: Store) {
 
 #[test(paused)]
 async fn a_quorum_keeps_the_lock_for_its_lease() {
-    let bed = Bed::quorum(3, Layout::Redisson);
-    assert_local_waiters_get_one_lease_each(bed.client().mutex("a")).await;
+    let redis = SimulatedRedis::quorum(3, Layout::Redisson);
+    assert_local_waiters_get_one_lease_each(redis.client().mutex("a")).await;
 }
 
 #[test(paused, model = STORES)]
@@ -104,8 +104,8 @@ async fn expired_locks_leave_no_task(store: Store) {
 
 #[test(paused)]
 async fn a_lost_guard_comes_back() {
-    let bed = Bed::new(Layout::Redisson);
-    let guard = bed.client().mutex("a").lease(FIXED).lock().await.unwrap();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let guard = redis.client().mutex("a").lease(FIXED).lock().await.unwrap();
     sleep(LEASE).await;
     let (guard, error) = guard.leave_to_expire().unwrap_err().into_parts();
     assert!(error.is_lost(), "{error:?}");

@@ -6,17 +6,17 @@ use lockkeeper::simulation::{CallKind, Fault, Matcher, ModelOptions};
 use lockkeeper::{Error, Keeper, Layout, Lease, Refusal, Unlocked};
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{Bed, ROUND_TRIP, acquires, locking, ms, releases, secs, soon, timed};
+use crate::fixture::{ROUND_TRIP, SimulatedRedis, acquires, locking, ms, releases, secs, soon, timed};
 
 /// The events of one acquire under a fault, each with its time.
 async fn events_under(fault: Fault) -> String {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client();
-    bed.network.choose(move |call| (call.number == 0).then_some(fault));
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
+    redis.network.choose(move |call| (call.number == 0).then_some(fault));
     let locked = locking(&client.mutex("a"));
     sleep(secs(1)).await;
     drop(locked);
-    let events = bed.network.trace().into_iter().filter_map(|line| {
+    let events = redis.network.trace().into_iter().filter_map(|line| {
         let (at, event) = line.split_once(" #0 link 0 node 0 Acquire ")?;
         (!event.starts_with(['[', 's'])).then(|| format!("{event} {at}"))
     });
@@ -45,8 +45,8 @@ async fn each_fault_has_its_effect() {
 
 #[test(paused)]
 async fn a_rule_fires_at_its_match_and_holds_until_it_is_released() {
-    let bed = Bed::new(Layout::Redisson);
-    let (client, other) = (bed.client(), bed.client());
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let (client, other) = (redis.client(), redis.client());
     let held = client.link.on(acquires("a")).nth(2).hold_requests();
     for mutex in [other.mutex("a"), client.mutex("b"), client.mutex("a")] {
         let (unlocked, took) = timed(async { mutex.lock().await?.unlock().await }).await;
@@ -55,26 +55,26 @@ async fn a_rule_fires_at_its_match_and_holds_until_it_is_released() {
     let locked = locking(&client.mutex("a"));
     held.fired().await;
     sleep(secs(1)).await;
-    assert!(!bed.server().exists("a"));
+    assert!(!redis.server().exists("a"));
     let released = Instant::now();
     held.release();
     let (guard, at) = locked.await.unwrap().unwrap();
     assert_eq!(at - released, ROUND_TRIP);
-    assert_eq!(bed.server().holder("a").as_deref(), Some(guard.owner()));
+    assert_eq!(redis.server().holder("a").as_deref(), Some(guard.owner()));
     assert_eq!((held.times_fired(), client.traffic("a")), (1, [2, 0, 1]));
 }
 
 #[test(paused)]
 async fn without_latency_a_request_takes_no_time() {
-    let bed = Bed::new(Layout::Redisson);
-    bed.network.set_latency(Duration::ZERO);
-    assert_eq!(timed(bed.client().mutex("a").lock()).await.1, Duration::ZERO);
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    redis.network.set_latency(Duration::ZERO);
+    assert_eq!(timed(redis.client().mutex("a").lock()).await.1, Duration::ZERO);
 }
 
 #[test(paused)]
 async fn a_request_after_its_use_by_is_refused() {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client_within(ms(100));
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client_within(ms(100));
     client.link.on(acquires("a")).nth(1).delay_requests(ms(100));
     // A retry has a later use-by.
     client
@@ -84,29 +84,29 @@ async fn a_request_after_its_use_by_is_refused() {
     client.link.on(releases("a")).black_hole();
     drop(locking(&client.mutex("a")));
     sleep(secs(1)).await;
-    assert!(!bed.server().exists("a"));
+    assert!(!redis.server().exists("a"));
 }
 
 #[test(paused)]
 async fn a_crashed_process_sends_nothing_and_loses_its_subscriptions() {
-    let bed = Bed::new(Layout::Redisson);
-    let (client, other) = (bed.client(), bed.client());
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let (client, other) = (redis.client(), redis.client());
     let _theirs = other.mutex("theirs").lock().await.unwrap();
     let guard = client.mutex("own").lock().await.unwrap();
     drop(locking(&client.mutex("theirs")));
-    bed.somebody_listens("theirs").await;
+    redis.wait_for_subscriber("theirs").await;
     client.link.crash();
-    bed.network.clear_log();
+    redis.network.clear_log();
     drop(guard);
     sleep(secs(20)).await;
-    assert_eq!((client.link.log(), bed.server().channels()), (vec![], vec![]));
-    assert!(bed.server().exists("own"));
+    assert_eq!((client.link.log(), redis.server().channels()), (vec![], vec![]));
+    assert!(redis.server().exists("own"));
 }
 
 #[test(paused)]
 async fn a_waiter_subscribes_again_after_a_partition() {
-    let bed = Bed::new(Layout::Redisson);
-    let (client, guard) = (bed.client(), bed.lock_after_waiting("a").await);
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let (client, guard) = (redis.client(), redis.lock_after_waiting("a").await);
     let waiting = locking(&client.mutex("a"));
     sleep(ROUND_TRIP * 4).await;
     client.link.partition_for(secs(3));
@@ -119,7 +119,7 @@ async fn a_waiter_subscribes_again_after_a_partition() {
 
 #[test(paused)]
 async fn keys_expire_by_the_clock_of_the_server() {
-    let server = Bed::new(Layout::Plain).server().clone();
+    let server = SimulatedRedis::new(Layout::Plain).server().clone();
     server.set_text("short", "", Some(secs(1)));
     server.set_text("long", "", Some(secs(10)));
     server.step_clock_forward(secs(2));
@@ -129,18 +129,18 @@ async fn keys_expire_by_the_clock_of_the_server() {
 
 #[test(paused)]
 async fn a_quorum_needs_a_majority_and_waits_out_a_restart() {
-    let bed = Bed::quorum(3, Layout::Redisson);
+    let redis = SimulatedRedis::quorum(3, Layout::Redisson);
     let options = ModelOptions {
         quarantine: Some(secs(60)),
         ..ModelOptions::default()
     };
-    let client = bed.client_with(Keeper::builder(), options);
+    let client = redis.client_with(Keeper::builder(), options);
     let mutex = client.mutex("a").lease(Lease::fixed(secs(5)));
-    bed.network.stop(0);
+    redis.network.stop(0);
     let guard = soon("a majority", mutex.lock()).await.unwrap();
-    assert_eq!(bed.count("a"), 2);
+    assert_eq!(redis.count("a"), 2);
     guard.unlock().await.unwrap();
-    bed.node(1).restart();
+    redis.node(1).restart();
     let failed = mutex.try_lock().await;
     assert!(matches!(failed, Err(Error::NoQuorum { .. })), "{failed:?}");
     sleep(secs(60)).await;
@@ -150,11 +150,11 @@ async fn a_quorum_needs_a_majority_and_waits_out_a_restart() {
 
 #[test(paused)]
 async fn a_holder_keeps_its_name_after_a_crash() {
-    let bed = Bed::new(Layout::Redisson);
-    let holder = bed.connect(Keeper::builder()).await;
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let holder = redis.connect(Keeper::builder()).await;
     let _guard = holder.mutex("a").lock().await.unwrap();
     for ending in ["connected", "not connected"] {
-        let operator = bed.client();
+        let operator = redis.client();
         let mut found = operator.inspect("a").await.unwrap();
         operator.look_up_holder_connections([&mut found]).await;
         let (described, expected) = (

@@ -6,7 +6,7 @@ use lockkeeper::{Error, Keeper, Layout, Lease, Polling};
 use tokio::time::{sleep, timeout};
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{Bed, Warnings, hourly, locking, ms, runs, secs, spawn, succeeding, timed};
+use crate::fixture::{SimulatedRedis, Warnings, hourly, locking, ms, runs, secs, spawn, succeeding, timed};
 
 const ADVICE: &str = "if this caller already holds it, use a Scope";
 
@@ -46,8 +46,8 @@ async fn only_the_holders_own_errors_name_this_process(store: Store) {
 
 #[test(paused)]
 async fn an_expired_hold_or_one_of_several_names_is_not_blamed() {
-    let bed = Bed::new(Layout::Redisson);
-    let (client, other) = (bed.client(), bed.client());
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let (client, other) = (redis.client(), redis.client());
     let fair = client.fair_mutex("fair").lease(Lease::fixed(secs(1)));
     let _own = (fair.lock().await.unwrap(), client.mutex("a").lock().await.unwrap());
     sleep(secs(2)).await;

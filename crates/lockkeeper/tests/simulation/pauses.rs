@@ -7,7 +7,7 @@ use lockkeeper::simulation::{Matcher, Network, seed};
 use lockkeeper::{CountingSemaphore, Effect, Keeper, Layout};
 use tokio::time::{advance, sleep, timeout};
 
-use crate::fixture::{Bed, Client, SteeredClock, acquires, ms, secs, soon};
+use crate::fixture::{Client, SimulatedRedis, SteeredClock, acquires, ms, secs, soon};
 use crate::slow::{SlowStore, keepers, models};
 
 const PAUSE: Duration = secs(70);
@@ -45,8 +45,8 @@ async fn the_pause_of_a_caller_is_no_silence_of_the_server(store: SlowStore) {
 
 #[test(paused)]
 async fn a_request_that_a_pause_has_made_late_is_no_outage() {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
     let _late = client.link.on(acquires("a")).nth(1).delay_requests(secs(3));
     let mutex = client.mutex("a");
     let mut locking = pin!(mutex.lock());
@@ -63,8 +63,8 @@ async fn counter(client: &Client, permits: u32) -> CountingSemaphore {
 
 #[test(paused, model = [1_u32, 3_u32])]
 async fn permits_without_a_lease_are_still_good_after_a_pause(permits: u32) {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
     let semaphore = counter(&client, permits).await;
     let _slow = client.link.on(acquires("a")).delay_replies(ms(100));
     let mut acquiring = pin!(semaphore.acquire());
@@ -76,8 +76,8 @@ async fn permits_without_a_lease_are_still_good_after_a_pause(permits: u32) {
 
 #[test(paused, model = [secs(20), PAUSE])]
 async fn permits_are_taken_back_from_a_waiter_only_while_the_server_can_undo_them(pause: Duration) {
-    let bed = Bed::new(Layout::Redisson);
-    let semaphore = counter(&bed.client(), 0).await;
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let semaphore = counter(&redis.client(), 0).await;
     let mut acquiring = pin!(semaphore.acquire());
     timeout(secs(1), &mut acquiring).await.unwrap_err();
     semaphore.release(3).await.unwrap();
@@ -95,8 +95,8 @@ async fn permits_are_taken_back_from_a_waiter_only_while_the_server_can_undo_the
 #[test(paused, model = [true, false])]
 async fn an_unanswered_request_for_permits_is_undone_or_reported(is_outage: bool) {
     for length in [secs(20), PAUSE] {
-        let bed = Bed::new(Layout::Redisson);
-        let client = bed.client();
+        let redis = SimulatedRedis::new(Layout::Redisson);
+        let client = redis.client();
         let semaphore = counter(&client, 3).await.max_wait(secs(600));
         let _lost = client.link.on(acquires("a")).nth(1).lose_replies();
         let mut acquiring = pin!(semaphore.acquire());
@@ -115,8 +115,8 @@ async fn an_unanswered_request_for_permits_is_undone_or_reported(is_outage: bool
 
 #[test(paused)]
 async fn a_pause_between_two_attempts_does_not_take_permits_twice() {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
     let semaphore = counter(&client, 3).await.max_wait(secs(600));
     let _lost = client.link.on(acquires("a")).nth(1).lose_replies();
     let mut acquiring = pin!(semaphore.acquire());
@@ -124,7 +124,7 @@ async fn a_pause_between_two_attempts_does_not_take_permits_twice() {
     let _silent = client.link.on(Matcher::any()).black_hole();
     // The first attempt has just failed.
     timeout(ms(9_001), &mut acquiring).await.unwrap_err();
-    bed.network.clear();
+    redis.network.clear();
     advance(PAUSE).await;
     assert_eq!(acquiring.await.unwrap_err().effect(), Effect::Possible);
     assert_eq!(semaphore.available_permits().await.unwrap(), 2);
@@ -132,8 +132,8 @@ async fn a_pause_between_two_attempts_does_not_take_permits_twice() {
 
 #[test(paused)]
 async fn the_unanswered_request_of_one_waiter_does_not_fail_the_next() {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
     let long_wait = counter(&client, 3).await.max_wait(secs(600));
     let short_wait = long_wait.clone().max_wait(secs(15));
     let _lost = client.link.on(acquires("a")).nth(1).lose_replies();
@@ -153,8 +153,8 @@ async fn the_unanswered_request_of_one_waiter_does_not_fail_the_next() {
 /// The timers of tokio stand still while the machine sleeps.
 #[test(paused)]
 async fn the_grant_of_another_caller_after_a_suspend_ends_no_doubt() {
-    let (bed, clock) = (Bed::new(Layout::Redisson), SteeredClock::running());
-    let client = bed.client_from(Keeper::builder().clock(clock.clone()));
+    let (redis, clock) = (SimulatedRedis::new(Layout::Redisson), SteeredClock::running());
+    let client = redis.client_from(Keeper::builder().clock(clock.clone()));
     client.link.set_latency(Duration::ZERO);
     let semaphore = counter(&client, 3).await.max_wait(secs(600));
     let lost = client.link.on(acquires("a")).lose_replies();

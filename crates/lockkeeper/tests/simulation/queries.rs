@@ -9,7 +9,7 @@ use lockkeeper::{Keeper, Layout};
 use tokio::time::{sleep, timeout};
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{Bed, ROUND_TRIP, ms, releases, secs, timed};
+use crate::fixture::{ROUND_TRIP, SimulatedRedis, ms, releases, secs, timed};
 
 /// Drops a guard, and delays the request that follows. That is its release, unless a query overtakes it.
 async fn drop_slowly<G>(fleet: &Fleet, guard: G) {
@@ -79,11 +79,11 @@ async fn an_operator_finds_no_dropped_hold(store: Store) {
 
 #[test(paused)]
 async fn a_counting_semaphore_counts_the_permit_of_a_cancelled_call_as_available() {
-    let bed = Bed::new(Layout::Redisson);
-    let semaphore = bed.client().counting_semaphore("a");
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let semaphore = redis.client().counting_semaphore("a");
     semaphore.try_set_permits(5).await.unwrap();
-    bed.network.on(Matcher::kind(CallKind::Acquire)).lose_replies();
-    bed.network.on(releases("a")).delay_requests(ms(50));
+    redis.network.on(Matcher::kind(CallKind::Acquire)).lose_replies();
+    redis.network.on(releases("a")).delay_requests(ms(50));
 
     timeout(ms(10), semaphore.acquire()).await.unwrap_err();
 
@@ -107,14 +107,14 @@ async fn a_barrier_is_broken_once_a_wait_is_dropped(store: Store) {
 
 #[test(paused, model = [(ms(200), secs(10)), (secs(2), ms(200))])]
 async fn a_lost_release_leaves_a_query_half_of_its_time((response_timeout, unreachable_after): (Duration, Duration)) {
-    let bed = Bed::new(Layout::Redisson);
+    let redis = SimulatedRedis::new(Layout::Redisson);
     let options = ModelOptions {
         response_timeout,
         ..ModelOptions::default()
     };
-    let client = bed.client_with(Keeper::builder().unreachable_after(unreachable_after), options);
+    let client = redis.client_with(Keeper::builder().unreachable_after(unreachable_after), options);
     let semaphore = client.semaphore("a").permits(5);
-    bed.network.on(releases("a")).black_hole();
+    redis.network.on(releases("a")).black_hole();
 
     drop(semaphore.acquire().await.unwrap());
     let (available, took) = timed(semaphore.available_permits()).await;
@@ -125,8 +125,8 @@ async fn a_lost_release_leaves_a_query_half_of_its_time((response_timeout, unrea
 
 #[test(paused)]
 async fn an_inspection_after_a_drop_has_its_whole_response_timeout() {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client_within(ms(200));
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client_within(ms(200));
     let guard = client.mutex("a").lock().await.unwrap();
     client.link.on(Matcher::requests()).delay_requests(ms(120));
 

@@ -7,7 +7,7 @@ use lockkeeper::{Error, HoldState, HoldView, Keeper, Layout, Lease, LossReason, 
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{Bed, WallClock, acquires, locking, ms, secs, spawn, timed};
+use crate::fixture::{SimulatedRedis, WallClock, acquires, locking, ms, secs, spawn, timed};
 
 const MARGIN: Duration = secs(2);
 
@@ -174,9 +174,15 @@ async fn closing_is_quick_whichever_request_is_in_flight(store: Store) {
 #[test(paused)]
 async fn closing_is_quick_whichever_attempt_for_permits_is_in_flight() {
     for late in 1..=8 {
-        let bed = Bed::new(Layout::Redisson);
-        let all = bed.client().semaphore("a").permits(20).acquire_many(20).await.unwrap();
-        let client = bed.client();
+        let redis = SimulatedRedis::new(Layout::Redisson);
+        let all = redis
+            .client()
+            .semaphore("a")
+            .permits(20)
+            .acquire_many(20)
+            .await
+            .unwrap();
+        let client = redis.client();
         for _ in 0..20 {
             let semaphore = client.semaphore("a");
             spawn(async move { semaphore.run(|_| pending::<Result<(), Error>>()).await });

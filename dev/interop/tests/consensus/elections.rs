@@ -2,8 +2,8 @@
 
 use lockkeeper::Observation;
 
-use crate::stage::Side::{Ours, Theirs};
-use crate::stage::{Stage, served_in_order, soon};
+use crate::shared_object::Side::{Ours, Theirs};
+use crate::shared_object::{SharedObject, served_in_order, soon};
 
 async fn next_leader(observation: &mut Observation) -> Option<String> {
     soon(observation.changed())
@@ -12,18 +12,18 @@ async fn next_leader(observation: &mut Observation) -> Option<String> {
         .map(|leader| leader.candidate)
 }
 
-pub(crate) async fn both_sides_name_the_same_leader(stage: Stage) {
-    let election = stage.keeper().await.election(stage.name);
-    let mut held = stage.acquire(Theirs, 0).await;
+pub(crate) async fn both_sides_name_the_same_leader(shared: SharedObject) {
+    let election = shared.keeper().await.election(shared.name);
+    let mut held = shared.acquire(Theirs, 0).await;
     let mut observation = election.observe();
-    assert_eq!(next_leader(&mut observation).await, Some(stage.caller(0)));
+    assert_eq!(next_leader(&mut observation).await, Some(shared.caller(0)));
     assert!(election.try_campaign().await.unwrap_err().is_busy());
 
-    for (caller, waiter) in [(1, stage.enqueue(Ours, 1).await), (2, stage.enqueue(Theirs, 2).await)] {
+    for (caller, waiter) in [(1, shared.enqueue(Ours, 1).await), (2, shared.enqueue(Theirs, 2).await)] {
         held.release().await;
         held = waiter.granted().await;
-        assert_eq!(next_leader(&mut observation).await, Some(stage.caller(caller)));
-        assert_eq!(stage.ask(0, "leader").await, stage.caller(caller));
+        assert_eq!(next_leader(&mut observation).await, Some(shared.caller(caller)));
+        assert_eq!(shared.ask(0, "leader").await, shared.caller(caller));
         let term = election.leader().await.unwrap().expect("a leader").term.unwrap().get();
         assert_eq!(term, held.token.unwrap_or(term));
     }
@@ -32,19 +32,19 @@ pub(crate) async fn both_sides_name_the_same_leader(stage: Stage) {
 }
 
 /// The proclamation writes to the key that our candidate watches.
-pub(crate) async fn a_new_proclamation_keeps_the_leader(stage: Stage) {
-    let theirs = stage.acquire(Theirs, 0).await;
-    let ours = stage.enqueue(Ours, 1).await;
-    stage.ask(0, "proclaim").await;
-    let leader = stage
+pub(crate) async fn a_new_proclamation_keeps_the_leader(shared: SharedObject) {
+    let theirs = shared.acquire(Theirs, 0).await;
+    let ours = shared.enqueue(Ours, 1).await;
+    shared.ask(0, "proclaim").await;
+    let leader = shared
         .keeper()
         .await
-        .election(stage.name)
+        .election(shared.name)
         .leader()
         .await
         .unwrap()
         .expect("a leader");
-    assert_eq!(leader.candidate, format!("{}-again", stage.caller(0)));
+    assert_eq!(leader.candidate, format!("{}-again", shared.caller(0)));
     assert_eq!(leader.term.map(u64::from), theirs.token);
     served_in_order(theirs, vec![ours]).await;
 }

@@ -4,7 +4,7 @@ mod elections;
 mod exclusive;
 mod mutexes;
 mod shared;
-mod stage;
+mod shared_object;
 
 /// Makes a module of tests for one of the peer's objects. Each test gets a name of its own to lock.
 macro_rules! cases {
@@ -20,7 +20,7 @@ macro_rules! cases {
         async fn $case() {
             let name = concat!(module_path!(), "::", stringify!($case));
             let library = lockkeeper_interop::consensus::Library::$library;
-            crate::$file::$case(crate::stage::Stage::new(library, $object, name).await).await;
+            crate::$file::$case(crate::shared_object::SharedObject::new(library, $object, name).await).await;
         }
     )+};
 }

@@ -10,31 +10,31 @@ use lockkeeper_interop::consensus::Library;
 use lockkeeper_testkit::wait_until;
 use tokio::task::yield_now;
 
-use crate::stage::Side::{Ours, Theirs};
-use crate::stage::{SOON, Stage, TOKENS_PER_NUMBER, keep_waiting, served_in_order, soon};
+use crate::shared_object::Side::{Ours, Theirs};
+use crate::shared_object::{SOON, SharedObject, TOKENS_PER_NUMBER, keep_waiting, served_in_order, soon};
 
-pub(crate) async fn a_killed_peer_frees_the_lock(stage: Stage) {
-    let peer = stage.start_peer(Duration::from_secs(4));
-    let token: u64 = peer.thread("holder").ask(stage.request("acquire")).await;
-    let _queued = peer.thread("waiter").start(stage.request("acquire"));
-    stage.has_waiters(1).await;
-    let ours = stage.enqueue(Ours, 2).await;
+pub(crate) async fn a_killed_peer_frees_the_lock(shared: SharedObject) {
+    let peer = shared.start_peer(Duration::from_secs(4));
+    let token: u64 = peer.thread("holder").ask(shared.request("acquire")).await;
+    let _queued = peer.thread("waiter").start(shared.request("acquire"));
+    shared.has_waiters(1).await;
+    let ours = shared.enqueue(Ours, 2).await;
     peer.kill();
     assert!(ours.granted().await.token > Some(token * TOKENS_PER_NUMBER));
 }
 
-pub(crate) async fn a_forced_unlock_wakes_the_next_peer(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let _stuck = stage.acquire(Theirs, 0).await;
-    let (next, last) = (stage.enqueue(Theirs, 1).await, stage.enqueue(Ours, 2).await);
-    let found = keeper.inspect(stage.name).await.unwrap();
+pub(crate) async fn a_forced_unlock_wakes_the_next_peer(shared: SharedObject) {
+    let keeper = shared.keeper().await;
+    let _stuck = shared.acquire(Theirs, 0).await;
+    let (next, last) = (shared.enqueue(Theirs, 1).await, shared.enqueue(Ours, 2).await);
+    let found = keeper.inspect(shared.name).await.unwrap();
     assert_eq!((found.kind, found.holders.len()), (Some(ObjectKind::Mutex), 1));
-    assert!(keeper.force_unlock(stage.name).await.unwrap());
+    assert!(keeper.force_unlock(shared.name).await.unwrap());
     served_in_order(next.granted().await, vec![last]).await;
 }
 
-pub(crate) async fn a_waiting_peer_follows_the_current_run_of_local_handoffs(stage: Stage) {
-    let mutex = stage.keeper().await.mutex(stage.name);
+pub(crate) async fn a_waiting_peer_follows_the_current_run_of_local_handoffs(shared: SharedObject) {
+    let mutex = shared.keeper().await.mutex(shared.name);
     let (tokens, handoffs, is_over) = (RefCell::new(Vec::new()), Cell::new(0), Cell::new(false));
     let ours = async |_| {
         while !is_over.get() {
@@ -49,13 +49,13 @@ pub(crate) async fn a_waiting_peer_follows_the_current_run_of_local_handoffs(sta
         for _ in 0..3 {
             let before = handoffs.get();
             wait_until("local hand-offs", SOON, async || handoffs.get() > before + 64).await;
-            let held = stage.acquire(Theirs, 0).await;
+            let held = shared.acquire(Theirs, 0).await;
             tokens.borrow_mut().extend(held.token);
             held.release().await;
         }
         // Once the peer is in the queue and the hand-off budget has ended, none of our callers overtakes it.
         let guard = mutex.lock().await.unwrap();
-        let (waiter, served) = (stage.enqueue(Theirs, 1).await, tokens.borrow().len());
+        let (waiter, served) = (shared.enqueue(Theirs, 1).await, tokens.borrow().len());
         keep_waiting([&waiter]).await;
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
         let held = waiter.granted().await;
@@ -67,32 +67,32 @@ pub(crate) async fn a_waiting_peer_follows_the_current_run_of_local_handoffs(sta
     assert!(tokens.borrow().is_sorted_by(|a, b| a < b), "{tokens:?}");
 }
 
-pub(crate) async fn a_forced_unlock_passes_a_run_of_local_handoffs_to_the_peer(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let mutex = keeper.mutex(stage.name);
+pub(crate) async fn a_forced_unlock_passes_a_run_of_local_handoffs_to_the_peer(shared: SharedObject) {
+    let keeper = shared.keeper().await;
+    let mutex = keeper.mutex(shared.name);
     let direct = mutex.lock().await.unwrap();
     let (mut first, mut second) = (Box::pin(mutex.lock()), Box::pin(mutex.lock()));
     assert!((&mut first).now_or_never().is_none() && (&mut second).now_or_never().is_none());
     direct.unlock().await.unwrap();
     let first = soon(first).await.unwrap();
-    let waiter = stage.enqueue(Theirs, 1).await;
-    assert!(keeper.force_unlock(stage.name).await.unwrap());
+    let waiter = shared.enqueue(Theirs, 1).await;
+    assert!(keeper.force_unlock(shared.name).await.unwrap());
     let theirs = waiter.granted().await;
     assert!(theirs.token >= Some(first.token().get() + TOKENS_PER_NUMBER));
     lockkeeper_testkit::assert_lost!(first.unlock().await, LossReason::GoneOnServer);
-    stage.has_waiters(1).await;
+    shared.has_waiters(1).await;
     let token = theirs.token;
     theirs.release().await;
     assert!(Some(soon(second).await.unwrap().token().get()) > token);
 }
 
-pub(crate) async fn other_mutexes_exclude_the_peer(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let fair = keeper.fair_mutex(stage.name);
-    let multi = keeper.multi_lock([stage.name, &format!("{}:other", stage.name)]);
+pub(crate) async fn other_mutexes_exclude_the_peer(shared: SharedObject) {
+    let keeper = shared.keeper().await;
+    let fair = keeper.fair_mutex(shared.name);
+    let multi = keeper.multi_lock([shared.name, &format!("{}:other", shared.name)]);
 
     let guard = fair.lock().await.unwrap();
-    let waiter = stage.enqueue(Theirs, 1).await;
+    let waiter = shared.enqueue(Theirs, 1).await;
     keep_waiting([&waiter]).await;
     guard.unlock().await.unwrap();
     let theirs = waiter.granted().await;
@@ -101,20 +101,20 @@ pub(crate) async fn other_mutexes_exclude_the_peer(stage: Stage) {
     theirs.release().await;
 
     let guard = multi.lock().await.unwrap();
-    let waiter = stage.enqueue(Theirs, 1).await;
+    let waiter = shared.enqueue(Theirs, 1).await;
     keep_waiting([&waiter]).await;
     guard.unlock().await.unwrap();
     waiter.granted().await.release().await;
 }
 
-pub(crate) async fn a_job_excludes_the_peer_only_while_it_runs(stage: Stage) {
-    let job = stage
+pub(crate) async fn a_job_excludes_the_peer_only_while_it_runs(shared: SharedObject) {
+    let job = shared
         .keeper()
         .await
-        .job(stage.name)
+        .job(shared.name)
         .once_per(Duration::from_secs(3_600));
     let run = job.run(async |_| {
-        let waiter = stage.enqueue(Theirs, 1).await;
+        let waiter = shared.enqueue(Theirs, 1).await;
         keep_waiting([&waiter]).await;
         Ok::<_, Error>(waiter)
     });
@@ -127,26 +127,26 @@ pub(crate) async fn a_job_excludes_the_peer_only_while_it_runs(stage: Stage) {
         .await;
 }
 
-pub(crate) async fn names_map_to_the_peers_paths(stage: Stage) {
+pub(crate) async fn names_map_to_the_peers_paths(shared: SharedObject) {
     for (root, suffix) in [("", ""), ("/deep/root", ":größe"), ("", "/7")] {
-        let name = format!("{}{suffix}", stage.name).leak();
-        let stage = stage.at(root, name);
-        let held = stage.acquire(Ours, 0).await;
-        served_in_order(held, vec![stage.enqueue(Theirs, 1).await]).await;
+        let name = format!("{}{suffix}", shared.name).leak();
+        let shared = shared.at(root, name);
+        let held = shared.acquire(Ours, 0).await;
+        served_in_order(held, vec![shared.enqueue(Theirs, 1).await]).await;
     }
 }
 
 /// No node name suits both Curator and an unmodified kazoo, and Lockkeeper writes Curator's.
-pub(crate) async fn an_unmodified_lock_is_respected_but_ignores_ours(stage: Stage) {
-    let stage = stage.with("unmodified");
-    let theirs = stage.acquire(Theirs, 0).await;
-    served_in_order(theirs, vec![stage.enqueue(Ours, 1).await]).await;
-    let _ours = stage.acquire(Ours, 0).await;
-    assert_eq!(stage.ask(0, "try").await, "true");
+pub(crate) async fn an_unmodified_lock_is_respected_but_ignores_ours(shared: SharedObject) {
+    let shared = shared.with("unmodified");
+    let theirs = shared.acquire(Theirs, 0).await;
+    served_in_order(theirs, vec![shared.enqueue(Ours, 1).await]).await;
+    let _ours = shared.acquire(Ours, 0).await;
+    assert_eq!(shared.ask(0, "try").await, "true");
 }
 
-pub(crate) async fn curator_shares_the_same_queue(kazoo: Stage) {
-    let curator = Stage::new(Library::Curator, "mutex", kazoo.name).await;
+pub(crate) async fn curator_shares_the_same_queue(kazoo: SharedObject) {
+    let curator = SharedObject::new(Library::Curator, "mutex", kazoo.name).await;
     let held = kazoo.acquire(Theirs, 0).await;
     let waiters = vec![
         curator.enqueue(Theirs, 1).await,

@@ -1,9 +1,9 @@
 //! Cases for Curator's objects with several holders: the read-write lock and the semaphore.
 
-use crate::stage::Side::{Ours, Theirs};
-use crate::stage::{Stage, keep_waiting, served_in_order, soon};
+use crate::shared_object::Side::{Ours, Theirs};
+use crate::shared_object::{SharedObject, keep_waiting, served_in_order, soon};
 
-pub(crate) async fn readers_share_but_do_not_overtake_a_writer(write: Stage) {
+pub(crate) async fn readers_share_but_do_not_overtake_a_writer(write: SharedObject) {
     let read = write.with("read");
     for (side, other) in [(Ours, Theirs), (Theirs, Ours)] {
         let (first, second) = (read.acquire(other, 0).await, read.acquire(side, 0).await);
@@ -22,7 +22,7 @@ pub(crate) async fn readers_share_but_do_not_overtake_a_writer(write: Stage) {
     }
 }
 
-pub(crate) async fn our_downgrade_admits_only_readers(write: Stage) {
+pub(crate) async fn our_downgrade_admits_only_readers(write: SharedObject) {
     let guard = write.keeper().await.rwlock(write.name).write().await.unwrap();
     let reader = write.with("read").enqueue(Theirs, 1).await;
     let writer = write.enqueue(Theirs, 2).await;
@@ -33,7 +33,7 @@ pub(crate) async fn our_downgrade_admits_only_readers(write: Stage) {
     writer.granted().await.release().await;
 }
 
-pub(crate) async fn their_downgrade_admits_only_readers(write: Stage) {
+pub(crate) async fn their_downgrade_admits_only_readers(write: SharedObject) {
     let read = write.with("read");
     // Without a reader in between, our writer watches the very node that the downgrade removes.
     for has_reader in [true, false] {
@@ -54,7 +54,7 @@ pub(crate) async fn their_downgrade_admits_only_readers(write: Stage) {
     }
 }
 
-pub(crate) async fn an_upgrade_respects_their_readers(write: Stage) {
+pub(crate) async fn an_upgrade_respects_their_readers(write: SharedObject) {
     let read = write.with("read");
     let guard = write.keeper().await.rwlock(write.name).read().await.unwrap();
     let reader = read.acquire(Theirs, 0).await;
@@ -69,13 +69,13 @@ pub(crate) async fn an_upgrade_respects_their_readers(write: Stage) {
     served_in_order(reader.granted().await, vec![writer]).await;
 }
 
-pub(crate) async fn both_sides_count_the_same_permits(stage: Stage) {
-    let semaphore = stage.keeper().await.semaphore(stage.name).permits(3);
+pub(crate) async fn both_sides_count_the_same_permits(shared: SharedObject) {
+    let semaphore = shared.keeper().await.semaphore(shared.name).permits(3);
     let start = |caller, method| {
-        stage
+        shared
             .peer()
-            .thread(stage.caller(caller))
-            .start(stage.request(method) + " 3")
+            .thread(shared.caller(caller))
+            .start(shared.request(method) + " 3")
     };
     soon(start(0, "acquire").answer()).await.unwrap();
     let two = semaphore.try_acquire_many(2).await.unwrap();
@@ -84,31 +84,31 @@ pub(crate) async fn both_sides_count_the_same_permits(stage: Stage) {
     assert!(!start(1, "try").value::<bool>().await);
 
     let waiters = [start(1, "acquire"), start(2, "acquire")];
-    stage.has_waiters(2).await;
+    shared.has_waiters(2).await;
     two.unlock().await.unwrap();
     for waiter in waiters {
         soon(waiter.answer()).await.unwrap();
     }
     assert_eq!(semaphore.acquired_permits().await.unwrap(), 3);
 
-    stage.ask(2, "release").await;
+    shared.ask(2, "release").await;
     let (two, _) = tokio::join!(soon(semaphore.acquire_many(2)), async {
-        stage.has_waiters(1).await;
-        stage.ask(0, "release").await
+        shared.has_waiters(1).await;
+        shared.ask(0, "release").await
     });
     two.unwrap().unlock().await.unwrap();
     assert_eq!(semaphore.available_permits().await.unwrap(), 2);
 }
 
 /// Curator's first waiter creates its lease node before it has the permit.
-pub(crate) async fn a_waiting_peer_holds_no_permit(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let semaphore = keeper.semaphore(stage.name).permits(1);
-    let _stuck = stage.acquire(Ours, 0).await;
-    let waiter = stage.enqueue(Theirs, 1).await;
+pub(crate) async fn a_waiting_peer_holds_no_permit(shared: SharedObject) {
+    let keeper = shared.keeper().await;
+    let semaphore = keeper.semaphore(shared.name).permits(1);
+    let _stuck = shared.acquire(Ours, 0).await;
+    let waiter = shared.enqueue(Theirs, 1).await;
     keep_waiting([&waiter]).await;
-    assert_eq!(keeper.inspect(stage.name).await.unwrap().holders.len(), 1);
+    assert_eq!(keeper.inspect(shared.name).await.unwrap().holders.len(), 1);
     assert_eq!(semaphore.available_permits().await.unwrap(), 0);
-    assert!(keeper.force_unlock(stage.name).await.unwrap());
+    assert!(keeper.force_unlock(shared.name).await.unwrap());
     waiter.granted().await.release().await;
 }

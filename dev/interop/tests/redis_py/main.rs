@@ -12,20 +12,21 @@ use redis::cmd;
 const SOON: Duration = Duration::from_secs(10);
 const LONG: Duration = Duration::from_secs(60);
 
-struct Stage {
+/// A server, and a Python process that is connected to it.
+struct RedisWithPython {
     server: RedisServer,
     python: Peer,
 }
 
 /// One server and one Python process for all tests, each with names of its own.
-static STAGE: LazyLock<Stage> = LazyLock::new(|| {
+static SHARED: LazyLock<RedisWithPython> = LazyLock::new(|| {
     let server = RedisServer::start();
     let python = redis_py::start(&server);
-    Stage { server, python }
+    RedisWithPython { server, python }
 });
 
 async fn mutex(name: &str) -> Mutex {
-    let keeper = Keeper::connect(&STAGE.server.url()).await.expect("a server");
+    let keeper = Keeper::connect(&SHARED.server.url()).await.expect("a server");
     keeper.mutex(name).layout(Layout::Plain).lease(Lease::fixed(LONG))
 }
 
@@ -38,7 +39,7 @@ async fn soon<F: Future>(what: &str, future: F) -> F::Output {
 
 #[tokio::test]
 async fn python_holds_and_rust_finds_it_busy() {
-    let python = STAGE.python.thread("refused-rust");
+    let python = SHARED.python.thread("refused-rust");
     let mutex = mutex("refused-rust").await;
     assert!(python.ask::<bool>("lock acquire refused-rust 60000").await);
     assert!(matches!(mutex.try_lock().await, Err(Error::Busy { .. })));
@@ -50,7 +51,7 @@ async fn python_holds_and_rust_finds_it_busy() {
 
 #[tokio::test]
 async fn rust_holds_and_python_finds_it_busy() {
-    let python = STAGE.python.thread("refused-python");
+    let python = SHARED.python.thread("refused-python");
     let guard = mutex("refused-python").await.lock().await.unwrap();
     assert!(!python.ask::<bool>("lock acquire refused-python 60000 0").await);
     assert!(!python.ask::<bool>("lock acquire refused-python 60000 300").await);
@@ -63,13 +64,13 @@ async fn rust_holds_and_python_finds_it_busy() {
 
 #[tokio::test]
 async fn rust_waits_for_python() {
-    let python = STAGE.python.thread("waiting-rust");
+    let python = SHARED.python.thread("waiting-rust");
     assert!(python.ask::<bool>("lock acquire waiting-rust 60000").await);
     let mutex = mutex("waiting-rust").await;
     let waiting = tokio::spawn(async move { mutex.lock().await });
     // Our waiter subscribes anyway, because Lockkeeper holders do publish in this layout.
     wait_until("a waiter", SOON, async || {
-        let channels = STAGE.server.pubsub_channels().await;
+        let channels = SHARED.server.pubsub_channels().await;
         channels.iter().any(|channel| channel.contains("waiting-rust"))
     })
     .await;
@@ -99,8 +100,8 @@ async fn python_waits_for_rust() {
 
 #[tokio::test]
 async fn both_extend_what_the_other_waits_for() {
-    let python = STAGE.python.thread("extended");
-    let keeper = Keeper::connect(&STAGE.server.url()).await.unwrap();
+    let python = SHARED.python.thread("extended");
+    let keeper = Keeper::connect(&SHARED.server.url()).await.unwrap();
     let time_left = async || {
         let found = keeper.inspect("extended").await.unwrap();
         found.holders[0].time_left.expect("a lifetime")
@@ -118,7 +119,7 @@ async fn both_extend_what_the_other_waits_for() {
     let ours = mutex("extended").await.lease(Lease::fixed(Duration::from_secs(20)));
     let guard = ours.lock().await.unwrap();
     guard.extend(LONG).await.unwrap();
-    let left: u64 = STAGE.server.query(cmd("PTTL").arg("extended")).await;
+    let left: u64 = SHARED.server.query(cmd("PTTL").arg("extended")).await;
     assert!(left > 20_000, "{left}");
     assert!(!python.ask::<bool>("lock acquire extended 60000 0").await);
     guard.unlock().await.unwrap();
@@ -126,7 +127,7 @@ async fn both_extend_what_the_other_waits_for() {
 
 #[tokio::test]
 async fn neither_frees_the_others() {
-    let python = STAGE.python.thread("foreign");
+    let python = SHARED.python.thread("foreign");
     // Python's lease expires and we acquire. Python's later calls fail.
     assert!(python.ask::<bool>("lock acquire foreign 200").await);
     let mutex = mutex("foreign").await;
@@ -153,7 +154,7 @@ async fn neither_frees_the_others() {
 
 #[tokio::test]
 async fn a_killed_python_holder_is_survived() {
-    let python = redis_py::start(&STAGE.server);
+    let python = redis_py::start(&SHARED.server);
     assert!(
         python
             .thread("holder")
@@ -171,11 +172,11 @@ async fn a_killed_python_holder_is_survived() {
 
 #[tokio::test]
 async fn we_report_pythons_holder() {
-    let python = STAGE.python.thread("shown");
-    let keeper = Keeper::connect(&STAGE.server.url()).await.unwrap();
+    let python = SHARED.python.thread("shown");
+    let keeper = Keeper::connect(&SHARED.server.url()).await.unwrap();
     assert!(python.ask::<bool>("lock acquire shown 60000").await);
     let found = keeper.inspect("shown").await.unwrap();
-    let stored: String = STAGE.server.query(cmd("GET").arg("shown")).await;
+    let stored: String = SHARED.server.query(cmd("GET").arg("shown")).await;
     assert_eq!(found.layout, Some(Layout::Plain));
     assert_eq!(found.holders[0].owner, stored);
     python.tell("lock release shown").await;
@@ -186,8 +187,8 @@ async fn we_report_pythons_holder() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_update_is_lost() {
     const ROUNDS: u64 = 40;
-    let server = &STAGE.server;
-    let python = STAGE.python.thread("counted");
+    let server = &SHARED.server;
+    let python = SHARED.python.thread("counted");
     let increment = async |connection: &mut redis::aio::MultiplexedConnection| {
         let seen: Option<u64> = cmd("GET").arg("counter").query_async(connection).await.unwrap();
         tokio::task::yield_now().await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockkeeper::Lease;
 use lockkeeper_interop::holding::Kind;
 
-use super::stage::{LONG, Stage, soon};
+use super::redis_with_java::{LONG, RedisWithJava, soon};
 
 /// Pairs of a Redisson kind and a Lockkeeper kind that exclude each other.
 const PAIRS: [(&str, &str); 7] = [
@@ -27,9 +27,9 @@ fn pairs(test: &str) -> impl Iterator<Item = (&'static str, &'static str, Kind, 
 
 #[tokio::test]
 async fn killed_java_holders_are_survived() {
-    let stage = Stage::new();
-    let java = stage.another_java();
-    let keeper = stage.keeper().await;
+    let redis = RedisWithJava::new();
+    let java = redis.another_java();
+    let keeper = redis.keeper().await;
     let mut waiting = Vec::new();
     for (theirs, _, kind, name) in pairs("java-holder") {
         java.thread("holder").tell(format!("{theirs} lock {name}")).await;
@@ -61,15 +61,15 @@ async fn killed_java_holders_are_survived() {
 
 #[tokio::test]
 async fn killed_rust_holders_are_survived() {
-    let stage = Stage::new();
+    let redis = RedisWithJava::new();
     let objects: Vec<String> = pairs("rust-holder")
         .map(|(_, ours, _, name)| format!("{ours}:{name}"))
         .collect();
-    let mut rust = stage.another_rust(&objects).await;
+    let mut rust = redis.another_rust(&objects).await;
     let mut failed = Vec::new();
     for (theirs, _, _, name) in pairs("rust-holder") {
         // While it lives, its leases are renewed for longer than one lease.
-        failed.push(stage.thread(&name).start(format!("{theirs} tryLock {name} 3000")));
+        failed.push(redis.thread(&name).start(format!("{theirs} tryLock {name} 3000")));
     }
     for failed in failed {
         assert!(!failed.value::<bool>().await);
@@ -77,8 +77,8 @@ async fn killed_rust_holders_are_survived() {
     let mut waiting = Vec::new();
     for (theirs, _, _, name) in pairs("rust-holder") {
         waiting.push((
-            stage.thread(&name).start(format!("{theirs} lock {name}")),
-            stage.thread(&name).start(format!("{theirs} unlock {name}")),
+            redis.thread(&name).start(format!("{theirs} lock {name}")),
+            redis.thread(&name).start(format!("{theirs} unlock {name}")),
         ));
     }
     assert!(waiting.iter().all(|(lock, _)| lock.is_under_way()));
@@ -91,16 +91,16 @@ async fn killed_rust_holders_are_survived() {
 
 #[tokio::test]
 async fn killed_java_waiters_are_survived() {
-    let stage = Stage::new();
-    let java = stage.another_java();
-    let keeper = stage.keeper().await;
+    let redis = RedisWithJava::new();
+    let java = redis.another_java();
+    let keeper = redis.keeper().await;
     let mut holds = Vec::new();
     for (theirs, _, kind, name) in pairs("java-waiter") {
         // Use a short lease, because a fair queue keeps an entry for the remaining lease plus the waiter's timeout.
         let lease = Lease::renewed(Duration::from_secs(3));
         holds.push(kind.acquire(&keeper, &name, None, lease).await.unwrap());
         let _waiting = java.thread(&name).start(format!("{theirs} lock {name}"));
-        stage.waiting(theirs, &name, 1).await;
+        redis.waiting(theirs, &name, 1).await;
     }
     java.kill();
     for (hold, (_, _, kind, name)) in holds.into_iter().zip(pairs("java-waiter")) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use lockkeeper::{Keeper, Lease};
 use lockkeeper_interop::holding::{Hold, Kind};
 
-use super::stage::{LONG, Stage, ms, soon, stage};
+use super::redis_with_java::{LONG, RedisWithJava, ms, redis, soon};
 
 /// A Redisson kind and a Lockkeeper kind that exclude each other.
 #[derive(Clone, Copy)]
@@ -30,7 +30,7 @@ impl Pair {
 }
 
 macro_rules! pairs {
-    ($($module:ident: $theirs:literal and $ours:literal on $stage:expr;)*) => {$(
+    ($($module:ident: $theirs:literal and $ours:literal on $redis:expr;)*) => {$(
         mod $module {
             use super::*;
 
@@ -38,37 +38,37 @@ macro_rules! pairs {
 
             #[tokio::test]
             async fn each_finds_the_lock_busy() {
-                super::each_finds_the_lock_busy($stage, PAIR).await;
+                super::each_finds_the_lock_busy($redis, PAIR).await;
             }
 
             #[tokio::test]
             async fn each_wakes_the_other() {
-                super::each_wakes_the_other($stage, PAIR).await;
+                super::each_wakes_the_other($redis, PAIR).await;
             }
 
             #[tokio::test]
             async fn each_reports_the_holder() {
-                super::each_reports_the_holder($stage, PAIR).await;
+                super::each_reports_the_holder($redis, PAIR).await;
             }
         }
     )*};
 }
 
 pairs! {
-    mutex: "mutex" and "mutex" on stage();
-    fenced: "fenced" and "fenced" on stage();
-    fenced_and_mutex: "fenced" and "mutex" on stage();
-    mutex_and_fenced: "mutex" and "fenced" on stage();
-    fair: "fair" and "fair" on stage();
-    writers: "write" and "write" on stage();
-    reader_and_writer: "read" and "write" on stage();
-    writer_and_reader: "write" and "read" on stage();
-    spin: "spin" and "spin" on &Stage::new();
+    mutex: "mutex" and "mutex" on shared_redis();
+    fenced: "fenced" and "fenced" on shared_redis();
+    fenced_and_mutex: "fenced" and "mutex" on shared_redis();
+    mutex_and_fenced: "mutex" and "fenced" on shared_redis();
+    fair: "fair" and "fair" on shared_redis();
+    writers: "write" and "write" on shared_redis();
+    reader_and_writer: "read" and "write" on shared_redis();
+    writer_and_reader: "write" and "read" on shared_redis();
+    spin: "spin" and "spin" on &RedisWithJava::new();
 }
 
-async fn each_finds_the_lock_busy(stage: &Stage, pair: Pair) {
+async fn each_finds_the_lock_busy(redis: &RedisWithJava, pair: Pair) {
     let name = &pair.name("refused");
-    let (java, keeper) = (stage.thread(name), stage.keeper().await);
+    let (java, keeper) = (redis.thread(name), redis.keeper().await);
     let theirs = pair.theirs;
 
     java.tell(format!("{theirs} lock {name}")).await;
@@ -92,9 +92,9 @@ async fn each_finds_the_lock_busy(stage: &Stage, pair: Pair) {
     java.tell(format!("{theirs} unlock {name}")).await;
 }
 
-async fn each_wakes_the_other(stage: &Stage, pair: Pair) {
+async fn each_wakes_the_other(redis: &RedisWithJava, pair: Pair) {
     let name = &pair.name("woken");
-    let (java, keeper) = (stage.thread(name), stage.keeper().await);
+    let (java, keeper) = (redis.thread(name), redis.keeper().await);
     let theirs = pair.theirs;
 
     // No lease expires during the test, so only a message or a spin lock's poll can lead to a grant.
@@ -102,17 +102,17 @@ async fn each_wakes_the_other(stage: &Stage, pair: Pair) {
     let waiter = keeper.clone();
     let waited = name.clone();
     let waiting = tokio::spawn(async move { pair.acquire(&waiter, &waited, None).await });
-    stage.waiting(pair.ours, name, 1).await;
+    redis.waiting(pair.ours, name, 1).await;
     assert!(!waiting.is_finished());
     java.tell(format!("{theirs} unlock {name}")).await;
     let mut hold = soon("a grant by Java's unlock", waiting).await.unwrap().unwrap();
 
     for dropped in [false, true] {
-        stage.waiting_is_over(pair.ours, name).await;
+        redis.waiting_is_over(pair.ours, name).await;
         let waiting = java.start(format!("{theirs} lock {name} 60000"));
-        stage.waiting(theirs, name, 1).await;
+        redis.waiting(theirs, name, 1).await;
         if theirs != "spin" {
-            stage.asleep(name).await;
+            redis.asleep(name).await;
         }
         assert!(waiting.is_under_way());
         if dropped {
@@ -126,9 +126,9 @@ async fn each_wakes_the_other(stage: &Stage, pair: Pair) {
     }
 }
 
-async fn each_reports_the_holder(stage: &Stage, pair: Pair) {
+async fn each_reports_the_holder(redis: &RedisWithJava, pair: Pair) {
     let name = &pair.name("told");
-    let (java, keeper) = (stage.thread(name), stage.keeper().await);
+    let (java, keeper) = (redis.thread(name), redis.keeper().await);
     let theirs = pair.theirs;
 
     java.tell(format!("{theirs} lock {name}")).await;

@@ -6,16 +6,19 @@ use std::time::Duration;
 use lockkeeper::{Error, Lease};
 use redis::cmd;
 
-use super::stage::{LONG, key, ms, soon, stage};
+use super::redis_with_java::{LONG, key, ms, redis, soon};
 
 async fn queue_entries(name: &str) -> Vec<String> {
     let queue = key("redisson_lock_queue", name);
-    stage().server.query(cmd("LRANGE").arg(queue).arg(0).arg(-1)).await
+    shared_redis()
+        .server
+        .query(cmd("LRANGE").arg(queue).arg(0).arg(-1))
+        .await
 }
 
 #[tokio::test]
 async fn first_come_first_served_across_both() {
-    let keeper = stage().keeper().await;
+    let keeper = shared_redis().keeper().await;
     let mutex = keeper.fair_mutex("fair-1").lease(Lease::fixed(LONG));
     let guard = mutex.lock().await.unwrap();
     let served = Arc::new(Mutex::new(Vec::new()));
@@ -25,22 +28,26 @@ async fn first_come_first_served_across_both() {
         if place % 2 == 0 {
             // A Java waiter. The test records its grant before letting it unlock.
             let name = format!("fair-1-{place}");
-            let waiting = stage().thread(&name).start("fair lock fair-1 60000");
+            let waiting = shared_redis().thread(&name).start("fair lock fair-1 60000");
             waiters.push(tokio::spawn(async move {
                 waiting.value::<String>().await;
                 served.lock().unwrap().push(place);
-                stage().thread(&name).tell("fair unlock fair-1").await;
+                shared_redis().thread(&name).tell("fair unlock fair-1").await;
             }));
         } else {
             // Each Rust waiter has its own keeper.
-            let mutex = stage().keeper().await.fair_mutex("fair-1").lease(Lease::fixed(LONG));
+            let mutex = shared_redis()
+                .keeper()
+                .await
+                .fair_mutex("fair-1")
+                .lease(Lease::fixed(LONG));
             waiters.push(tokio::spawn(async move {
                 let guard = mutex.lock().await.unwrap();
                 served.lock().unwrap().push(place);
                 guard.unlock().await.unwrap();
             }));
         }
-        stage().queued("fair-1", place + 1).await;
+        shared_redis().queued("fair-1", place + 1).await;
     }
     // Both sides see the same order, and a try overtakes no waiter.
     let found = keeper.inspect("fair-1").await.unwrap();
@@ -58,30 +65,30 @@ async fn first_come_first_served_across_both() {
 
 #[tokio::test]
 async fn a_waiter_that_gives_up_leaves_no_entry() {
-    let (java, other) = (stage().thread("fair-2"), stage().thread("fair-2-other"));
-    let keeper = stage().keeper().await;
+    let (java, other) = (shared_redis().thread("fair-2"), shared_redis().thread("fair-2-other"));
+    let keeper = shared_redis().keeper().await;
     java.tell("fair lock fair-2 60000").await;
 
     // One Rust waiter times out, one is dropped, and a Java waiter gives up.
     let timed_out = keeper.fair_mutex("fair-2").max_wait(ms(300)).lock().await;
     assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
-    stage().queued("fair-2", 0).await;
+    shared_redis().queued("fair-2", 0).await;
     let dropped = keeper.fair_mutex("fair-2");
     let waiting = tokio::spawn(async move { dropped.lock().await });
-    stage().queued("fair-2", 1).await;
+    shared_redis().queued("fair-2", 1).await;
     waiting.abort();
-    stage().queued("fair-2", 0).await;
+    shared_redis().queued("fair-2", 0).await;
     assert!(!other.ask::<bool>("fair tryLock fair-2 300").await);
-    stage().queued("fair-2", 0).await;
+    shared_redis().queued("fair-2", 0).await;
 
     // A waiter in the middle leaves, and the next one is still served in order.
     let first = keeper.fair_mutex("fair-2").max_wait(Duration::from_secs(2));
     let first = tokio::spawn(async move { first.lock().await });
-    stage().queued("fair-2", 1).await;
+    shared_redis().queued("fair-2", 1).await;
     let second = other.start("fair lock fair-2 60000");
-    stage().queued("fair-2", 2).await;
+    shared_redis().queued("fair-2", 2).await;
     assert!(matches!(first.await.unwrap(), Err(Error::TimedOut { .. })));
-    stage().queued("fair-2", 1).await;
+    shared_redis().queued("fair-2", 1).await;
     assert!(second.is_under_way());
     java.tell("fair unlock fair-2").await;
     soon("Java's turn", second.value::<String>()).await;
@@ -91,15 +98,15 @@ async fn a_waiter_that_gives_up_leaves_no_entry() {
 /// The lock ends without a message. With only Redisson waiters, the head would keep sleeping.
 #[tokio::test]
 async fn a_lock_that_ends_without_a_message_strands_nobody() {
-    let (java, head) = (stage().thread("fair-3"), stage().thread("fair-3-head"));
-    let keeper = stage().keeper().await;
+    let (java, head) = (shared_redis().thread("fair-3"), shared_redis().thread("fair-3-head"));
+    let keeper = shared_redis().keeper().await;
     java.tell("fair lock fair-3 60000").await;
     let first = head.start("fair lock fair-3 60000");
-    stage().queued("fair-3", 1).await;
+    shared_redis().queued("fair-3", 1).await;
     let mutex = keeper.fair_mutex("fair-3");
     let second = tokio::spawn(async move { mutex.lock().await });
-    stage().queued("fair-3", 2).await;
-    let () = stage().server.query(cmd("DEL").arg("fair-3")).await;
+    shared_redis().queued("fair-3", 2).await;
+    let () = shared_redis().server.query(cmd("DEL").arg("fair-3")).await;
     // Our waiter retries behind a Java head, and that request wakes the head.
     soon("a call to Java's head", first.value::<String>()).await;
     assert!(!second.is_finished());
@@ -110,17 +117,17 @@ async fn a_lock_that_ends_without_a_message_strands_nobody() {
 /// A Java head that gives up wakes no one. Our waiter behind it gets the lock anyway.
 #[tokio::test]
 async fn a_java_head_that_gave_up_strands_nobody_of_ours() {
-    let (java, head) = (stage().thread("fair-7"), stage().thread("fair-7-head"));
-    let keeper = stage().keeper().await;
+    let (java, head) = (shared_redis().thread("fair-7"), shared_redis().thread("fair-7-head"));
+    let keeper = shared_redis().keeper().await;
     java.tell("fair lock fair-7 60000").await;
     let giving_up = head.start("fair tryLock fair-7 1500");
-    stage().queued("fair-7", 1).await;
+    shared_redis().queued("fair-7", 1).await;
     let mutex = keeper.fair_mutex("fair-7");
     let waiting = tokio::spawn(async move { mutex.lock().await });
-    stage().queued("fair-7", 2).await;
+    shared_redis().queued("fair-7", 2).await;
     assert!(!giving_up.value::<bool>().await, "it is held");
-    stage().queued("fair-7", 1).await;
-    let () = stage().server.query(cmd("DEL").arg("fair-7")).await;
+    shared_redis().queued("fair-7", 1).await;
+    let () = shared_redis().server.query(cmd("DEL").arg("fair-7")).await;
     let guard = soon("a grant by a retry", waiting).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
 }
@@ -128,16 +135,16 @@ async fn a_java_head_that_gave_up_strands_nobody_of_ours() {
 /// When our head gives up, the same step wakes the Java waiter behind it.
 #[tokio::test]
 async fn a_head_of_ours_that_gives_up_on_a_free_lock_calls_javas() {
-    let (java, behind) = (stage().thread("fair-4"), stage().thread("fair-4-behind"));
-    let keeper = stage().keeper().await;
+    let (java, behind) = (shared_redis().thread("fair-4"), shared_redis().thread("fair-4-behind"));
+    let keeper = shared_redis().keeper().await;
     java.tell("fair lock fair-4 60000").await;
     let mutex = keeper.fair_mutex("fair-4").max_wait(Duration::from_secs(20));
     let head = tokio::spawn(async move { mutex.lock().await });
-    stage().queued("fair-4", 1).await;
+    shared_redis().queued("fair-4", 1).await;
     let waiting = behind.start("fair lock fair-4 60000");
-    stage().queued("fair-4", 2).await;
+    shared_redis().queued("fair-4", 2).await;
     // Freed without a message, and then the head is dropped.
-    let () = stage().server.query(cmd("DEL").arg("fair-4")).await;
+    let () = shared_redis().server.query(cmd("DEL").arg("fair-4")).await;
     head.abort();
     soon("a call to Java", waiting.value::<String>()).await;
     behind.tell("fair unlock fair-4").await;
@@ -145,12 +152,12 @@ async fn a_head_of_ours_that_gives_up_on_a_free_lock_calls_javas() {
 
 #[tokio::test]
 async fn a_dead_waiter_of_ours_costs_java_one_grace() {
-    let (java, behind) = (stage().thread("fair-5"), stage().thread("fair-5-behind"));
+    let (java, behind) = (shared_redis().thread("fair-5"), shared_redis().thread("fair-5-behind"));
     java.tell("fair lock fair-5 3000").await;
-    let mut dead = stage().start_rust(&["fair:fair-5".to_owned()]);
-    stage().queued("fair-5", 1).await;
+    let mut dead = shared_redis().start_rust(&["fair:fair-5".to_owned()]);
+    shared_redis().queued("fair-5", 1).await;
     let waiting = behind.start("fair lock fair-5 60000");
-    stage().queued("fair-5", 2).await;
+    shared_redis().queued("fair-5", 2).await;
     dead.kill().unwrap();
     // Three seconds of lease and five of grace; Java alone would keep the dead one for five minutes.
     let timeout = Duration::from_secs(30);
@@ -161,24 +168,24 @@ async fn a_dead_waiter_of_ours_costs_java_one_grace() {
 
 #[tokio::test]
 async fn a_try_overtakes_no_waiter() {
-    let (java, keeper) = (stage().thread("fair-6"), stage().keeper().await);
-    let waiter = stage().another_java();
+    let (java, keeper) = (shared_redis().thread("fair-6"), shared_redis().keeper().await);
+    let waiter = shared_redis().another_java();
     java.tell("fair lock fair-6 60000").await;
     let _waiting = waiter.thread("waiter").start("fair lock fair-6 60000");
-    stage().queued("fair-6", 1).await;
+    shared_redis().queued("fair-6", 1).await;
     // The lock is free but the head is dead. Its entry counts until it expires.
     waiter.kill();
-    let () = stage().server.query(cmd("DEL").arg("fair-6")).await;
+    let () = shared_redis().server.query(cmd("DEL").arg("fair-6")).await;
     let busy = keeper.fair_mutex("fair-6").try_lock().await;
     assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     assert!(!java.ask::<bool>("fair tryLock fair-6").await);
-    stage().queued("fair-6", 1).await;
+    shared_redis().queued("fair-6", 1).await;
 }
 
 /// Java's grants subtract five minutes from the timeouts of our waiters, of which only the first polls.
 #[tokio::test]
 async fn sleeping_waiters_of_one_process_keep_their_order_among_javas() {
-    let mutex = stage().keeper().await.fair_mutex("fair-8");
+    let mutex = shared_redis().keeper().await.fair_mutex("fair-8");
     let guard = mutex.lock().await.unwrap();
     let served = Arc::new(Mutex::new(Vec::new()));
     let mut waiters = tokio::task::JoinSet::new();
@@ -186,7 +193,7 @@ async fn sleeping_waiters_of_one_process_keep_their_order_among_javas() {
         let (served, mutex) = (Arc::clone(&served), mutex.clone());
         waiters.spawn(async move {
             if side == 'j' {
-                let java = stage().thread(&format!("fair-8-{position}"));
+                let java = shared_redis().thread(&format!("fair-8-{position}"));
                 java.tell("fair lock fair-8 60000").await;
                 served.lock().unwrap().push(position);
                 java.tell("fair unlock fair-8").await;
@@ -195,7 +202,7 @@ async fn sleeping_waiters_of_one_process_keep_their_order_among_javas() {
                 served.lock().unwrap().push(position);
             }
         });
-        stage().queued("fair-8", position + 1).await;
+        shared_redis().queued("fair-8", position + 1).await;
     }
     guard.unlock().await.unwrap();
     soon("all turns", waiters.join_all()).await;

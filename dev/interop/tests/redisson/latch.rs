@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockkeeper::{Keeper, LatchEnd};
 use redis::cmd;
 
-use super::stage::{LONG, messages_until, soon, stage};
+use super::redis_with_java::{LONG, messages_until, redis, soon};
 
 /// Braces are always added, also to names that have some.
 fn channel(name: &str) -> String {
@@ -15,13 +15,13 @@ fn channel(name: &str) -> String {
 async fn waiting(keeper: &Keeper, name: &str) -> tokio::task::JoinHandle<LatchEnd> {
     let latch = keeper.latch(name);
     let waiting = tokio::spawn(async move { latch.wait().await.unwrap() });
-    stage().listening(&channel(name), 1).await;
+    shared_redis().listening(&channel(name), 1).await;
     waiting
 }
 
 #[tokio::test]
 async fn counts_agree() {
-    let (java, keeper) = (stage().thread("latch-1"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("latch-1"), shared_redis().keeper().await);
     let latch = keeper.latch("latch-1");
     for round in 0..2 {
         let set = if round == 0 {
@@ -48,7 +48,7 @@ async fn counts_agree() {
 
 #[tokio::test]
 async fn java_opens_and_we_continue() {
-    let (java, keeper) = (stage().thread("latch-2"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("latch-2"), shared_redis().keeper().await);
     for name in ["latch-2", "{latch}-2"] {
         java.tell(format!("latch trySetCount {name} 2")).await;
         let waiting = waiting(&keeper, name).await;
@@ -64,15 +64,15 @@ async fn java_opens_and_we_continue() {
 
 #[tokio::test]
 async fn we_open_and_java_continues() {
-    let keeper = stage().keeper().await;
+    let keeper = shared_redis().keeper().await;
     for name in ["latch-3", "{latch}-3"] {
         let latch = keeper.latch(name);
         latch.try_set_count(2).await.unwrap();
         let names = [format!("{name}-a"), format!("{name}-b")];
         let waiting = names
             .each_ref()
-            .map(|thread| stage().thread(thread).start(format!("latch await {name} 60000")));
-        stage().listening(&channel(name), 1).await;
+            .map(|thread| shared_redis().thread(thread).start(format!("latch await {name} 60000")));
+        shared_redis().listening(&channel(name), 1).await;
         latch.count_down().await.unwrap();
         assert!(waiting.iter().all(lockkeeper_interop::Pending::is_under_way));
         latch.count_down().await.unwrap();
@@ -85,10 +85,10 @@ async fn we_open_and_java_continues() {
 /// An early `0` makes Redisson's waiters spin, so only the step that reaches zero may publish it.
 #[tokio::test]
 async fn zero_is_published_once_and_only_at_zero() {
-    let (java, keeper) = (stage().thread("latch-4"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("latch-4"), shared_redis().keeper().await);
     let latch = keeper.latch("latch-4");
     // Record what both sides publish while each sets and counts down once.
-    let client = redis::Client::open(stage().server.url()).unwrap();
+    let client = redis::Client::open(shared_redis().server.url()).unwrap();
     let mut listener = client.get_async_pubsub().await.unwrap();
     listener.subscribe(channel("latch-4")).await.unwrap();
     listener.subscribe("latch-4-over").await.unwrap();
@@ -102,7 +102,7 @@ async fn zero_is_published_once_and_only_at_zero() {
     latch.count_down().await.unwrap();
     latch.try_set_count(1).await.unwrap();
     latch.remove().await.unwrap();
-    let _: i64 = stage()
+    let _: i64 = shared_redis()
         .server
         .query(cmd("PUBLISH").arg("latch-4-over").arg("over"))
         .await;
@@ -112,7 +112,7 @@ async fn zero_is_published_once_and_only_at_zero() {
 
 #[tokio::test]
 async fn a_latch_that_java_deletes_is_reported_as_removed() {
-    let (java, keeper) = (stage().thread("latch-5"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("latch-5"), shared_redis().keeper().await);
     keeper.latch("latch-5").try_set_count(1).await.unwrap();
     let waiting = waiting(&keeper, "latch-5").await;
     assert!(java.ask::<bool>("latch delete latch-5").await);
@@ -127,11 +127,14 @@ async fn a_latch_that_java_deletes_is_reported_as_removed() {
 /// A removal by either side wakes no Redisson waiter. A timed wait runs to its timeout and then reports success.
 #[tokio::test]
 async fn a_latch_that_we_remove_is_gone_for_java() {
-    let (java, waiter) = (stage().thread("latch-6"), stage().thread("latch-6-waiter"));
-    let keeper = stage().keeper().await;
+    let (java, waiter) = (
+        shared_redis().thread("latch-6"),
+        shared_redis().thread("latch-6-waiter"),
+    );
+    let keeper = shared_redis().keeper().await;
     java.tell("latch trySetCount latch-6 1").await;
     let waiting = waiter.start("latch await latch-6 2000");
-    stage().listening(&channel("latch-6"), 1).await;
+    shared_redis().listening(&channel("latch-6"), 1).await;
     assert!(keeper.latch("latch-6").remove().await.unwrap());
     assert_eq!(java.ask::<u64>("latch getCount latch-6").await, 0);
     assert!(soon("the end of its time", waiting.value::<bool>()).await);
@@ -139,15 +142,15 @@ async fn a_latch_that_we_remove_is_gone_for_java() {
 
 #[tokio::test]
 async fn a_killed_java_process_disturbs_nobody() {
-    let java = stage().another_java();
-    let keeper = stage().keeper().await;
+    let java = shared_redis().another_java();
+    let keeper = shared_redis().keeper().await;
     let thread = java.thread("latch");
     thread.tell("latch trySetCount latch-7 2").await;
     thread.tell("latch countDown latch-7").await;
     let _waiting = thread.start(format!("latch await latch-7 {}", LONG.as_millis()));
-    stage().listening(&channel("latch-7"), 1).await;
+    shared_redis().listening(&channel("latch-7"), 1).await;
     java.kill();
-    stage().listening(&channel("latch-7"), 0).await;
+    shared_redis().listening(&channel("latch-7"), 0).await;
     let ours = waiting(&keeper, "latch-7").await;
     let failed = keeper
         .latch("latch-7")

@@ -13,7 +13,7 @@ use lockkeeper_testkit::{Process, RedisServer, wait_until};
 use redis::cmd;
 use rustix::time::{ClockId, clock_gettime};
 
-use super::stage::SOON;
+use super::redis_with_java::SOON;
 
 /// The environment variable that sets the load's duration in seconds.
 const SECONDS: &str = "LOCKKEEPER_INTEROP_SECONDS";

@@ -9,7 +9,7 @@ mod load;
 mod multi;
 mod mutex;
 mod permits;
+mod redis_with_java;
 mod rwlock;
 mod semaphore;
 mod spin;
-mod stage;

@@ -7,7 +7,7 @@ use futures_util::future::{join_all, poll_immediate};
 use lockkeeper::{Error, Keeper, Lease, MultiLock, Unlocked};
 use lockkeeper_testkit::{RedisServer, wait_until};
 
-use super::stage::{LONG, SOON, key, ms, soon, stage};
+use super::redis_with_java::{LONG, SOON, key, ms, redis, soon};
 
 fn several(keeper: &Keeper, names: &[&str]) -> MultiLock {
     keeper.multi_lock(names).lease(Lease::fixed(LONG))
@@ -19,7 +19,7 @@ async fn is_free(keeper: &Keeper, name: &str) -> bool {
 
 #[tokio::test]
 async fn one_name_that_java_holds_keeps_us_out_of_all() {
-    let (java, keeper) = (stage().thread("multi-1"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("multi-1"), shared_redis().keeper().await);
     let all = several(&keeper, &["multi-1-a", "multi-1-b", "multi-1-c"]);
     for name in ["multi-1-a", "multi-1-b", "multi-1-c"] {
         java.tell(format!("mutex lock {name} 60000")).await;
@@ -35,7 +35,7 @@ async fn one_name_that_java_holds_keeps_us_out_of_all() {
             let all = all.clone();
             async move { all.lock().await }
         });
-        stage().listening(&key("redisson_lock__channel", name), 1).await;
+        shared_redis().listening(&key("redisson_lock__channel", name), 1).await;
         java.tell(format!("mutex unlock {name}")).await;
         let guard = soon("a grant by Java's unlock", waiting).await.unwrap().unwrap();
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
@@ -44,7 +44,7 @@ async fn one_name_that_java_holds_keeps_us_out_of_all() {
 
 #[tokio::test]
 async fn javas_multi_lock_is_a_lock_of_each_name() {
-    let (java, keeper) = (stage().thread("multi-2"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("multi-2"), shared_redis().keeper().await);
     let (one, names) = ("multi-2-a+multi-2-b", ["multi-2-a", "multi-2-b"]);
     java.tell(format!("multi lock {one} 60000")).await;
     let owner: String = java.ask("client owner -").await;
@@ -63,7 +63,9 @@ async fn javas_multi_lock_is_a_lock_of_each_name() {
         let all = several(&keeper, &names);
         async move { all.lock().await }
     });
-    stage().listening(&key("redisson_lock__channel", names[0]), 1).await;
+    shared_redis()
+        .listening(&key("redisson_lock__channel", names[0]), 1)
+        .await;
     java.tell(format!("multi unlock {one}")).await;
     let guard = soon("a grant by Java's unlock", waiting).await.unwrap().unwrap();
     let tokens: Vec<_> = guard.tokens().map(|(_, token)| token.unwrap().get()).collect();
@@ -73,7 +75,7 @@ async fn javas_multi_lock_is_a_lock_of_each_name() {
 
 #[tokio::test]
 async fn what_we_hold_keeps_javas_locks_and_multi_locks_out() {
-    let (java, keeper) = (stage().thread("multi-3"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("multi-3"), shared_redis().keeper().await);
     let (one, names) = ("multi-3-a+multi-3-b", ["multi-3-a", "multi-3-b"]);
     let guard = several(&keeper, &names).lock().await.unwrap();
     for name in names {
@@ -89,7 +91,9 @@ async fn what_we_hold_keeps_javas_locks_and_multi_locks_out() {
         "Java's gave back what it had"
     );
     let waiting = java.start(format!("multi lock {one} 60000"));
-    stage().listening(&key("redisson_lock__channel", names[0]), 1).await;
+    shared_redis()
+        .listening(&key("redisson_lock__channel", names[0]), 1)
+        .await;
     assert!(waiting.is_under_way());
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     soon("a grant by our unlock", waiting.value::<String>()).await;
@@ -109,7 +113,7 @@ async fn what_we_hold_keeps_javas_locks_and_multi_locks_out() {
 /// loss.
 #[tokio::test]
 async fn a_name_that_java_frees_by_force_is_the_loss_of_all() {
-    let (java, keeper) = (stage().thread("multi-4"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("multi-4"), shared_redis().keeper().await);
     let guard = several(&keeper, &["multi-4-a", "multi-4-b"]).lock().await.unwrap();
     assert!(java.ask::<bool>("mutex forceUnlock multi-4-a").await);
     assert!(java.ask::<bool>("mutex tryLock multi-4-a").await);
@@ -133,7 +137,7 @@ async fn sets_in_different_orders_never_wait_in_a_ring() {
         .map(|names| {
             let inside = Arc::clone(&inside);
             tokio::spawn(async move {
-                let keeper = stage().keeper().await;
+                let keeper = shared_redis().keeper().await;
                 for _ in 0..ROUNDS {
                     let guard = several(&keeper, &names).lock().await.unwrap();
                     // Each set has the name b.
@@ -146,7 +150,7 @@ async fn sets_in_different_orders_never_wait_in_a_ring() {
         })
         .collect();
     let theirs = async {
-        let java = stage().thread("multi-5");
+        let java = shared_redis().thread("multi-5");
         let sets = ["multi-5-a+multi-5-b", "multi-5-b+multi-5-a", "multi-5-c+multi-5-b"];
         for one in sets.into_iter().cycle().take(ROUNDS) {
             java.tell(format!("multi lock {one}")).await;
@@ -163,7 +167,10 @@ async fn sets_in_different_orders_never_wait_in_a_ring() {
 
 /// Our multi lock of `{name}-a` on the shared server and `{name}-b` on `far`. Java's has the opposite order.
 async fn on_two_servers(name: &str, far: &RedisServer) -> (MultiLock, String) {
-    let (near, other) = (stage().keeper().await, Keeper::connect(&far.url()).await.unwrap());
+    let (near, other) = (
+        shared_redis().keeper().await,
+        Keeper::connect(&far.url()).await.unwrap(),
+    );
     let (a, b) = (format!("{name}-a"), format!("{name}-b"));
     let ours = MultiLock::new().mutex(near.mutex(&a)).mutex(other.mutex(&b));
     (ours, format!("{b}@{}+{a}", far.address()))
@@ -172,7 +179,11 @@ async fn on_two_servers(name: &str, far: &RedisServer) -> (MultiLock, String) {
 /// Each side holds one member and waits for the other. Java would do so for a minute, so we must give way.
 #[tokio::test]
 async fn we_resolve_a_deadlock_with_java_on_two_servers() {
-    let (java, far, keeper) = (stage().thread("multi-6"), RedisServer::start(), stage().keeper().await);
+    let (java, far, keeper) = (
+        shared_redis().thread("multi-6"),
+        RedisServer::start(),
+        shared_redis().keeper().await,
+    );
     let (ours, theirs) = on_two_servers("multi-6", &far).await;
     // A holder that has had to wait hands the lock off without freeing it.
     let mutex = keeper.mutex("multi-6-a");
@@ -181,7 +192,7 @@ async fn we_resolve_a_deadlock_with_java_on_two_servers() {
     first.unlock().await.unwrap();
     let blocker = blocker.await.unwrap();
     let locking = java.start(format!("multi tryLock {theirs} 60000"));
-    stage().waiting("mutex", "multi-6-a", 1).await;
+    shared_redis().waiting("mutex", "multi-6-a", 1).await;
     let waiting = tokio::spawn(async move { ours.lock().await });
     wait_until("our queue entry", SOON, async || {
         !keeper.inspect("multi-6-a").await.unwrap().waiting.is_empty()
@@ -217,7 +228,7 @@ async fn crowds_in_opposite_orders_on_two_servers_all_finish() {
     };
     let callers = (0..6).map(async |caller| {
         let (ours, theirs) = on_two_servers("multi-7", &far).await;
-        let java = stage().thread(&format!("multi-7-{caller}"));
+        let java = shared_redis().thread(&format!("multi-7-{caller}"));
         // Both sides start once Java has connected to the second server.
         java.ask::<bool>(format!("multi isHeldByCurrentThread {theirs}")).await;
         for _ in 0..ROUNDS {

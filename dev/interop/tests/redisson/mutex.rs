@@ -7,7 +7,7 @@ use lockkeeper_interop::redisson;
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
-use super::stage::{LONG, SOON, key, ms, soon, stage};
+use super::redis_with_java::{LONG, SOON, key, ms, redis, soon};
 
 fn channel(name: &str) -> String {
     key("redisson_lock__channel", name)
@@ -18,12 +18,12 @@ const NAMES: [&str; 4] = ["wake:plain", "{wake}:tag", "wake:{in}:the:{middle}", 
 
 #[tokio::test]
 async fn rust_waits_and_is_woken_by_java() {
-    let (java, keeper) = (stage().thread("mutex-3"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("mutex-3"), shared_redis().keeper().await);
     for name in NAMES {
         java.tell(format!("mutex lock {name}-r 60000")).await;
         let mutex = keeper.mutex(format!("{name}-r")).lease(Lease::fixed(LONG));
         let waiting = tokio::spawn(async move { mutex.lock().await });
-        stage().listening(&channel(&format!("{name}-r")), 1).await;
+        shared_redis().listening(&channel(&format!("{name}-r")), 1).await;
         assert!(!waiting.is_finished());
         java.tell(format!("mutex unlock {name}-r")).await;
         let guard = soon("a grant by Java's message", waiting).await.unwrap().unwrap();
@@ -33,12 +33,12 @@ async fn rust_waits_and_is_woken_by_java() {
 
 #[tokio::test]
 async fn java_waits_and_is_woken_by_rust() {
-    let (java, keeper) = (stage().thread("mutex-4"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("mutex-4"), shared_redis().keeper().await);
     for (round, name) in NAMES.into_iter().enumerate() {
         let mutex = keeper.mutex(format!("{name}-j")).lease(Lease::fixed(LONG));
         let guard = mutex.lock().await.unwrap();
         let waiting = java.start(format!("mutex lock {name}-j"));
-        stage().listening(&channel(&format!("{name}-j")), 1).await;
+        shared_redis().listening(&channel(&format!("{name}-j")), 1).await;
         assert!(waiting.is_under_way());
         if round % 2 == 0 {
             guard.unlock().await.unwrap();
@@ -52,8 +52,8 @@ async fn java_waits_and_is_woken_by_rust() {
 
 #[tokio::test]
 async fn re_entry_counts_agree() {
-    let (java, other) = (stage().thread("mutex-5"), stage().thread("mutex-5-other"));
-    let keeper = stage().keeper().await;
+    let (java, other) = (shared_redis().thread("mutex-5"), shared_redis().thread("mutex-5-other"));
+    let keeper = shared_redis().keeper().await;
     let mutex = keeper.mutex("mutex-5");
     for count in 1..=3_u64 {
         java.tell("mutex lock mutex-5 60000").await;
@@ -75,7 +75,7 @@ async fn re_entry_counts_agree() {
     let scope = lockkeeper::Scope::new();
     let guard = scope.lock(&mutex).await.unwrap();
     let again = scope.lock(&mutex).await.unwrap();
-    let holds: u64 = stage()
+    let holds: u64 = shared_redis()
         .server
         .query(cmd("HGET").arg("mutex-5").arg(guard.owner()))
         .await;
@@ -90,8 +90,13 @@ async fn re_entry_counts_agree() {
 /// Redisson has no second field in a lock's hash.
 #[tokio::test]
 async fn the_grant_record_does_not_disturb_java() {
-    let (java, keeper) = (stage().thread("mutex-record"), stage().keeper().await);
-    let fields = async || stage().server.query::<u64>(cmd("HLEN").arg("mutex-record")).await;
+    let (java, keeper) = (shared_redis().thread("mutex-record"), shared_redis().keeper().await);
+    let fields = async || {
+        shared_redis()
+            .server
+            .query::<u64>(cmd("HLEN").arg("mutex-record"))
+            .await
+    };
     let mutex = keeper.mutex("mutex-record").lease(Lease::fixed(LONG));
     let guard = mutex.lock().await.unwrap();
     assert_eq!(fields().await, 2);
@@ -116,7 +121,7 @@ async fn the_grant_record_does_not_disturb_java() {
 
 #[tokio::test]
 async fn remaining_times_agree() {
-    let (java, keeper) = (stage().thread("mutex-6"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("mutex-6"), shared_redis().keeper().await);
     // Each reading must lie between the readings before and after it.
     let seen = async || -> u64 {
         let before: u64 = java.ask("mutex remainTimeToLive mutex-6").await;
@@ -150,7 +155,7 @@ async fn remaining_times_agree() {
 
 #[tokio::test]
 async fn java_frees_ours_by_force() {
-    let (java, keeper) = (stage().thread("mutex-7"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("mutex-7"), shared_redis().keeper().await);
     let renewed = keeper.mutex("mutex-7").lease(Lease::renewed(Duration::from_secs(3)));
     let guard = renewed.lock().await.unwrap();
     assert!(java.ask::<bool>("mutex forceUnlock mutex-7").await);
@@ -162,9 +167,9 @@ async fn java_frees_ours_by_force() {
     // A holder with a fixed lease notices at its next request. Our waiter is woken.
     let fixed = keeper.mutex("mutex-7").lease(Lease::fixed(LONG));
     let guard = fixed.lock().await.unwrap();
-    let other = stage().keeper().await;
+    let other = shared_redis().keeper().await;
     let waiting = tokio::spawn(async move { other.mutex("mutex-7").lock().await });
-    stage().listening(&channel("mutex-7"), 1).await;
+    shared_redis().listening(&channel("mutex-7"), 1).await;
     assert!(java.ask::<bool>("mutex forceUnlock mutex-7").await);
     let next = soon("a grant by Java's message", waiting).await.unwrap().unwrap();
     lockkeeper_testkit::assert_lost!(guard.unlock().await, lockkeeper::LossReason::GoneOnServer);
@@ -174,11 +179,11 @@ async fn java_frees_ours_by_force() {
 
 #[tokio::test]
 async fn we_free_javas_by_force() {
-    let (java, other) = (stage().thread("mutex-8"), stage().thread("mutex-8-other"));
-    let keeper = stage().keeper().await;
+    let (java, other) = (shared_redis().thread("mutex-8"), shared_redis().thread("mutex-8-other"));
+    let keeper = shared_redis().keeper().await;
     java.tell("mutex lock mutex-8 60000").await;
     let waiting = other.start("mutex lock mutex-8");
-    stage().listening(&channel("mutex-8"), 1).await;
+    shared_redis().listening(&channel("mutex-8"), 1).await;
     assert!(keeper.force_unlock("mutex-8").await.unwrap());
     soon("a grant by our message", waiting.value::<String>()).await;
     let rejected = java.attempt("mutex unlock mutex-8").await.unwrap_err();
@@ -188,7 +193,7 @@ async fn we_free_javas_by_force() {
 
 #[tokio::test]
 async fn tokens_rise_over_holds_of_java() {
-    let (java, keeper) = (stage().thread("mutex-9"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("mutex-9"), shared_redis().keeper().await);
     let mutex = keeper.mutex("mutex-9");
     let mut last = 0;
     for _ in 0..5 {
@@ -203,10 +208,10 @@ async fn tokens_rise_over_holds_of_java() {
 
 #[tokio::test]
 async fn many_wait_on_both_sides_and_each_gets_its_turn() {
-    let (java, keeper) = (stage().thread("mutex-10"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("mutex-10"), shared_redis().keeper().await);
     java.tell("mutex lock mutex-10 60000").await;
     let names: Vec<String> = (0..5).map(|number| format!("mutex-10-{number}")).collect();
-    let threads: Vec<_> = names.iter().map(|name| stage().thread(name)).collect();
+    let threads: Vec<_> = names.iter().map(|name| shared_redis().thread(name)).collect();
     let theirs: Vec<_> = threads
         .iter()
         .map(|thread| {
@@ -223,7 +228,7 @@ async fn many_wait_on_both_sides_and_each_gets_its_turn() {
         })
         .collect();
     // One subscription in each process, however many wait in it.
-    stage().listening(&channel("mutex-10"), 2).await;
+    shared_redis().listening(&channel("mutex-10"), 2).await;
     java.tell("mutex unlock mutex-10").await;
     for (lock, unlock) in theirs {
         soon("a turn of Java's", lock.value::<String>()).await;
@@ -232,13 +237,16 @@ async fn many_wait_on_both_sides_and_each_gets_its_turn() {
     for waiter in ours {
         soon("a turn of ours", waiter).await.unwrap();
     }
-    stage().listening(&channel("mutex-10"), 0).await;
+    shared_redis().listening(&channel("mutex-10"), 0).await;
 }
 
 #[tokio::test]
 async fn a_key_of_another_kind_is_reported_as_such() {
-    let (java, keeper) = (stage().thread("mutex-11"), stage().keeper().await);
-    let () = stage().server.query(cmd("SET").arg("mutex-11").arg("a value")).await;
+    let (java, keeper) = (shared_redis().thread("mutex-11"), shared_redis().keeper().await);
+    let () = shared_redis()
+        .server
+        .query(cmd("SET").arg("mutex-11").arg("a value"))
+        .await;
     assert!(matches!(
         keeper.mutex("mutex-11").try_lock().await,
         Err(Error::WrongKind { .. })
@@ -254,13 +262,13 @@ async fn a_key_of_another_kind_is_reported_as_such() {
 #[tokio::test]
 async fn unlock_latches_do_not_disturb() {
     const ROUNDS: usize = 50;
-    let (java, keeper) = (stage().thread("mutex-12"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("mutex-12"), shared_redis().keeper().await);
     for _ in 0..ROUNDS {
         java.tell("mutex lock mutex-12").await;
         java.tell("mutex unlock mutex-12").await;
     }
     let latches = async || -> usize {
-        let keys = stage().server.keys().await;
+        let keys = shared_redis().server.keys().await;
         let mine = |key: &&String| key.starts_with("redisson_unlock_latch:{mutex-12}");
         keys.iter().filter(mine).count()
     };

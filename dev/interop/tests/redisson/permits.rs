@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lockkeeper::{Error, Keeper, Lease, Semaphore};
 
-use super::stage::{LONG, soon, stage};
+use super::redis_with_java::{LONG, redis, soon};
 
 async fn semaphore(keeper: &Keeper, name: &str, permits: u32) -> Semaphore {
     let semaphore = keeper.semaphore(name).lease(Lease::fixed(LONG));
@@ -14,7 +14,7 @@ async fn semaphore(keeper: &Keeper, name: &str, permits: u32) -> Semaphore {
 
 #[tokio::test]
 async fn java_uses_the_declared_number() {
-    let (java, keeper) = (stage().thread("declared"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("declared"), shared_redis().keeper().await);
     assert!(java.ask::<bool>("permits trySetPermits declared 2").await);
     let theirs: String = java.ask("permits acquire declared 2 60000").await;
     let _ours = keeper.semaphore("declared").permits(3).try_acquire().await.unwrap();
@@ -31,7 +31,7 @@ async fn java_uses_the_declared_number() {
 
 #[tokio::test]
 async fn numbers_agree() {
-    let (java, keeper) = (stage().thread("permits-1"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("permits-1"), shared_redis().keeper().await);
     let semaphore = semaphore(&keeper, "permits-1", 3).await;
     let agreed = async || {
         let java: (i64, u32, i64) = (
@@ -84,22 +84,22 @@ async fn numbers_agree() {
 
 #[tokio::test]
 async fn each_wakes_the_other() {
-    let (java, keeper) = (stage().thread("permits-2"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("permits-2"), shared_redis().keeper().await);
     for name in ["permits-2", "{permits}-2"] {
         let semaphore = semaphore(&keeper, name, 1).await;
         // A permit without an expiry, so that no timer can wake the waiter.
         let id: String = java.ask(format!("permits acquire {name} 1")).await;
         let ours = semaphore.clone();
         let waiting = tokio::spawn(async move { ours.acquire().await });
-        stage().waiting("permits", name, 1).await;
+        shared_redis().waiting("permits", name, 1).await;
         assert!(!waiting.is_finished());
         java.tell(format!("permits release {name} {id}")).await;
         let mut permit = soon("a grant by Java's message", waiting).await.unwrap().unwrap();
         for dropped in [false, true] {
-            stage().waiting("permits", name, 0).await;
+            shared_redis().waiting("permits", name, 0).await;
             let waiting = java.start(format!("permits acquire {name} 1 60000"));
-            stage().waiting("permits", name, 1).await;
-            stage().asleep("permits-2").await;
+            shared_redis().waiting("permits", name, 1).await;
+            shared_redis().asleep("permits-2").await;
             assert!(waiting.is_under_way());
             if dropped {
                 drop(permit);
@@ -115,18 +115,18 @@ async fn each_wakes_the_other() {
 
 #[tokio::test]
 async fn a_release_of_many_wakes_every_eligible_waiter() {
-    let keeper = stage().keeper().await;
+    let keeper = shared_redis().keeper().await;
     let semaphore = semaphore(&keeper, "permits-3", 4).await;
     let all = semaphore.acquire_many(4).await.unwrap();
     let names = ["permits-3-a", "permits-3-b", "permits-3-c"];
-    let theirs = names.map(|name| stage().thread(name).start("permits acquire permits-3 1 60000"));
-    stage().waiting("permits", "permits-3", 1).await;
+    let theirs = names.map(|name| shared_redis().thread(name).start("permits acquire permits-3 1 60000"));
+    shared_redis().waiting("permits", "permits-3", 1).await;
     for name in names {
-        stage().asleep(name).await;
+        shared_redis().asleep(name).await;
     }
     let one = semaphore.clone();
     let ours = tokio::spawn(async move { one.acquire().await.unwrap() });
-    stage().waiting("permits", "permits-3", 2).await;
+    shared_redis().waiting("permits", "permits-3", 2).await;
     all.unlock().await.unwrap();
     let mut ids = Vec::new();
     for waiting in theirs {
@@ -142,8 +142,8 @@ async fn a_release_of_many_wakes_every_eligible_waiter() {
             tokio::spawn(async move { one.acquire().await.unwrap() })
         })
         .collect();
-    stage().waiting("permits", "permits-3", 1).await;
-    stage()
+    shared_redis().waiting("permits", "permits-3", 1).await;
+    shared_redis()
         .thread(names[0])
         .tell(format!("permits release permits-3 {}", ids.join(",")))
         .await;
@@ -156,7 +156,7 @@ async fn a_release_of_many_wakes_every_eligible_waiter() {
 
 #[tokio::test]
 async fn ids_and_leases_are_known_to_both() {
-    let (java, keeper) = (stage().thread("permits-4"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("permits-4"), shared_redis().keeper().await);
     let semaphore = semaphore(&keeper, "permits-4", 3).await;
     let permit = semaphore.acquire_many(2).await.unwrap();
     let ids: Vec<String> = permit.ids().map(str::to_owned).collect();
@@ -190,7 +190,7 @@ async fn ids_and_leases_are_known_to_both() {
 
 #[tokio::test]
 async fn a_permit_of_java_that_ran_out_is_ours() {
-    let (java, keeper) = (stage().thread("permits-5"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("permits-5"), shared_redis().keeper().await);
     let semaphore = semaphore(&keeper, "permits-5", 1).await;
     let id: String = java.ask("permits acquire permits-5 1 500").await;
     let permit = soon("the end of Java's lease", semaphore.acquire()).await.unwrap();
@@ -204,9 +204,9 @@ async fn a_permit_of_java_that_ran_out_is_ours() {
 
 #[tokio::test]
 async fn killed_holders_are_survived() {
-    let (java, keeper) = (stage().thread("permits-6"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("permits-6"), shared_redis().keeper().await);
     let semaphore = semaphore(&keeper, "permits-6", 1).await;
-    let dead = stage().another_java();
+    let dead = shared_redis().another_java();
     dead.thread("holder").tell("permits acquire permits-6 1 2000").await;
     dead.kill();
     let permit = soon("the end of a dead process's lease", semaphore.acquire())
@@ -214,15 +214,15 @@ async fn killed_holders_are_survived() {
         .unwrap();
     permit.unlock().await.unwrap();
 
-    let mut dead = stage().another_rust(&["permits:permits-6".to_owned()]).await;
+    let mut dead = shared_redis().another_rust(&["permits:permits-6".to_owned()]).await;
     // While it lives, it is renewed for longer than one lease.
     assert_eq!(
         java.ask::<String>("permits tryAcquire permits-6 1 3000 60000").await,
         "null"
     );
-    stage().waiting("permits", "permits-6", 0).await;
+    shared_redis().waiting("permits", "permits-6", 0).await;
     let waiting = java.start("permits acquire permits-6 1 60000");
-    stage().waiting("permits", "permits-6", 1).await;
+    shared_redis().waiting("permits", "permits-6", 1).await;
     dead.kill().unwrap();
     let id: String = soon("the end of a dead process's lease", waiting.value()).await;
     java.tell(format!("permits release permits-6 {id}")).await;
@@ -230,12 +230,12 @@ async fn killed_holders_are_survived() {
 
 #[tokio::test]
 async fn a_killed_waiter_takes_nothing_along() {
-    let keeper = stage().keeper().await;
+    let keeper = shared_redis().keeper().await;
     let semaphore = semaphore(&keeper, "permits-7", 1).await;
     let permit = semaphore.acquire().await.unwrap();
-    let dead = stage().another_java();
+    let dead = shared_redis().another_java();
     let _waiting = dead.thread("waiter").start("permits acquire permits-7 1 60000");
-    stage().waiting("permits", "permits-7", 1).await;
+    shared_redis().waiting("permits", "permits-7", 1).await;
     dead.kill();
     permit.unlock().await.unwrap();
     soon("a permit", semaphore.acquire())

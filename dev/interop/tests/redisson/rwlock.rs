@@ -6,7 +6,7 @@ use lockkeeper::{Error, Keeper, Lease, Polling, RwLock};
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
-use super::stage::{LONG, SOON, key, ms, soon, stage};
+use super::redis_with_java::{LONG, SOON, key, ms, redis, soon};
 
 const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
@@ -17,13 +17,16 @@ fn handle(keeper: &Keeper, name: &str) -> RwLock {
 }
 
 async fn time_left(name: &str) -> i64 {
-    stage().server.query(cmd("PTTL").arg(name)).await
+    shared_redis().server.query(cmd("PTTL").arg(name)).await
 }
 
 #[tokio::test]
 async fn readers_of_both_come_in_together() {
-    let (java, other) = (stage().thread("rwlock-1"), stage().thread("rwlock-1-other"));
-    let keeper = stage().keeper().await;
+    let (java, other) = (
+        shared_redis().thread("rwlock-1"),
+        shared_redis().thread("rwlock-1-other"),
+    );
+    let keeper = shared_redis().keeper().await;
     let lock = handle(&keeper, "rwlock-1");
     java.tell("read lock rwlock-1 30000").await;
     java.tell("read lock rwlock-1 30000").await;
@@ -61,7 +64,7 @@ async fn readers_of_both_come_in_together() {
 
 #[tokio::test]
 async fn no_reader_shortens_anothers_lease() {
-    let (java, keeper) = (stage().thread("rwlock-2"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("rwlock-2"), shared_redis().keeper().await);
     // Ours is the longer one, and then Java's.
     java.tell("read lock rwlock-2 20000").await;
     let guard = handle(&keeper, "rwlock-2").read().await.unwrap();
@@ -88,33 +91,33 @@ async fn no_reader_shortens_anothers_lease() {
 
 #[tokio::test]
 async fn a_writer_of_ours_wakes_all_readers_of_java() {
-    let keeper = stage().keeper().await;
+    let keeper = shared_redis().keeper().await;
     let guard = handle(&keeper, "rwlock-3").write().await.unwrap();
     let names = ["rwlock-3-a", "rwlock-3-b", "rwlock-3-c"];
-    let waiting = names.map(|name| stage().thread(name).start("read lock rwlock-3 60000"));
-    stage().waiting("read", "rwlock-3", 1).await;
+    let waiting = names.map(|name| shared_redis().thread(name).start("read lock rwlock-3 60000"));
+    shared_redis().waiting("read", "rwlock-3", 1).await;
     for name in names {
-        stage().asleep(name).await;
+        shared_redis().asleep(name).await;
     }
     assert!(waiting.iter().all(lockkeeper_interop::Pending::is_under_way));
     guard.unlock().await.unwrap();
     for (name, waiting) in names.into_iter().zip(waiting) {
         soon("a read lock", waiting.value::<String>()).await;
         assert!(
-            stage()
+            shared_redis()
                 .thread(name)
                 .ask::<bool>("read isHeldByCurrentThread rwlock-3")
                 .await
         );
     }
     for name in names {
-        stage().thread(name).tell("read unlock rwlock-3").await;
+        shared_redis().thread(name).tell("read unlock rwlock-3").await;
     }
 }
 
 #[tokio::test]
 async fn a_writer_of_java_wakes_all_readers_of_ours() {
-    let (java, keeper) = (stage().thread("rwlock-4"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("rwlock-4"), shared_redis().keeper().await);
     java.tell("write lock rwlock-4 60000").await;
     let waiting: Vec<_> = (0..3)
         .map(|_| {
@@ -122,7 +125,7 @@ async fn a_writer_of_java_wakes_all_readers_of_ours() {
             tokio::spawn(async move { lock.read().await.unwrap() })
         })
         .collect();
-    stage().waiting("read", "rwlock-4", 1).await;
+    shared_redis().waiting("read", "rwlock-4", 1).await;
     java.tell("write unlock rwlock-4").await;
     let mut guards = Vec::new();
     for waiting in waiting {
@@ -133,12 +136,15 @@ async fn a_writer_of_java_wakes_all_readers_of_ours() {
 
 #[tokio::test]
 async fn our_downgrade_wakes_javas_readers() {
-    let (java, other) = (stage().thread("rwlock-5"), stage().thread("rwlock-5-other"));
-    let keeper = stage().keeper().await;
+    let (java, other) = (
+        shared_redis().thread("rwlock-5"),
+        shared_redis().thread("rwlock-5-other"),
+    );
+    let keeper = shared_redis().keeper().await;
     let writer = handle(&keeper, "rwlock-5").write().await.unwrap();
     let waiting = java.start("read lock rwlock-5 60000");
-    stage().waiting("read", "rwlock-5", 1).await;
-    stage().asleep("rwlock-5").await;
+    shared_redis().waiting("read", "rwlock-5", 1).await;
+    shared_redis().asleep("rwlock-5").await;
     let reader = writer.downgrade().await.unwrap();
     soon("a call to Java", waiting.value::<String>()).await;
     assert!(!other.ask::<bool>("write tryLock rwlock-5").await);
@@ -152,8 +158,8 @@ async fn our_downgrade_wakes_javas_readers() {
 /// Redisson's downgrade publishes nothing, so our reader enters when it next asks.
 #[tokio::test]
 async fn javas_downgrade_lets_our_readers_in() {
-    let java = stage().thread("rwlock-6");
-    let keeper = stage().keeper().await;
+    let java = shared_redis().thread("rwlock-6");
+    let keeper = shared_redis().keeper().await;
     java.tell("write lock rwlock-6 60000").await;
     java.tell("read lock rwlock-6 60000").await;
     let lock = handle(&keeper, "rwlock-6");
@@ -176,7 +182,7 @@ async fn javas_downgrade_lets_our_readers_in() {
 
 #[tokio::test]
 async fn a_reader_becomes_the_writer_when_java_has_gone() {
-    let (java, keeper) = (stage().thread("rwlock-7"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("rwlock-7"), shared_redis().keeper().await);
     java.tell("read lock rwlock-7 60000").await;
     let guard = handle(&keeper, "rwlock-7").read().await.unwrap();
     let (guard, error) = guard.try_upgrade().await.expect_err("Java reads too").into_parts();
@@ -192,8 +198,11 @@ async fn a_reader_becomes_the_writer_when_java_has_gone() {
 
 #[tokio::test]
 async fn force_from_either_side() {
-    let (java, other) = (stage().thread("rwlock-8"), stage().thread("rwlock-8-other"));
-    let keeper = stage().keeper().await;
+    let (java, other) = (
+        shared_redis().thread("rwlock-8"),
+        shared_redis().thread("rwlock-8-other"),
+    );
+    let keeper = shared_redis().keeper().await;
     let lock = keeper.rwlock("rwlock-8").lease(Lease::renewed(seconds(3)));
     let writer = lock.write().await.unwrap();
     assert!(!java.ask::<bool>("read forceUnlock rwlock-8").await, "nobody reads");
@@ -206,8 +215,8 @@ async fn force_from_either_side() {
 
     java.tell("write lock rwlock-8 60000").await;
     let waiting = other.start("read lock rwlock-8 60000");
-    stage().waiting("read", "rwlock-8", 1).await;
-    stage().asleep("rwlock-8-other").await;
+    shared_redis().waiting("read", "rwlock-8", 1).await;
+    shared_redis().asleep("rwlock-8-other").await;
     assert!(keeper.force_unlock("rwlock-8").await.unwrap());
     soon("a call to Java", waiting.value::<String>()).await;
     let rejected = java.attempt("write unlock rwlock-8").await.unwrap_err();
@@ -218,8 +227,8 @@ async fn force_from_either_side() {
 /// A live reader of one side must not keep a dead one of the other alive.
 #[tokio::test]
 async fn a_dead_reader_is_forgotten_beside_a_live_one() {
-    let keeper = stage().keeper().await;
-    let theirs = stage().another_java();
+    let keeper = shared_redis().keeper().await;
+    let theirs = shared_redis().another_java();
     theirs.thread("dead").tell("read lock rwlock-9").await;
     let ours = keeper
         .rwlock("rwlock-9")
@@ -236,16 +245,16 @@ async fn a_dead_reader_is_forgotten_beside_a_live_one() {
     })
     .await;
     ours.unlock().await.unwrap();
-    let java = stage().thread("rwlock-9");
+    let java = shared_redis().thread("rwlock-9");
     assert!(
         java.ask::<bool>("write tryLock rwlock-9").await,
         "only the dead one is left"
     );
     java.tell("write unlock rwlock-9").await;
 
-    let live = stage().another_java();
+    let live = shared_redis().another_java();
     live.thread("live").tell("read lock rwlock-9").await;
-    let mut dead = stage().another_rust(&["read:rwlock-9".to_owned()]).await;
+    let mut dead = shared_redis().another_rust(&["read:rwlock-9".to_owned()]).await;
     dead.kill().unwrap();
     // The live reader holds for two of the dead reader's leases. After its release a writer enters soon. Old Redisson
     // versions keep the dead reader for one more watchdog timeout of three seconds.
@@ -263,7 +272,7 @@ async fn a_dead_reader_is_forgotten_beside_a_live_one() {
 
 #[tokio::test]
 async fn locks_of_the_other_kind_are_reported_as_such() {
-    let (java, keeper) = (stage().thread("rwlock-10"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("rwlock-10"), shared_redis().keeper().await);
     java.tell("mutex lock rwlock-10 60000").await;
     let lock = handle(&keeper, "rwlock-10");
     for rejected in [lock.try_read().await.err(), lock.try_write().await.err()] {
@@ -283,15 +292,21 @@ async fn locks_of_the_other_kind_are_reported_as_such() {
 #[tokio::test]
 async fn nobody_is_starved_by_the_other_side() {
     const ROUNDS: usize = 20;
-    let keeper = stage().keeper().await;
+    let keeper = shared_redis().keeper().await;
     let java: Vec<_> = (0..3)
         .map(|number| {
             let kind = if number == 0 { "write" } else { "read" };
             tokio::spawn(async move {
                 let name = format!("rwlock-11-{number}");
                 for _ in 0..ROUNDS {
-                    stage().thread(&name).tell(format!("{kind} lock rwlock-11")).await;
-                    stage().thread(&name).tell(format!("{kind} unlock rwlock-11")).await;
+                    shared_redis()
+                        .thread(&name)
+                        .tell(format!("{kind} lock rwlock-11"))
+                        .await;
+                    shared_redis()
+                        .thread(&name)
+                        .tell(format!("{kind} unlock rwlock-11"))
+                        .await;
                 }
             })
         })
@@ -313,5 +328,5 @@ async fn nobody_is_starved_by_the_other_side() {
         let ended = tokio::time::timeout(LONG, java).await;
         ended.expect("an end of Java's rounds").unwrap();
     }
-    stage().listening(&key("redisson_rwlock", "rwlock-11"), 0).await;
+    shared_redis().listening(&key("redisson_rwlock", "rwlock-11"), 0).await;
 }

@@ -4,11 +4,11 @@ use lockkeeper::Error;
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
-use super::stage::{SOON, key, messages_until, ms, soon, stage};
+use super::redis_with_java::{SOON, key, messages_until, ms, redis, soon};
 
 #[tokio::test]
 async fn numbers_agree() {
-    let (java, keeper) = (stage().thread("semaphore-1"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("semaphore-1"), shared_redis().keeper().await);
     let semaphore = keeper.counting_semaphore("semaphore-1");
     let agreed = async || {
         let theirs: i64 = java.ask("semaphore availablePermits semaphore-1").await;
@@ -48,20 +48,20 @@ async fn numbers_agree() {
 
 #[tokio::test]
 async fn each_wakes_the_other() {
-    let (java, keeper) = (stage().thread("semaphore-2"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("semaphore-2"), shared_redis().keeper().await);
     for name in ["semaphore-2", "{semaphore}-2"] {
         let semaphore = keeper.counting_semaphore(name);
         // Nothing expires here. Without a message Java would wait for ever, and we would wait for 30 seconds.
         let ours = semaphore.clone();
         let waiting = tokio::spawn(async move { ours.acquire_many(2).await });
-        stage().waiting("semaphore", name, 1).await;
+        shared_redis().waiting("semaphore", name, 1).await;
         java.tell(format!("semaphore release {name} 2")).await;
         soon("a grant by Java's message", waiting).await.unwrap().unwrap();
 
-        stage().waiting("semaphore", name, 0).await;
+        shared_redis().waiting("semaphore", name, 0).await;
         let waiting = java.start(format!("semaphore acquire {name} 2"));
-        stage().waiting("semaphore", name, 1).await;
-        stage().asleep("semaphore-2").await;
+        shared_redis().waiting("semaphore", name, 1).await;
+        shared_redis().asleep("semaphore-2").await;
         semaphore.release(1).await.unwrap();
         assert!(waiting.is_under_way());
         semaphore.release(1).await.unwrap();
@@ -72,26 +72,26 @@ async fn each_wakes_the_other() {
 
 #[tokio::test]
 async fn a_release_of_many_wakes_every_eligible_waiter() {
-    let (java, keeper) = (stage().thread("semaphore-3"), stage().keeper().await);
+    let (java, keeper) = (shared_redis().thread("semaphore-3"), shared_redis().keeper().await);
     let semaphore = keeper.counting_semaphore("semaphore-3");
     let names = ["semaphore-3-a", "semaphore-3-b", "semaphore-3-c"];
-    let theirs = names.map(|name| stage().thread(name).start("semaphore acquire semaphore-3 1"));
-    stage().waiting("semaphore", "semaphore-3", 1).await;
+    let theirs = names.map(|name| shared_redis().thread(name).start("semaphore acquire semaphore-3 1"));
+    shared_redis().waiting("semaphore", "semaphore-3", 1).await;
     for name in names {
-        stage().asleep(name).await;
+        shared_redis().asleep(name).await;
     }
     semaphore.release(3).await.unwrap();
     for waiting in theirs {
         soon("a permit for Java", waiting.value::<String>()).await;
     }
-    stage().waiting("semaphore", "semaphore-3", 0).await;
+    shared_redis().waiting("semaphore", "semaphore-3", 0).await;
     let ours: Vec<_> = (0..3)
         .map(|_| {
             let one = semaphore.clone();
             tokio::spawn(async move { one.acquire().await.unwrap() })
         })
         .collect();
-    stage().waiting("semaphore", "semaphore-3", 1).await;
+    shared_redis().waiting("semaphore", "semaphore-3", 1).await;
     java.tell("semaphore release semaphore-3 3").await;
     for waiting in ours {
         soon("a permit for us", waiting).await.unwrap();
@@ -106,9 +106,9 @@ async fn a_release_of_many_wakes_every_eligible_waiter() {
 /// not.
 #[tokio::test]
 async fn we_publish_no_number_below_one() {
-    let keeper = stage().keeper().await;
+    let keeper = shared_redis().keeper().await;
     let semaphore = keeper.counting_semaphore("semaphore-4");
-    let client = redis::Client::open(stage().server.url()).unwrap();
+    let client = redis::Client::open(shared_redis().server.url()).unwrap();
     let mut listener = client.get_async_pubsub().await.unwrap();
     listener.subscribe(key("redisson_sc", "semaphore-4")).await.unwrap();
     listener.subscribe("semaphore-4-over").await.unwrap();
@@ -118,7 +118,7 @@ async fn we_publish_no_number_below_one() {
     semaphore.release(2).await.unwrap();
     semaphore.add_permits(4).await.unwrap();
     semaphore.drain_permits().await.unwrap();
-    let _: i64 = stage()
+    let _: i64 = shared_redis()
         .server
         .query(cmd("PUBLISH").arg("semaphore-4-over").arg("over"))
         .await;

@@ -1,25 +1,25 @@
 //! The spin lock and the spin mutex, which never subscribe.
 
-use super::stage::{LONG, Stage, soon};
+use super::redis_with_java::{LONG, RedisWithJava, soon};
 use lockkeeper::Lease;
 
 #[tokio::test]
 async fn both_wait_without_any_message() {
-    let stage = Stage::new();
-    let (java, keeper) = (stage.thread("spin"), stage.keeper().await);
+    let redis = RedisWithJava::new();
+    let (java, keeper) = (redis.thread("spin"), redis.keeper().await);
     let mutex = keeper.spin_mutex("spin").lease(Lease::fixed(LONG));
 
     java.tell("spin lock spin 60000").await;
     let ours = mutex.clone();
     let waiting = tokio::spawn(async move { ours.lock().await });
-    stage.waiting("spin", "spin", 1).await;
-    assert_eq!(stage.server.pubsub_channels().await, Vec::<String>::new());
+    redis.waiting("spin", "spin", 1).await;
+    assert_eq!(redis.server.pubsub_channels().await, Vec::<String>::new());
     java.tell("spin unlock spin").await;
     let guard = soon("a grant by a retry", waiting).await.unwrap().unwrap();
 
     let waiting = java.start("spin lock spin 60000");
-    stage.waiting("spin", "spin", 1).await;
-    assert_eq!(stage.server.pubsub_channels().await, Vec::<String>::new());
+    redis.waiting("spin", "spin", 1).await;
+    assert_eq!(redis.server.pubsub_channels().await, Vec::<String>::new());
     guard.unlock().await.unwrap();
     soon("a grant by a retry", waiting.value::<String>()).await;
     java.tell("spin unlock spin").await;
@@ -28,12 +28,12 @@ async fn both_wait_without_any_message() {
 /// A spin lock excludes other lock kinds on its name, and finds their releases by polling.
 #[tokio::test]
 async fn a_lock_of_another_kind_is_kept_out() {
-    let stage = Stage::new();
-    let (java, keeper) = (stage.thread("other"), stage.keeper().await);
+    let redis = RedisWithJava::new();
+    let (java, keeper) = (redis.thread("other"), redis.keeper().await);
     java.tell("mutex lock other 60000").await;
     let mutex = keeper.spin_mutex("other");
     let waiting = tokio::spawn(async move { mutex.lock().await });
-    stage.waiting("spin", "other", 1).await;
+    redis.waiting("spin", "other", 1).await;
     java.tell("mutex unlock other").await;
     let guard = soon("a grant by a retry", waiting).await.unwrap().unwrap();
     assert!(!java.ask::<bool>("mutex tryLock other").await);

@@ -16,7 +16,8 @@ use redis::cmd;
 const SOON: Duration = Duration::from_secs(10);
 const LONG: Duration = Duration::from_secs(60);
 
-struct Stage {
+/// The nodes of a quorum, and a process of another Redlock library that is connected to them.
+struct QuorumWithPeer {
     servers: Vec<RedisServer>,
     peer: Peer,
 }
@@ -27,7 +28,7 @@ static MAKE: LazyLock<Make> = LazyLock::new(|| match env::var("LOCKKEEPER_REDLOC
     Ok(other) => panic!("LOCKKEEPER_REDLOCK is {other}, and not redsync or node-redlock"),
 });
 
-impl Stage {
+impl QuorumWithPeer {
     fn new() -> Self {
         let servers: Vec<_> = (0..3).map(|_| RedisServer::start()).collect();
         let peer = start(*MAKE, &servers);
@@ -73,26 +74,26 @@ async fn acquires(peer: &PeerThread<'_>, name: &str, wait: u64) -> bool {
 
 #[tokio::test]
 async fn each_holds_and_the_other_finds_it_busy() {
-    let stage = Stage::new();
-    let peer = stage.peer.thread("one");
-    let mutex = stage.mutex("a").await;
+    let quorum = QuorumWithPeer::new();
+    let peer = quorum.peer.thread("one");
+    let mutex = quorum.mutex("a").await;
     assert!(acquires(&peer, "a", 0).await);
     let busy = mutex.try_lock().await;
     assert!(matches!(busy, Err(Error::Busy { time_left: Some(_), .. })), "{busy:?}");
     let waited = mutex.clone().max_wait(Duration::from_millis(300)).lock().await;
     assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
     let value: String = peer.ask("lock value a").await;
-    let found = stage.keeper().await.inspect("a").await.unwrap();
+    let found = quorum.keeper().await.inspect("a").await.unwrap();
     assert_eq!(found.holders[0].owner, value);
     assert!(peer.ask::<bool>("lock extend a 60000").await);
     assert!(peer.ask::<bool>("lock release a").await);
-    stage.records("a", 0).await;
+    quorum.records("a", 0).await;
 
     let guard = mutex.try_lock().await.expect("a free lock");
     assert!(!acquires(&peer, "a", 0).await);
     assert!(!acquires(&peer, "a", 300).await);
     assert_eq!(guard.state(), HoldState::Held);
-    stage.records("a", 3).await;
+    quorum.records("a", 3).await;
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert!(acquires(&peer, "a", 0).await);
     peer.tell("lock release a").await;
@@ -100,9 +101,9 @@ async fn each_holds_and_the_other_finds_it_busy() {
 
 #[tokio::test]
 async fn each_waits_for_the_other() {
-    let stage = Stage::new();
-    let peer = stage.peer.thread("one");
-    let mutex = stage.mutex("a").await;
+    let quorum = QuorumWithPeer::new();
+    let peer = quorum.peer.thread("one");
+    let mutex = quorum.mutex("a").await;
     let guard = mutex.lock().await.unwrap();
     let waiting = peer.start("lock acquire a 60000 30000");
     assert!(waiting.is_under_way());
@@ -117,15 +118,15 @@ async fn each_waits_for_the_other() {
 /// With one of three nodes dead, both sides need the same two nodes and still exclude each other.
 #[tokio::test]
 async fn two_of_three_keep_the_other_out() {
-    let stage = Stage::new();
-    let peer = stage.peer.thread("one");
-    let mutex = stage.mutex("a").await;
-    stage.servers[0].kill();
+    let quorum = QuorumWithPeer::new();
+    let peer = quorum.peer.thread("one");
+    let mutex = quorum.mutex("a").await;
+    quorum.servers[0].kill();
     let guard = soon("a majority", mutex.lock()).await.unwrap();
-    stage.records("a", 2).await;
+    quorum.records("a", 2).await;
     assert!(!acquires(&peer, "a", 0).await);
     guard.unlock().await.unwrap();
-    stage.records("a", 0).await;
+    quorum.records("a", 0).await;
     assert!(acquires(&peer, "a", 0).await);
     assert!(matches!(mutex.try_lock().await, Err(Error::Busy { .. })));
     peer.tell("lock release a").await;
@@ -133,16 +134,19 @@ async fn two_of_three_keep_the_other_out() {
 
 #[tokio::test]
 async fn a_killed_peer_is_survived_and_a_lost_hold_is_noticed() {
-    let stage = Stage::new();
-    let peer = stage.peer.thread("one");
+    let quorum = QuorumWithPeer::new();
+    let peer = quorum.peer.thread("one");
     assert!(peer.ask::<bool>("lock acquire a 1500 0").await);
-    stage.peer.kill();
-    let mutex = stage.mutex("a").await.lease(Lease::renewed(Duration::from_millis(900)));
+    quorum.peer.kill();
+    let mutex = quorum
+        .mutex("a")
+        .await
+        .lease(Lease::renewed(Duration::from_millis(900)));
     let guard = soon("the end of their lease", mutex.lock()).await.unwrap();
     // Delete the lock on a majority, and let a new peer acquire it.
-    let other = start(*MAKE, &stage.servers);
+    let other = start(*MAKE, &quorum.servers);
     let delete = cmd("DEL").arg("a").to_owned();
-    join_all(stage.servers.iter().map(|server| server.query::<i64>(&delete))).await;
+    join_all(quorum.servers.iter().map(|server| server.query::<i64>(&delete))).await;
     let two = other.thread("two");
     let taken = two.ask::<bool>("lock acquire a 60000 5000");
     let (lost, taken) = tokio::join!(soon("the loss", guard.lost()), taken);
@@ -155,7 +159,7 @@ async fn a_killed_peer_is_survived_and_a_lost_hold_is_noticed() {
     // The peer's keys are left unchanged.
     let value: String = two.ask("lock value a").await;
     let mut theirs = 0;
-    for server in &stage.servers {
+    for server in &quorum.servers {
         let found: Option<String> = server.query(cmd("GET").arg("a")).await;
         theirs += usize::from(found.is_some_and(|found| found == value));
     }
@@ -165,7 +169,7 @@ async fn a_killed_peer_is_survived_and_a_lost_hold_is_noticed() {
 #[tokio::test]
 async fn all_take_turns_and_lose_no_update() {
     const TURNS: u64 = 10;
-    let stage = Arc::new(Stage::new());
+    let quorum = Arc::new(QuorumWithPeer::new());
     let counter = Arc::new(AtomicU64::new(0));
     let step = async |counter: &AtomicU64| {
         let seen = counter.load(Ordering::SeqCst);
@@ -173,7 +177,7 @@ async fn all_take_turns_and_lose_no_update() {
         counter.store(seen + 1, Ordering::SeqCst);
     };
     let theirs = async |name: &str| {
-        let peer = stage.peer.thread(name);
+        let peer = quorum.peer.thread(name);
         for _ in 0..TURNS {
             // Use single attempts, because node-redlock keeps minority grants until its last retry.
             while !acquires(&peer, "a", 0).await {
@@ -184,7 +188,7 @@ async fn all_take_turns_and_lose_no_update() {
         }
     };
     let ours = async || {
-        let mutex = stage.mutex("a").await.max_wait(LONG);
+        let mutex = quorum.mutex("a").await.max_wait(LONG);
         for _ in 0..TURNS {
             let guard = mutex.lock().await.unwrap();
             step(&counter).await;
@@ -193,5 +197,5 @@ async fn all_take_turns_and_lose_no_update() {
     };
     tokio::join!(theirs("one"), theirs("two"), ours(), ours());
     assert_eq!(counter.load(Ordering::SeqCst), 4 * TURNS);
-    stage.records("a", 0).await;
+    quorum.records("a", 0).await;
 }

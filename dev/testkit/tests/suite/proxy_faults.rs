@@ -12,12 +12,13 @@ use redis::{AsyncConnectionConfig, Client, RedisError, cmd};
 const SOON: Duration = Duration::from_secs(10);
 const MOMENT: Duration = Duration::from_millis(50);
 
-struct Bed {
+/// A Redis server behind the proxy under test.
+struct ProxiedServer {
     server: RedisServer,
     proxy: Proxy,
 }
 
-impl Bed {
+impl ProxiedServer {
     fn new() -> Self {
         let server = RedisServer::start();
         let proxy = Proxy::start(server.address());
@@ -64,11 +65,11 @@ fn expect_text(stream: &mut TcpStream, expected: &str) {
 
 #[test(timed)]
 async fn delays_hold_up_each_way_and_do_not_add_up_over_a_pipeline() {
-    let bed = Bed::new();
-    let mut connection = bed.connect().await;
+    let redis = ProxiedServer::new();
+    let mut connection = redis.connect().await;
     let delay = Duration::from_millis(60);
     for requests in [true, false] {
-        let on_increment = bed.proxy.on(Matcher::command("INCR"));
+        let on_increment = redis.proxy.on(Matcher::command("INCR"));
         let rule = if requests {
             on_increment.delay_requests(delay)
         } else {
@@ -85,7 +86,7 @@ async fn delays_hold_up_each_way_and_do_not_add_up_over_a_pipeline() {
         assert_eq!(rule.times_fired(), 50);
         rule.remove();
     }
-    let delayed = bed.proxy.on(Matcher::any()).nth(2).delay_requests(delay);
+    let delayed = redis.proxy.on(Matcher::any()).nth(2).delay_requests(delay);
     let start = Instant::now();
     increment(&mut connection, "a").await.unwrap();
     assert_eq!(delayed.times_fired(), 0);
@@ -97,16 +98,19 @@ async fn delays_hold_up_each_way_and_do_not_add_up_over_a_pipeline() {
 
 #[test(wire)]
 async fn held_requests_do_not_run_until_released_and_then_run_in_order() {
-    let bed = Bed::new();
-    let connection = bed.connect().await;
-    let hold = bed.proxy.on(Matcher::command("INCR").containing("a")).hold_requests();
+    let redis = ProxiedServer::new();
+    let connection = redis.connect().await;
+    let hold = redis.proxy.on(Matcher::command("INCR").containing("a")).hold_requests();
     let first = send(&connection, "a");
     hold.fired().await;
     let second = send(&connection, "b");
-    wait_until("the second request", SOON, async || bed.proxy.requests_of("INCR") == 2).await;
-    assert!(bed.server.keys().await.is_empty());
+    wait_until("the second request", SOON, async || {
+        redis.proxy.requests_of("INCR") == 2
+    })
+    .await;
+    assert!(redis.server.keys().await.is_empty());
     // Traffic that does not match is not delayed on another connection.
-    let mut other = bed.connect().await;
+    let mut other = redis.connect().await;
     assert_eq!(increment(&mut other, "c").await.unwrap(), 1);
     hold.release();
     assert_eq!(first.await.unwrap().unwrap(), 1);
@@ -115,47 +119,47 @@ async fn held_requests_do_not_run_until_released_and_then_run_in_order() {
 
 #[test(wire)]
 async fn held_requests_run_even_if_their_client_has_left() {
-    let bed = Bed::new();
-    let hold = bed.proxy.on(Matcher::command("INCR")).nth(1).hold_requests();
-    let mut leaver = bed.raw();
+    let redis = ProxiedServer::new();
+    let hold = redis.proxy.on(Matcher::command("INCR")).nth(1).hold_requests();
+    let mut leaver = redis.raw();
     leaver.write_all(b"INCR a\r\n").unwrap();
     hold.fired().await;
     drop(leaver);
-    let mut connection = bed.connect().await;
+    let mut connection = redis.connect().await;
     assert_eq!(increment(&mut connection, "a").await.unwrap(), 1);
     hold.release();
-    wait_until("the late request", SOON, async || bed.value("a").await == Some(2)).await;
-    wait_until("one connection", SOON, async || bed.proxy.open_connections() == 1).await;
+    wait_until("the late request", SOON, async || redis.value("a").await == Some(2)).await;
+    wait_until("one connection", SOON, async || redis.proxy.open_connections() == 1).await;
 }
 
 #[test(wire)]
 async fn held_replies_have_run_already_and_come_in_order() {
-    let bed = Bed::new();
-    let connection = bed.connect().await;
-    let hold = bed.proxy.on(Matcher::command("INCR")).hold_replies();
+    let redis = ProxiedServer::new();
+    let connection = redis.connect().await;
+    let hold = redis.proxy.on(Matcher::command("INCR")).hold_replies();
     let first = send(&connection, "a");
     hold.fired().await;
-    assert_eq!(bed.value("a").await, Some(1));
+    assert_eq!(redis.value("a").await, Some(1));
     let second = send(&connection, "a");
-    wait_until("the second run", SOON, async || bed.value("a").await == Some(2)).await;
+    wait_until("the second run", SOON, async || redis.value("a").await == Some(2)).await;
     assert!(!first.is_finished() && !second.is_finished());
-    bed.proxy.clear();
+    redis.proxy.clear();
     assert_eq!((first.await.unwrap().unwrap(), second.await.unwrap().unwrap()), (1, 2));
 }
 
 #[test(wire)]
 async fn a_hold_of_both_ways_keeps_requests_and_messages() {
-    let bed = Bed::new();
-    let mut listener = bed.raw();
+    let redis = ProxiedServer::new();
+    let mut listener = redis.raw();
     listener.write_all(b"SUBSCRIBE news\r\n").unwrap();
     expect_text(&mut listener, "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
-    let hold = bed.proxy.on(Matcher::subscribers()).hold();
-    let reached: i64 = bed.server.query(cmd("PUBLISH").arg("news").arg("m")).await;
+    let hold = redis.proxy.on(Matcher::subscribers()).hold();
+    let reached: i64 = redis.server.query(cmd("PUBLISH").arg("news").arg("m")).await;
     assert_eq!(reached, 1);
     hold.fired().await;
     listener.write_all(b"UNSUBSCRIBE\r\n").unwrap();
     hold.fired_times(2, SOON).await;
-    assert_eq!(bed.server.pubsub_channels().await, ["news"]);
+    assert_eq!(redis.server.pubsub_channels().await, ["news"]);
     listener.set_read_timeout(Some(MOMENT)).unwrap();
     assert_eq!(listener.read(&mut [0; 1]).unwrap_err().kind(), ErrorKind::WouldBlock);
     hold.release();
@@ -166,9 +170,9 @@ async fn a_hold_of_both_ways_keeps_requests_and_messages() {
 
 #[test(wire)]
 async fn a_black_hole_swallows_without_a_reset_and_new_connections_work_after_it() {
-    let bed = Bed::new();
-    let mut connection = bed.connect().await;
-    let hole = bed.proxy.on(Matcher::command("INCR")).black_hole();
+    let redis = ProxiedServer::new();
+    let mut connection = redis.connect().await;
+    let hole = redis.proxy.on(Matcher::command("INCR")).black_hole();
     let lost = send(&connection, "a");
     hole.fired().await;
     hole.remove();
@@ -177,39 +181,39 @@ async fn a_black_hole_swallows_without_a_reset_and_new_connections_work_after_it
     // untimed: no reply comes, however long this waits
     assert!(timeout(MOMENT, after).await.is_err());
     assert!(!lost.is_finished());
-    assert_eq!(bed.value("a").await, None);
-    let mut fresh = bed.connect().await;
+    assert_eq!(redis.value("a").await, None);
+    let mut fresh = redis.connect().await;
     assert_eq!(increment(&mut fresh, "a").await.unwrap(), 1);
     // The server does not see the client disconnect either.
     lost.abort();
     drop((connection, fresh));
     wait_until("the other connection's end", SOON, async || {
-        bed.proxy.open_connections() == 1
+        redis.proxy.open_connections() == 1
     })
     .await;
-    assert_eq!(bed.proxy.reset_all(), 1);
+    assert_eq!(redis.proxy.reset_all(), 1);
 }
 
 #[test(wire)]
 async fn a_black_hole_swallows_messages_of_a_subscription() {
-    let bed = Bed::new();
-    let mut listener = bed.raw();
+    let redis = ProxiedServer::new();
+    let mut listener = redis.raw();
     listener.write_all(b"SUBSCRIBE news\r\n").unwrap();
     expect_text(&mut listener, "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
-    let hole = bed.proxy.on(Matcher::subscribers()).black_hole();
-    let () = bed.server.query(cmd("PUBLISH").arg("news").arg("m")).await;
+    let hole = redis.proxy.on(Matcher::subscribers()).black_hole();
+    let () = redis.server.query(cmd("PUBLISH").arg("news").arg("m")).await;
     hole.fired().await;
     // The client does not even notice that the server is killed.
-    bed.server.kill();
+    redis.server.kill();
     listener.set_read_timeout(Some(MOMENT)).unwrap();
     assert_eq!(listener.read(&mut [0; 1]).unwrap_err().kind(), ErrorKind::WouldBlock);
 }
 
 #[test(wire)]
 async fn the_nth_matching_reply_is_swallowed_and_its_command_has_run() {
-    let bed = Bed::new();
-    let mut connection = bed.connect().await;
-    let lost = bed
+    let redis = ProxiedServer::new();
+    let mut connection = redis.connect().await;
+    let lost = redis
         .proxy
         .on(Matcher::command("INCR").containing("a"))
         .nth(2)
@@ -219,17 +223,17 @@ async fn the_nth_matching_reply_is_swallowed_and_its_command_has_run() {
     assert_eq!(lost.times_fired(), 0);
     increment(&mut connection, "a").await.unwrap_err();
     lost.fired().await;
-    assert_eq!(bed.value("a").await, Some(2));
-    let mut connection = bed.connect().await;
+    assert_eq!(redis.value("a").await, Some(2));
+    let mut connection = redis.connect().await;
     assert_eq!(increment(&mut connection, "a").await.unwrap(), 3);
     assert_eq!(lost.times_fired(), 1);
 }
 
 #[test(wire)]
 async fn a_swallowed_reply_ends_in_a_reset_and_earlier_replies_arrive() {
-    let bed = Bed::new();
-    let lost = bed.proxy.on(Matcher::command("GET")).swallow_reply_then_reset();
-    let mut client = bed.raw();
+    let redis = ProxiedServer::new();
+    let lost = redis.proxy.on(Matcher::command("GET")).swallow_reply_then_reset();
+    let mut client = redis.raw();
     client.write_all(b"INCR a\r\n").unwrap();
     expect_text(&mut client, ":1\r\n");
     client.write_all(b"GET a\r\n").unwrap();
@@ -239,19 +243,19 @@ async fn a_swallowed_reply_ends_in_a_reset_and_earlier_replies_arrive() {
 
 #[test(wire)]
 async fn a_cut_after_a_request_lets_it_run_even_on_a_frozen_server() {
-    let bed = Bed::new();
-    let mut client = bed.raw();
+    let redis = ProxiedServer::new();
+    let mut client = redis.raw();
     client.write_all(b"PING\r\n").unwrap();
     expect_text(&mut client, "+PONG\r\n");
-    let cut = bed.proxy.on(Matcher::command("INCR")).nth(2).cut_after_request();
-    bed.server.freeze();
+    let cut = redis.proxy.on(Matcher::command("INCR")).nth(2).cut_after_request();
+    redis.server.freeze();
     client.write_all(b"INCR a\r\nINCR a\r\n").unwrap();
     cut.fired().await;
     assert_eq!(client.read(&mut [0; 1]).unwrap_err().kind(), ErrorKind::ConnectionReset);
-    assert_eq!(bed.proxy.open_connections(), 0);
-    bed.server.thaw();
+    assert_eq!(redis.proxy.open_connections(), 0);
+    redis.server.thaw();
     wait_until("both to run", SOON, async || {
-        let value = bed.value("a").await;
+        let value = redis.value("a").await;
         if value == Some(2) { Ok(()) } else { Err(value) }
     })
     .await;
@@ -259,23 +263,23 @@ async fn a_cut_after_a_request_lets_it_run_even_on_a_frozen_server() {
 
 #[test(wire)]
 async fn a_repeated_request_runs_twice_and_replies_stay_in_step() {
-    let bed = Bed::new();
-    let mut connection = bed.connect().await;
-    let repeat = bed.proxy.on(Matcher::command("INCR")).nth(2).repeat_request();
+    let redis = ProxiedServer::new();
+    let mut connection = redis.connect().await;
+    let repeat = redis.proxy.on(Matcher::command("INCR")).nth(2).repeat_request();
     for expected in [1, 2, 4, 5] {
         assert_eq!(increment(&mut connection, "a").await.unwrap(), expected);
     }
     assert_eq!(repeat.times_fired(), 1);
-    assert_eq!(bed.server.calls("incr").await, 5);
+    assert_eq!(redis.server.calls("incr").await, 5);
 }
 
 #[test(wire)]
 async fn drips_reach_the_other_side_whole_but_slowly() {
-    let bed = Bed::new();
+    let redis = ProxiedServer::new();
     let pause = Duration::from_millis(4);
-    let mut client = bed.raw();
+    let mut client = redis.raw();
     for requests in [true, false] {
-        let on_echo = bed.proxy.on(Matcher::command("ECHO"));
+        let on_echo = redis.proxy.on(Matcher::command("ECHO"));
         let rule = if requests {
             on_echo.drip_requests(3, pause)
         } else {
@@ -294,12 +298,12 @@ async fn drips_reach_the_other_side_whole_but_slowly() {
 
 #[test(wire)]
 async fn conditions_on_the_request_and_the_connection_choose() {
-    let bed = Bed::new();
-    let mut first = bed.connect().await;
-    let mut second = bed.connect().await;
-    let number = bed.proxy.log().last().unwrap().connection;
-    let on_second = bed.proxy.on(Matcher::any().on_connection(number)).black_hole();
-    let on_z = bed
+    let redis = ProxiedServer::new();
+    let mut first = redis.connect().await;
+    let mut second = redis.connect().await;
+    let number = redis.proxy.log().last().unwrap().connection;
+    let on_second = redis.proxy.on(Matcher::any().on_connection(number)).black_hole();
+    let on_z = redis
         .proxy
         .on(Matcher::commands(["incr", "decr"]).when(|request| request.argument(0) == "z"))
         .swallow_reply_then_reset();
@@ -309,22 +313,22 @@ async fn conditions_on_the_request_and_the_connection_choose() {
     assert!(reply.is_err());
     increment(&mut first, "z").await.unwrap_err();
     assert_eq!((on_second.times_fired(), on_z.times_fired()), (1, 1));
-    let scripted = bed.proxy.on(Matcher::scripts()).swallow_reply_then_reset();
-    let mut third = bed.connect().await;
+    let scripted = redis.proxy.on(Matcher::scripts()).swallow_reply_then_reset();
+    let mut third = redis.connect().await;
     let script = cmd("EVAL")
         .arg("return redis.call('INCR', 'a')")
         .arg(0)
         .query_async::<i64>(&mut third)
         .await;
     assert!(script.is_err());
-    assert_eq!((scripted.times_fired(), bed.value("a").await), (1, Some(2)));
+    assert_eq!((scripted.times_fired(), redis.value("a").await), (1, Some(2)));
 }
 
 #[test(wire, paused)]
 async fn the_proxy_works_while_the_clock_of_the_test_is_paused() {
-    let bed = Bed::new();
-    let mut connection = bed.connect().await;
-    bed.proxy.on(Matcher::any()).delay_replies(Duration::from_millis(20));
+    let redis = ProxiedServer::new();
+    let mut connection = redis.connect().await;
+    redis.proxy.on(Matcher::any()).delay_replies(Duration::from_millis(20));
     let (real, virtually) = (Instant::now(), tokio::time::Instant::now());
     assert_eq!(increment(&mut connection, "a").await.unwrap(), 1);
     assert!(real.elapsed() >= Duration::from_millis(20));
@@ -334,9 +338,13 @@ async fn the_proxy_works_while_the_clock_of_the_test_is_paused() {
 
 #[test(wire)]
 async fn a_fault_that_never_strikes_is_described() {
-    let bed = Bed::new();
-    let rule = bed.proxy.on(Matcher::command("INCR")).nth(2).swallow_reply_then_reset();
-    let mut connection = bed.connect().await;
+    let redis = ProxiedServer::new();
+    let rule = redis
+        .proxy
+        .on(Matcher::command("INCR"))
+        .nth(2)
+        .swallow_reply_then_reset();
+    let mut connection = redis.connect().await;
     increment(&mut connection, "a").await.unwrap();
     let waiting = tokio::spawn(async move { rule.fired_times(1, MOMENT).await });
     let message = waiting.await.unwrap_err().to_string();
@@ -348,8 +356,8 @@ async fn a_fault_that_never_strikes_is_described() {
 
 #[test(wire)]
 async fn pushed_messages_between_replies_do_not_shift_the_count() {
-    let bed = Bed::new();
-    let mut client = bed.raw();
+    let redis = ProxiedServer::new();
+    let mut client = redis.raw();
     client
         .write_all(b"HELLO 3\r\nSUBSCRIBE news\r\nECHO ready\r\n")
         .unwrap();
@@ -359,9 +367,9 @@ async fn pushed_messages_between_replies_do_not_shift_the_count() {
         client.read_exact(&mut byte).unwrap();
         seen.push(byte[0]);
     }
-    let lost = bed.proxy.on(Matcher::any()).nth(3).swallow_reply_then_reset();
+    let lost = redis.proxy.on(Matcher::any()).nth(3).swallow_reply_then_reset();
     for number in 0..2 {
-        let () = bed.server.query(cmd("PUBLISH").arg("news").arg("m")).await;
+        let () = redis.server.query(cmd("PUBLISH").arg("news").arg("m")).await;
         expect_text(&mut client, ">3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$1\r\nm\r\n");
         client.write_all(format!("ECHO {number}\r\n").as_bytes()).unwrap();
         expect_text(&mut client, &format!("$1\r\n{number}\r\n"));

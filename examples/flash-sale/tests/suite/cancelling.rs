@@ -1,6 +1,6 @@
 //! A client that disconnects cancels its wait and leaves nothing on the server.
 
-use crate::stage::{SOON, on_redis, start};
+use crate::fixture::{SOON, on_redis, start};
 use flash_sale::sale::TICKET;
 use lockkeeper::Keeper;
 use lockkeeper_testkit::{RedisServer, wait_until};

@@ -1,6 +1,6 @@
 //! The HTTP contract.
 
-use crate::stage::{SOON, ask, buy, metrics_of, restock, start, start_process};
+use crate::fixture::{SOON, ask, buy, metrics_of, restock, start, start_process};
 use lockkeeper_testkit::wait_until;
 use serde_json::json;
 use std::net::SocketAddr;
@@ -227,7 +227,7 @@ async fn only_the_services_own_names_are_answered() {
 #[test(stores)]
 async fn liveness_is_independent_of_readiness() {
     let redis = lockkeeper_testkit::RedisServer::start();
-    let service = start(|arguments| arguments.stores = crate::stage::on_redis(&redis.url())).await;
+    let service = start(|arguments| arguments.stores = crate::fixture::on_redis(&redis.url())).await;
     let at = service.address();
     assert_eq!(ask(at, "GET", "/health/live", None).await.status, 204);
     assert_eq!(ask(at, "GET", "/health/ready", None).await.status, 204);

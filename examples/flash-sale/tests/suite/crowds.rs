@@ -1,6 +1,6 @@
 //! Clients that try to exhaust the service's connections.
 
-use crate::stage::{SOON, ask, start};
+use crate::fixture::{SOON, ask, start};
 use flash_sale::service::Service;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;

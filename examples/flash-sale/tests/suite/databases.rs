@@ -1,6 +1,6 @@
 //! Tests the stock on each database. A test starts its own server, and is skipped if that is not installed.
 
-use crate::stage::SOON;
+use crate::fixture::SOON;
 use flash_sale::sale::TICKET;
 use flash_sale::stock::{Condition, Dialect, Sale, Stock};
 #[cfg(feature = "tls")]

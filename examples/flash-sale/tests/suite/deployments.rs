@@ -1,7 +1,7 @@
 //! Runs the sale on every kind of deployment, with two instances that share the locks and a database.
 
+use crate::fixture::{SOON, ask, buy, on_redis, restock, start};
 use crate::sales::{assert_sold_out, sell};
-use crate::stage::{SOON, ask, buy, on_redis, restock, start};
 use flash_sale::arguments::StoreArguments;
 use flash_sale::deployment::Deployment;
 use flash_sale::sale::{Strategy, TICKET};

@@ -1,6 +1,6 @@
 //! Freezes a holder until it has lost its lock, and tests what happens to its late write.
 
-use crate::stage::{Answer, SOON, ask, buy, metrics_of, start_process};
+use crate::fixture::{Answer, SOON, ask, buy, metrics_of, start_process};
 use flash_sale::sale::TICKET;
 use flash_sale::stock::{Condition, Sale, Stock, sqlite_url};
 use lockkeeper::Keeper;

@@ -1,6 +1,6 @@
 //! The database hangs while a buyer holds the lock.
 
-use crate::stage::{SOON, ask, buy, on_redis, start};
+use crate::fixture::{SOON, ask, buy, on_redis, start};
 use flash_sale::service::Service;
 use flash_sale::stock::sqlite_url;
 use lockkeeper_testkit::{RedisServer, wait_until};

@@ -10,9 +10,9 @@ mod crowds;
 mod databases;
 mod deployments;
 mod fencing;
+mod fixture;
 mod hanging;
 mod sales;
-mod stage;
 mod stopping;
 
 use lockkeeper_testkit::lanes::main;

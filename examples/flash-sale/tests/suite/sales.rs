@@ -1,6 +1,6 @@
 //! The sale under each strategy, over HTTP, with the counts checked in the database.
 
-use crate::stage::{SOON, ask, on_redis, restock, start};
+use crate::fixture::{SOON, ask, on_redis, restock, start};
 use flash_sale::load::{Figures, Load, Tally, send};
 use flash_sale::sale::{Strategy, TICKET};
 use flash_sale::service::Service;

@@ -1,6 +1,6 @@
 //! Graceful shutdown and startup errors, with real processes.
 
-use crate::stage::{SOON, buy, start_process};
+use crate::fixture::{SOON, buy, start_process};
 use lockkeeper::Keeper;
 use lockkeeper_testkit::{RedisServer, wait_until};
 
@@ -90,7 +90,7 @@ fn invalid_settings_fail_at_startup() {
         ("--database", database.as_str(), "refused"),
         ("--locks", "redis://127.0.0.1:1", "refused"),
     ] {
-        let output = std::process::Command::new(crate::stage::PROGRAM)
+        let output = std::process::Command::new(crate::fixture::PROGRAM)
             .args([
                 "--listen",
                 "127.0.0.1:0",
@@ -115,7 +115,7 @@ async fn the_error_for_a_busy_port_names_the_option() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = taken.local_addr().expect("an address").to_string();
 
-    let output = std::process::Command::new(crate::stage::PROGRAM)
+    let output = std::process::Command::new(crate::fixture::PROGRAM)
         .args(["--listen", &address])
         .output()
         .expect("it runs");

@@ -8,7 +8,7 @@ use lockkeeper_testkit::{Matcher, Proxy, RedisCluster, RedisFeature, RedisServer
 use nix::sys::signal::Signal;
 use redis::cmd;
 
-use super::stage::{Background, assert_ran, code, run, show, until};
+use super::fixture::{Background, assert_ran, code, run, show, wait_until};
 
 /// A period that no test is likely to cross.
 const ONCE: &str = "--once-per=400d";
@@ -176,7 +176,7 @@ fn a_job_outlasts_a_short_outage_in_silence() {
     let proxy = Proxy::start(server.address());
     server.kill();
     let job = Background::start(&server, &["--url", &proxy.url(), ONCE], "job");
-    until("a failed attempt", || {
+    wait_until("a failed attempt", || {
         proxy.connections() > 0 && proxy.open_connections() == 0
     });
     server.restart_empty();

@@ -2,7 +2,7 @@
 
 use lockkeeper_testkit::RedisServer;
 
-use super::stage::{Background, assert_busy, assert_ran, code, run, show, side_by_side, try_run, until};
+use super::fixture::{Background, assert_busy, assert_ran, code, run, show, side_by_side, try_run, wait_until};
 
 #[test(wire)]
 fn a_fair_lock_is_taken_in_order_and_shows_who_waits() {
@@ -11,13 +11,13 @@ fn a_fair_lock_is_taken_in_order_and_shows_who_waits() {
     let holder = Background::start(&server, &fair, "line").started();
     assert_busy(&try_run(&server, &fair, &["line"]));
     let second = Background::start(&server, &fair, "line");
-    until("the second waits", || {
+    wait_until("the second waits", || {
         show(&server, "line")["waiters"]
             .as_array()
             .is_some_and(|line| line.len() == 1)
     });
     let third = Background::start(&server, &fair, "line");
-    until("the third waits", || {
+    wait_until("the third waits", || {
         show(&server, "line")["waiters"]
             .as_array()
             .is_some_and(|line| line.len() == 2)
@@ -115,7 +115,7 @@ fn unset_permits_are_reported_at_once() {
     let server = RedisServer::start();
     let unset = "no permits are set; --permits N sets them";
     let waiting = Background::start(&server, &["--as", "permit"], "workers");
-    until("the warning", || waiting.errors().contains(unset));
+    wait_until("the warning", || waiting.errors().contains(unset));
     let output = run(
         &server,
         &["run", "--as", "permit", "--wait", "0", "workers", "--", "true"],

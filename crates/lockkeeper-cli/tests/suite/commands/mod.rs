@@ -2,6 +2,7 @@
 
 mod blocked_log;
 mod elections;
+mod fixture;
 mod jobs;
 mod kinds;
 mod messages;
@@ -10,5 +11,4 @@ mod passwords;
 mod running;
 mod several;
 mod showing;
-mod stage;
 mod timeouts;

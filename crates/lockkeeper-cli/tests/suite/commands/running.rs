@@ -7,7 +7,9 @@ use lockkeeper_testkit::RedisServer;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use super::stage::{Background, assert_busy, assert_ran, code, lockkeeper, run, show, side_by_side, try_run, until};
+use super::fixture::{
+    Background, assert_busy, assert_ran, code, lockkeeper, run, show, side_by_side, try_run, wait_until,
+};
 
 #[test(wire)]
 fn the_command_runs_under_the_lock_and_its_code_comes_back() {
@@ -75,7 +77,7 @@ fn a_signal_while_waiting_leaves_nothing() {
     let holder = Background::start(&server, &[], "job").started();
     let waiting = Background::start(&server, &[], "job");
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    until("the waiter is subscribed", || {
+    wait_until("the waiter is subscribed", || {
         !runtime.block_on(server.pubsub_channels()).is_empty()
     });
     waiting.signal(Signal::SIGTERM);
@@ -155,13 +157,13 @@ fn a_killed_cli_leaves_neither_child_nor_grandchild() {
         .args(["run", "job", "--", "sh", "-c", &script])
         .spawn()
         .unwrap();
-    until("the command started", || folder.path().join("ready").exists());
+    wait_until("the command started", || folder.path().join("ready").exists());
     program.kill().unwrap();
     program.wait().unwrap();
     for whose in ["child", "grandchild"] {
         let pid = std::fs::read_to_string(folder.path().join(whose)).unwrap();
         let stat = format!("/proc/{}/stat", pid.trim());
-        until("the process is gone", || match std::fs::read_to_string(&stat) {
+        wait_until("the process is gone", || match std::fs::read_to_string(&stat) {
             Ok(text) => text.rsplit(')').next().unwrap_or("").trim_start().starts_with('Z'),
             Err(_) => true,
         });
@@ -178,7 +180,7 @@ fn a_server_that_is_down_at_the_start_is_waited_for() {
     assert!(started.elapsed() >= Duration::from_millis(1_200), "{given_up:?}");
     for (command, options) in [("run", &[][..]), ("run", &["--wait", "20s"]), ("elect", &[])] {
         let waiter = Background::start_as(&server, command, options, &["job"]);
-        until("a first failure", || waiter.errors().contains("retrying"));
+        wait_until("a first failure", || waiter.errors().contains("retrying"));
         server.restart_empty();
         let waiter = waiter.started();
         let printed = waiter.errors();
@@ -194,7 +196,7 @@ fn a_server_that_is_down_at_the_start_is_waited_for() {
     }
     // Only a signal ends a candidate's wait.
     let standby = Background::start_as(&server, "elect", &[], &["job"]);
-    until("a first failure", || standby.errors().contains("retrying"));
+    wait_until("a first failure", || standby.errors().contains("retrying"));
     standby.signal(Signal::SIGTERM);
     assert_eq!(standby.ended().0.code(), Some(143));
 }

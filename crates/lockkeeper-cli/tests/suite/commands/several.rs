@@ -2,7 +2,7 @@
 
 use lockkeeper_testkit::RedisServer;
 
-use super::stage::{Background, assert_busy, assert_ran, code, run, show, side_by_side, try_run, until};
+use super::fixture::{Background, assert_busy, assert_ran, code, run, show, side_by_side, try_run, wait_until};
 
 const KINDS: [&[&str]; 6] = [
     &["--as", "mutex"],
@@ -53,7 +53,7 @@ fn several_names_are_taken_together() {
     assert_eq!(code(&run(&server, &["unlock", "--force", "c"])), 0);
     next.finish_command();
     assert_eq!(next.ended().0.code(), Some(79));
-    until("the other name to be free", || show(&server, "a")["state"] == "free");
+    wait_until("the other name to be free", || show(&server, "a")["state"] == "free");
 }
 
 #[test(wire = KINDS)]
@@ -105,10 +105,10 @@ fn a_wait_that_a_signal_ends_holds_none(kind: &[&str]) {
     let server = RedisServer::start();
     let holder = Background::start(&server, against(kind), "y").started();
     let waiting = Background::start_as(&server, "run", kind, &["x", "y"]);
-    until("the wait", || is_awaited(&server, "y"));
+    wait_until("the wait", || is_awaited(&server, "y"));
     waiting.signal(nix::sys::signal::Signal::SIGTERM);
     assert!(!waiting.ended().0.success());
-    until("its release", || show(&server, "x")["state"] != "held");
+    wait_until("its release", || show(&server, "x")["state"] != "held");
     holder.finish_command();
     assert_eq!(holder.ended().0.code(), Some(0));
 }
@@ -181,7 +181,7 @@ fn any_takes_the_name_that_is_free_or_waits_for_one() {
 
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| any("20s"));
-        until("the wait", || names.iter().any(|name| is_awaited(&server, name)));
+        wait_until("the wait", || names.iter().any(|name| is_awaited(&server, name)));
         first.finish_command();
         assert_eq!(waiting.join().unwrap().stdout, b"gpu:0 token\n");
     });

@@ -2,7 +2,7 @@
 
 use lockkeeper_testkit::RedisServer;
 
-use super::stage::{Background, assert_ran, code, run, show, try_run, until};
+use super::fixture::{Background, assert_ran, code, run, show, try_run, wait_until};
 
 #[test(wire)]
 fn show_lists_the_participants_of_a_barrier() {
@@ -15,7 +15,7 @@ fn show_lists_the_participants_of_a_barrier() {
             keeper.barrier("step", 2).wait().await
         }
     });
-    until("a waiting participant", || {
+    wait_until("a waiting participant", || {
         show(&server, "step")["counts"]["waiting"] == 1
     });
     let found = show(&server, "step");
@@ -28,7 +28,7 @@ fn show_lists_the_participants_of_a_barrier() {
     // A barrier cannot be force-unlocked.
     assert_eq!(code(&run(&server, &["unlock", "--force", "step"])), 1);
     waiting.abort();
-    until("a broken barrier", || show(&server, "step")["counts"]["broken"] == 1);
+    wait_until("a broken barrier", || show(&server, "step")["counts"]["broken"] == 1);
     assert!(show(&server, "step")["waiters"].is_null());
 }
 

@@ -4,7 +4,7 @@ use lockkeeper_testkit::wait_until;
 use zookeeper_client::{Acls, CreateMode};
 
 use super::*;
-use crate::console::stage::Console;
+use crate::console::fixture::Console;
 
 /// Repeats the diagnosis until it has all `parts`, because a busy machine may cause an election at any time.
 async fn wait_for_report(url: &str, parts: &[&str]) -> String {

@@ -5,7 +5,7 @@ use lockkeeper_testkit::wait_until;
 use zookeeper_client::{Acls, CreateMode};
 
 use super::*;
-use crate::console::stage::{Console, TIMEOUT};
+use crate::console::fixture::{Console, TIMEOUT};
 use crate::console::unlock::{send, unlock_request};
 use crate::console::watching::{next, watching};
 

@@ -7,7 +7,7 @@ use lockkeeper_testkit::{KubernetesCluster, Process};
 use serde_json::{Value, json};
 
 use super::{assert_contains, exit_code, expect, show, start, token};
-use crate::console::stage::{TIMEOUT, lockkeeper, text};
+use crate::console::fixture::{TIMEOUT, lockkeeper, text};
 
 const GUIDE: &str = include_str!("../../../../lockkeeper/src/guide/kubernetes.md");
 

@@ -3,7 +3,7 @@
 use lockkeeper_testkit::{Ensemble, PostgresServer, Process, Relay, SessionStore, Store};
 use serde_json::Value;
 
-use crate::console::stage::{TIMEOUT, lockkeeper, run, text};
+use crate::console::fixture::{TIMEOUT, lockkeeper, run, text};
 
 mod doctor;
 mod inspecting;

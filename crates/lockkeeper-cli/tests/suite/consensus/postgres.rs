@@ -3,7 +3,7 @@
 use lockkeeper_testkit::{PgBouncer, Replication, with_parameters};
 
 use super::*;
-use crate::console::stage::TIMEOUT;
+use crate::console::fixture::TIMEOUT;
 
 #[test(long, multi_thread)]
 async fn a_role_that_may_not_create_works_after_the_printed_sql_and_grants() {

@@ -6,7 +6,7 @@ use lockkeeper::Keeper;
 use lockkeeper_testkit::wait_until;
 
 use super::*;
-use crate::console::stage::{Console, TIMEOUT};
+use crate::console::fixture::{Console, TIMEOUT};
 use crate::console::watching::{next, watching};
 
 #[test(multi_thread, wire = SessionStore::ALL)]

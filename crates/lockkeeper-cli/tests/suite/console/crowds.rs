@@ -1,6 +1,6 @@
 //! Clients that try to exhaust the console's connections, bandwidth and log.
 
-use super::stage::{Console, JAVA, TIMEOUT, execute};
+use super::fixture::{Console, JAVA, TIMEOUT, execute};
 use super::unlock::{records, send, unlock_request};
 use lockkeeper_testkit::{RedisServer, wait_until};
 use std::io::{Read, Write};

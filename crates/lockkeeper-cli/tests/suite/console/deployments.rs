@@ -1,7 +1,7 @@
 //! `ls`, `watch` and the console on Sentinel, on a cluster and on a quorum.
 
+use super::fixture::{Console, JAVA, TIMEOUT, execute, exists, run};
 use super::listing::listed;
-use super::stage::{Console, JAVA, TIMEOUT, execute, exists, run};
 use super::unlock::{send, unlock_request};
 use super::watching::{next, watching};
 use lockkeeper::{Error, Keeper, Lease, MutexGuard};

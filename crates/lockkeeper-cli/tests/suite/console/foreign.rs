@@ -2,8 +2,8 @@
 
 use lockkeeper_testkit::RedisServer;
 
+use super::fixture::{execute, exists, holder, run, text};
 use super::listing::listed;
-use super::stage::{execute, exists, holder, run, text};
 
 const SECRET: &str = "4242424242";
 

@@ -1,6 +1,6 @@
 //! The console's access control and its HTTP API.
 
-use super::stage::{Console, JAVA, JAVA_SHOWN, MARKUP, TIMEOUT, begin, execute, run, text, write_redisson_objects};
+use super::fixture::{Console, JAVA, JAVA_SHOWN, MARKUP, TIMEOUT, begin, execute, run, text, write_redisson_objects};
 use lockkeeper_testkit::RedisServer;
 use std::io::{BufRead, BufReader};
 
@@ -163,7 +163,7 @@ async fn the_password_protects_every_path() {
 fn a_public_address_requires_a_password_and_tls() {
     let nowhere = "redis://127.0.0.1:1";
     let started = |words: &[&str], password: Option<&str>| {
-        let mut command = super::stage::lockkeeper(nowhere);
+        let mut command = super::fixture::lockkeeper(nowhere);
         command.stdin(std::process::Stdio::null()).arg("console").args(words);
         command.env("LOCKKEEPER_CONSOLE_TOKEN", "short");
         if let Some(password) = password {
@@ -195,7 +195,7 @@ fn a_public_address_requires_a_password_and_tls() {
 fn short_secrets_and_missing_files_are_rejected() {
     let server = RedisServer::start();
     for variable in ["LOCKKEEPER_CONSOLE_PASSWORD", "LOCKKEEPER_CONSOLE_TOKEN"] {
-        let mut command = super::stage::lockkeeper(&server.url());
+        let mut command = super::fixture::lockkeeper(&server.url());
         command
             .env(variable, "canary")
             .args(["console", "--listen", "127.0.0.1:0"]);

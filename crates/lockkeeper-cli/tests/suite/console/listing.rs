@@ -1,6 +1,6 @@
 //! `lockkeeper ls`.
 
-use super::stage::{JAVA, JAVA_SHOWN, MARKUP, TIMEOUT, execute, holder, run, text, write_redisson_objects};
+use super::fixture::{JAVA, JAVA_SHOWN, MARKUP, TIMEOUT, execute, holder, run, text, write_redisson_objects};
 use lockkeeper::Keeper;
 use lockkeeper_testkit::{Matcher, Proxy, RedisCluster, RedisServer, wait_until};
 use serde_json::Value;
@@ -165,7 +165,7 @@ fn a_holder_is_named_by_its_command_without_the_arguments() {
 async fn watch_fits_80_columns() {
     let server = RedisServer::start();
     let _holder = holder(&server, &[], "nightly:report").await;
-    let mut command = super::stage::lockkeeper(&server.url());
+    let mut command = super::fixture::lockkeeper(&server.url());
     command.arg("watch").stderr(std::process::Stdio::piped());
     let mut watch = lockkeeper_testkit::Process::from_command(command).expect("the CLI");
     for (start, part) in [("name", "waiters"), ("nightly:report", "mutex held  sh on")] {

@@ -2,6 +2,7 @@
 
 mod crowds;
 mod deployments;
+pub(crate) mod fixture;
 mod foreign;
 mod http;
 pub(crate) mod listing;
@@ -10,8 +11,7 @@ mod monitoring;
 mod page;
 mod prefix;
 #[cfg(feature = "__browser-tests")]
-mod scene;
-pub(crate) mod stage;
+mod screenshots;
 mod takeover;
 pub(crate) mod unlock;
 pub(crate) mod watching;

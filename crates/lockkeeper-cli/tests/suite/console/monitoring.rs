@@ -1,6 +1,6 @@
 //! `/health` and `/metrics`.
 
-use super::stage::{Console, TIMEOUT, holder, write_redisson_objects};
+use super::fixture::{Console, TIMEOUT, holder, write_redisson_objects};
 use lockkeeper::{Error, Keeper};
 use lockkeeper_testkit::{Proxy, RedisServer, wait_until};
 use std::time::{Duration, Instant, UNIX_EPOCH};

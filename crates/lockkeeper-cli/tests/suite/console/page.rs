@@ -1,6 +1,6 @@
 //! Tests the console's web page in a headless browser.
 
-use super::stage::{Console, JAVA, JAVA_SHOWN, MARKUP, TIMEOUT, execute, exists, holder, write_redisson_objects};
+use super::fixture::{Console, JAVA, JAVA_SHOWN, MARKUP, TIMEOUT, execute, exists, holder, write_redisson_objects};
 use lockkeeper_testkit::browser::{Browser, Window};
 use lockkeeper_testkit::{Authority, RedisServer, wait_until};
 use serde_json::json;

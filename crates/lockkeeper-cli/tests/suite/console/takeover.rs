@@ -6,7 +6,7 @@ use lockkeeper::Keeper;
 use lockkeeper_testkit::{Matcher, Proxy, RedisServer};
 use tokio::task::spawn_blocking;
 
-use super::stage::{Console, run, text};
+use super::fixture::{Console, run, text};
 use super::unlock::{send, unlock_request};
 
 const NAME: &str = "contested";
@@ -34,14 +34,14 @@ async fn hold(keeper: &Keeper, role: &str) -> Box<dyn Any + Send> {
 }
 
 /// A server with the first holds, which the operator reaches through a proxy.
-struct Scene {
+struct HeldLock {
     server: RedisServer,
     proxy: Proxy,
     keeper: Keeper,
     _holds: Vec<Box<dyn Any + Send>>,
 }
 
-impl Scene {
+impl HeldLock {
     async fn held_by(roles: &[&str]) -> Self {
         let server = RedisServer::start();
         let keeper = Keeper::connect(&server.url()).await.unwrap();
@@ -87,12 +87,10 @@ impl Scene {
 #[test(multi_thread, wire = TAKEOVERS)]
 async fn the_cli_spares_the_next_holder(takeover: Takeover) {
     let (seen, next) = takeover;
-    let scene = Scene::held_by(seen).await;
-    let url = scene.proxy.url();
+    let lock = HeldLock::held_by(seen).await;
+    let url = lock.proxy.url();
 
-    let output = scene
-        .spares(next, move || run(&url, &["unlock", "--force", NAME]))
-        .await;
+    let output = lock.spares(next, move || run(&url, &["unlock", "--force", NAME])).await;
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(text(&output.stderr).contains("has changed"), "{output:?}");
 }
@@ -100,13 +98,13 @@ async fn the_cli_spares_the_next_holder(takeover: Takeover) {
 #[test(multi_thread, wire = TAKEOVERS.into_iter().filter(|(seen, _)| !seen.is_empty()))]
 async fn the_console_spares_the_next_holder(takeover: Takeover) {
     let (seen, next) = takeover;
-    let scene = Scene::held_by(seen).await;
+    let lock = HeldLock::held_by(seen).await;
     // Another console lists the lock, so that no poll crosses the proxy.
-    let mut request = unlock_request(&Console::start(&scene.server, &[]).await, NAME).await;
-    let console = Console::at(&scene.proxy.url(), &[], &[]).await;
+    let mut request = unlock_request(&Console::start(&lock.server, &[]).await, NAME).await;
+    let console = Console::at(&lock.proxy.url(), &[], &[]).await;
     request["token"] = console.token.clone().into();
 
-    let response = scene
+    let response = lock
         .spares(next, move || send(&console, &console.open(), &request, |_| {}))
         .await;
     assert_eq!(response.status, 409, "{response:?}");

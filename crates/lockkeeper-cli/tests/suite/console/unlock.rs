@@ -1,6 +1,6 @@
 //! Force unlock over HTTP: its requirements, its effect and its audit log.
 
-use super::stage::{
+use super::fixture::{
     Console, JAVA, JAVA_SHOWN, Page, Response, TIMEOUT, execute, exists, holder, write_redisson_objects,
 };
 use lockkeeper_testkit::{RedisServer, wait_until};

@@ -1,6 +1,6 @@
 //! `lockkeeper watch`.
 
-use super::stage::{JAVA, JAVA_SHOWN, TIMEOUT, execute, lockkeeper};
+use super::fixture::{JAVA, JAVA_SHOWN, TIMEOUT, execute, lockkeeper};
 use lockkeeper_testkit::{Process, RedisServer, wait_until};
 use serde_json::Value;
 use std::process::Stdio;

@@ -1,8 +1,8 @@
 //! The lock covers every process that the command starts, whatever its group or session.
 
+use super::launcher::{LONG_LEASE, Launcher, Lease, Running};
 use super::processes::{eventually, guardian, is_reaped, is_stopped, runs};
 use super::screen::Screen;
-use super::stage::{LONG_LEASE, Lease, Running, Stage};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::time::{Duration, Instant};
@@ -24,19 +24,22 @@ const WITHOUT_VARIABLES: &str = "(setsid env -i /bin/sh work &);";
 const UNDER_TIMEOUT: &str = "timeout 300 sh work &";
 
 /// A script that starts the worker, and then exits with the code that is typed in.
-fn script(stage: &Stage, start: &str) -> String {
-    std::fs::write(stage.path("work"), WORKER).expect("written");
+fn script(launcher: &Launcher, start: &str) -> String {
+    std::fs::write(launcher.path("work"), WORKER).expect("written");
     format!("echo $$ >main; {start} read code; exit $code")
 }
 
 /// Returns the ids of the main process and of the worker.
-fn await_both(stage: &Stage) -> (i32, i32) {
-    (stage.await_processes("main")[0], stage.await_processes("worker")[0])
+fn await_both(launcher: &Launcher) -> (i32, i32) {
+    (
+        launcher.await_processes("main")[0],
+        launcher.await_processes("worker")[0],
+    )
 }
 
-fn start(stage: &Stage, how: &str) -> (Running, i32, i32) {
-    let running = stage.script(&script(stage, how));
-    let (main, worker) = await_both(stage);
+fn start(launcher: &Launcher, how: &str) -> (Running, i32, i32) {
+    let running = launcher.script(&script(launcher, how));
+    let (main, worker) = await_both(launcher);
     (running, main, worker)
 }
 
@@ -44,27 +47,27 @@ fn signal(process: i32, signal: Signal) {
     kill(Pid::from_raw(process), signal).expect("signalled");
 }
 
-fn await_signals(stage: &Stage, names: &str) {
-    eventually(names, || stage.read("signals") == names);
+fn await_signals(launcher: &Launcher, names: &str) {
+    eventually(names, || launcher.read("signals") == names);
 }
 
 #[test]
 fn each_stop_signal_reaches_them_once_and_they_are_awaited() {
     for how in [IN_SESSION, AS_ORPHAN] {
-        let stage = Stage::new(LONG_LEASE, 100);
-        let (running, main, worker) = start(&stage, how);
+        let launcher = Launcher::new(LONG_LEASE, 100);
+        let (running, main, worker) = start(&launcher, how);
         running.signal(Signal::SIGTERM);
-        await_signals(&stage, "TERM\n");
+        await_signals(&launcher, "TERM\n");
         eventually("the end of the main process", || is_reaped(main));
         // A stopped process would never handle the signal.
         signal(worker, Signal::SIGSTOP);
         eventually("the stop", || is_stopped(worker));
         running.signal(Signal::SIGINT);
-        await_signals(&stage, "TERM\nINT\n");
-        stage.touch("go");
+        await_signals(&launcher, "TERM\nINT\n");
+        launcher.touch("go");
         assert_eq!(running.code(), Some(143));
         assert!(!runs(worker), "two holders");
-        assert_eq!(stage.read("signals"), "TERM\nINT\n");
+        assert_eq!(launcher.read("signals"), "TERM\nINT\n");
     }
 }
 
@@ -73,9 +76,9 @@ fn after_a_loss_none_remains() {
     // The last one keeps starting processes while it is being killed.
     let forking = "setsid sh -c 'trap \"\" TERM; sh work & while [ -e work ]; do sleep 9 & kill -9 $!; done' &";
     for how in [IN_SESSION, AS_ORPHAN, UNDER_TIMEOUT, forking] {
-        let stage = Stage::new(LONG_LEASE, 100);
-        let (running, _, worker) = start(&stage, how);
-        stage.touch("lose");
+        let launcher = Launcher::new(LONG_LEASE, 100);
+        let (running, _, worker) = start(&launcher, how);
+        launcher.touch("lose");
         assert_eq!(running.code(), Some(79));
         assert!(!runs(worker), "two holders: {how}");
     }
@@ -84,17 +87,17 @@ fn after_a_loss_none_remains() {
 #[test]
 fn they_are_stopped_if_the_main_process_fails() {
     for ending in [Some(Signal::SIGKILL), Some(Signal::SIGTERM), None] {
-        let stage = Stage::new(LONG_LEASE, 100);
-        let (mut running, main, worker) = start(&stage, IN_SESSION);
+        let launcher = Launcher::new(LONG_LEASE, 100);
+        let (mut running, main, worker) = start(&launcher, IN_SESSION);
         match ending {
             Some(ending) => signal(main, ending),
             None => running.type_in("3\n"),
         }
-        await_signals(&stage, "TERM\n");
-        stage.touch("go");
+        await_signals(&launcher, "TERM\n");
+        launcher.touch("go");
         assert_eq!(running.code(), Some(ending.map_or(3, |ending| 128 + ending as i32)));
         assert!(
-            stage
+            launcher
                 .read("stderr")
                 .contains(&format!("stopping process {worker} (sh)"))
         );
@@ -104,26 +107,26 @@ fn they_are_stopped_if_the_main_process_fails() {
 
 #[test(timed)]
 fn those_that_outlast_sigterm_are_killed_after_ten_seconds() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    let (mut running, _, worker) = start(&stage, IN_SESSION);
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    let (mut running, _, worker) = start(&launcher, IN_SESSION);
     let failed = Instant::now();
     running.type_in("3\n");
     assert_eq!(running.code(), Some(3));
     assert!(!runs(worker), "two holders");
     assert!(failed.elapsed() >= Duration::from_secs(10), "{:?}", failed.elapsed());
-    assert_eq!(stage.read("signals"), "TERM\n");
+    assert_eq!(launcher.read("signals"), "TERM\n");
 }
 
 #[test]
 fn a_command_that_exits_with_0_on_request_leaves_no_daemon() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    let (running, main, worker) = start(&stage, &format!("trap 'exit 0' TERM; {AS_ORPHAN}"));
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    let (running, main, worker) = start(&launcher, &format!("trap 'exit 0' TERM; {AS_ORPHAN}"));
     running.signal(Signal::SIGTERM);
-    await_signals(&stage, "TERM\n");
+    await_signals(&launcher, "TERM\n");
     eventually("the end of the main process", || is_reaped(main));
     running.signal(Signal::SIGHUP);
-    await_signals(&stage, "TERM\nHUP\n");
-    stage.touch("go");
+    await_signals(&launcher, "TERM\nHUP\n");
+    launcher.touch("go");
     assert_eq!(running.code(), Some(0));
     assert!(!runs(worker), "two holders");
 }
@@ -131,22 +134,22 @@ fn a_command_that_exits_with_0_on_request_leaves_no_daemon() {
 /// A start script can leave children to the supervisor, such as the reader of its log.
 #[test]
 fn a_child_that_the_command_did_not_start_is_left_alone() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    let script = script(&stage, "");
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    let script = script(&launcher, "");
     let start_script = "env --default-signal=INT sh work & exec \"$@\"";
-    let running = stage.start_through(&["sh", "-c", start_script, "sh"], &["sh", "-c", &script]);
-    let (_, stranger) = await_both(&stage);
+    let running = launcher.start_through(&["sh", "-c", start_script, "sh"], &["sh", "-c", &script]);
+    let (_, stranger) = await_both(&launcher);
     signal(guardian(running.number()).expect("a guardian"), Signal::SIGKILL);
     assert_eq!(running.code(), Some(137));
     signal(stranger, Signal::SIGINT);
-    await_signals(&stage, "INT\n");
+    await_signals(&launcher, "INT\n");
 }
 
 #[test]
 fn a_killed_supervisor_leaves_none() {
     for how in [IN_SESSION, AS_ORPHAN, UNDER_TIMEOUT, WITHOUT_VARIABLES] {
-        let stage = Stage::new(LONG_LEASE, 100);
-        let (running, _, worker) = start(&stage, how);
+        let launcher = Launcher::new(LONG_LEASE, 100);
+        let (running, _, worker) = start(&launcher, how);
         eventually("the guardian", || guardian(running.number()).is_some());
         running.signal(Signal::SIGKILL);
         eventually("the worker's end", || !runs(worker));
@@ -156,8 +159,8 @@ fn a_killed_supervisor_leaves_none() {
 #[test]
 fn a_killed_guardian_leaves_none() {
     for how in [IN_SESSION, UNDER_TIMEOUT, WITHOUT_VARIABLES] {
-        let stage = Stage::new(LONG_LEASE, 100);
-        let (running, _, worker) = start(&stage, how);
+        let launcher = Launcher::new(LONG_LEASE, 100);
+        let (running, _, worker) = start(&launcher, how);
         signal(guardian(running.number()).expect("a guardian"), Signal::SIGKILL);
         assert_eq!(running.code(), Some(137));
         assert!(!runs(worker), "two holders: {how}");
@@ -166,18 +169,18 @@ fn a_killed_guardian_leaves_none() {
 
 #[test]
 fn a_process_that_is_adopted_later_gets_the_request_too() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    let (running, _, _) = start(&stage, "sh -c 'sh work; exit' &");
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    let (running, _, _) = start(&launcher, "sh -c 'sh work; exit' &");
     running.signal(Signal::SIGTERM);
-    await_signals(&stage, "TERM\n");
-    stage.touch("go");
+    await_signals(&launcher, "TERM\n");
+    launcher.touch("go");
     assert_eq!(running.code(), Some(143));
 }
 
 #[test(timed)]
 fn a_stalled_supervisor_leaves_none() {
-    let stage = Stage::new(Lease::Renewed(600), 100);
-    let (running, _, worker) = start(&stage, AS_ORPHAN);
+    let launcher = Launcher::new(Lease::Renewed(600), 100);
+    let (running, _, worker) = start(&launcher, AS_ORPHAN);
     running.signal(Signal::SIGSTOP);
     eventually("the worker's end", || !runs(worker));
     running.signal(Signal::SIGCONT);
@@ -187,12 +190,12 @@ fn a_stalled_supervisor_leaves_none() {
 /// The terminal signals only the supervisor's group.
 #[test]
 fn the_keys_of_the_terminal_reach_them() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    std::fs::write(stage.path("script"), script(&stage, IN_SESSION)).expect("written");
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    std::fs::write(launcher.path("script"), script(&launcher, IN_SESSION)).expect("written");
     let mut screen = Screen::shell();
-    let words = stage.words(&["sh", "script"]).join(" ");
-    screen.command(&format!("cd {}; {words}", stage.path("").display()));
-    let (main, worker) = await_both(&stage);
+    let words = launcher.words(&["sh", "script"]).join(" ");
+    screen.command(&format!("cd {}; {words}", launcher.path("").display()));
+    let (main, worker) = await_both(&launcher);
     screen.type_keys("\u{1a}");
     screen.expect("Stopped");
     // A shell cannot stop while the child that it has just forked is stopped before its `exec`.
@@ -202,9 +205,9 @@ fn the_keys_of_the_terminal_reach_them() {
     screen.command("fg");
     eventually("both go on", || !is_stopped(main) && !is_stopped(worker));
     screen.type_keys("\u{3}");
-    await_signals(&stage, "INT\n");
+    await_signals(&launcher, "INT\n");
     screen.type_keys("\u{3}");
-    await_signals(&stage, "INT\nINT\n");
-    stage.touch("go");
+    await_signals(&launcher, "INT\nINT\n");
+    launcher.touch("go");
     screen.expect_code(130);
 }

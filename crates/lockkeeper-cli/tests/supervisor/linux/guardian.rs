@@ -1,7 +1,7 @@
 //! Tests what happens to the command when SIGKILL ends the supervisor or its helper process, the guardian.
 
+use super::launcher::{LONG_LEASE, Launcher, Running};
 use super::processes::{children, eventually, guardian, parent, runs};
-use super::stage::{LONG_LEASE, Running, Stage};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -9,9 +9,9 @@ use nix::unistd::Pid;
 const FAMILY: &str = "trap '' TERM HUP INT; sleep 300 & sh -c 'sleep 300 & echo $! >deep; wait' & \
                       while [ ! -s deep ]; do sleep 0.01; done; echo $$ $! $(cat deep) >ready; wait";
 
-fn family(stage: &Stage) -> (Running, Vec<i32>) {
-    let running = stage.script(FAMILY);
-    let processes = stage.await_processes("ready");
+fn family(launcher: &Launcher) -> (Running, Vec<i32>) {
+    let running = launcher.script(FAMILY);
+    let processes = launcher.await_processes("ready");
     assert_eq!(processes.len(), 3);
     let supervisor = running.number();
     eventually("the guardian", || guardian(supervisor).is_some());
@@ -24,8 +24,8 @@ fn await_end(processes: &[i32]) {
 
 #[test]
 fn killed_it_leaves_neither_child_nor_grandchild() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    let (running, processes) = family(&stage);
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    let (running, processes) = family(&launcher);
     let guardian = guardian(running.number()).expect("a guardian");
     running.signal(Signal::SIGKILL);
     await_end(&processes);
@@ -34,12 +34,12 @@ fn killed_it_leaves_neither_child_nor_grandchild() {
 
 #[test]
 fn killed_with_its_group_it_leaves_nothing_either() {
-    let stage = Stage::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, 100);
     // `setsid` forks if it already leads a group, so the script reports the guardian's process id.
     let script = format!("echo $PPID >guardian; {FAMILY}");
-    let _running = stage.start_through(&["setsid", "--wait"], &["sh", "-c", &script]);
-    let processes = stage.await_processes("ready");
-    let supervisor = parent(stage.await_processes("guardian")[0]);
+    let _running = launcher.start_through(&["setsid", "--wait"], &["sh", "-c", &script]);
+    let processes = launcher.await_processes("ready");
+    let supervisor = parent(launcher.await_processes("guardian")[0]);
     eventually("the guardian", || guardian(supervisor).is_some());
     kill(Pid::from_raw(-supervisor), Signal::SIGKILL).expect("killed");
     await_end(&processes);
@@ -48,8 +48,8 @@ fn killed_with_its_group_it_leaves_nothing_either() {
 /// `pkill` searches the name of each process, and `pkill -f` its arguments.
 #[test]
 fn a_kill_by_name_spares_the_guardian() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    let (running, processes) = family(&stage);
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    let (running, processes) = family(&launcher);
     let guardian = guardian(running.number()).expect("a guardian");
     for file in ["comm", "cmdline"] {
         let shown = std::fs::read_to_string(format!("/proc/{guardian}/{file}")).expect("a process");
@@ -62,15 +62,15 @@ fn a_kill_by_name_spares_the_guardian() {
 
 #[test]
 fn a_suspended_guardian_does_not_keep_the_lock() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    assert_eq!(stage.script("kill -STOP $PPID; exit 6").code(), Some(6));
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    assert_eq!(launcher.script("kill -STOP $PPID; exit 6").code(), Some(6));
 }
 
 #[test]
 fn killed_at_any_moment_of_the_start_it_leaves_nothing() {
     for microseconds in (0..40).map(|step| step * 250) {
-        let stage = Stage::new(LONG_LEASE, 100);
-        let running = stage.script("echo $$ >began; sleep 300 & echo $! >grandchild; wait");
+        let launcher = Launcher::new(LONG_LEASE, 100);
+        let running = launcher.script("echo $$ >began; sleep 300 & echo $! >grandchild; wait");
         let supervisor = running.number();
         // This sleep varies the moment of the kill during startup.
         std::thread::sleep(std::time::Duration::from_micros(microseconds));
@@ -79,7 +79,7 @@ fn killed_at_any_moment_of_the_start_it_leaves_nothing() {
         await_end(&seen);
         drop(running);
         for name in ["began", "grandchild"] {
-            let numbers = stage.read(name);
+            let numbers = launcher.read(name);
             await_end(
                 &numbers
                     .split_whitespace()

@@ -1,7 +1,7 @@
 //! A lost lock stops the command.
 
+use super::launcher::{LONG_LEASE, Launcher, Lease, text};
 use super::processes::{eventually, runs};
-use super::stage::{LONG_LEASE, Lease, Stage, text};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid, chown};
 use std::fs::{self, Permissions};
@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 #[test]
 fn a_loss_sends_term_and_ends_with_79() {
-    let stage = Stage::new(LONG_LEASE, 15_000);
-    let running = stage.script("trap 'echo cleaned; exit 0' TERM; echo >ready; while :; do sleep 0.02; done");
-    stage.await_file("ready");
-    stage.touch("lose");
+    let launcher = Launcher::new(LONG_LEASE, 15_000);
+    let running = launcher.script("trap 'echo cleaned; exit 0' TERM; echo >ready; while :; do sleep 0.02; done");
+    launcher.await_file("ready");
+    launcher.touch("lose");
     let output = running.end();
     assert_eq!(
         (text(&output.stdout), output.status.code()),
@@ -25,11 +25,11 @@ fn a_loss_sends_term_and_ends_with_79() {
 #[test]
 fn a_command_that_ignores_term_is_killed_before_the_key_expires() {
     let margin = 300;
-    let stage = Stage::new(LONG_LEASE, margin);
-    let running = stage.script("trap '' TERM; sleep 300 & echo $$ $! >ready; wait");
-    let processes = stage.await_processes("ready");
+    let launcher = Launcher::new(LONG_LEASE, margin);
+    let running = launcher.script("trap '' TERM; sleep 300 & echo $$ $! >ready; wait");
+    let processes = launcher.await_processes("ready");
     let start = Instant::now();
-    stage.touch("lose");
+    launcher.touch("lose");
     assert_eq!(running.code(), Some(79));
     assert!(
         start.elapsed() >= Duration::from_millis(margin),
@@ -41,22 +41,22 @@ fn a_command_that_ignores_term_is_killed_before_the_key_expires() {
 
 #[test]
 fn the_rest_of_the_group_goes_with_the_command() {
-    let stage = Stage::new(LONG_LEASE, 15_000);
+    let launcher = Launcher::new(LONG_LEASE, 15_000);
     // The grandchild ignores TERM, and its parent ends long before the time for KILL.
     let script = "sh -c 'trap \"\" TERM; echo >grandchild; exec sleep 300' & echo $! >ready; wait";
-    let running = stage.script(script);
-    stage.await_file("grandchild");
-    let grandchild = stage.await_processes("ready")[0];
-    stage.touch("lose");
+    let running = launcher.script(script);
+    launcher.await_file("grandchild");
+    let grandchild = launcher.await_processes("ready")[0];
+    launcher.touch("lose");
     assert_eq!(running.code(), Some(79));
     eventually("the grandchild's end", || !runs(grandchild));
 }
 
 #[test(timed)]
 fn a_fixed_lease_ends_the_command_without_any_notice() {
-    let stage = Stage::new(Lease::Fixed(400), 15_000);
+    let launcher = Launcher::new(Lease::Fixed(400), 15_000);
     let start = Instant::now();
-    assert_eq!(stage.start(&["sleep", "300"]).code(), Some(79));
+    assert_eq!(launcher.start(&["sleep", "300"]).code(), Some(79));
     assert!(start.elapsed() >= Duration::from_millis(400));
     assert_in_time!(
         start.elapsed() < Duration::from_secs(10),
@@ -67,17 +67,17 @@ fn a_fixed_lease_ends_the_command_without_any_notice() {
 
 #[test(timed)]
 fn a_renewed_hold_outlives_many_leases() {
-    let stage = Stage::new(Lease::Renewed(800), 100);
+    let launcher = Launcher::new(Lease::Renewed(800), 100);
     let start = Instant::now();
-    assert_eq!(stage.start(&["sleep", "2"]).code(), Some(0));
+    assert_eq!(launcher.start(&["sleep", "2"]).code(), Some(0));
     assert!(start.elapsed() >= Duration::from_secs(2));
 }
 
 #[test(timed)]
 fn the_guardian_kills_the_command_of_a_stalled_supervisor() {
-    let stage = Stage::new(Lease::Renewed(600), 100);
-    let running = stage.script("sleep 300 & echo $$ $! >ready; wait");
-    let processes = stage.await_processes("ready");
+    let launcher = Launcher::new(Lease::Renewed(600), 100);
+    let running = launcher.script("sleep 300 & echo $$ $! >ready; wait");
+    let processes = launcher.await_processes("ready");
     running.signal(Signal::SIGSTOP);
     eventually("killed by the guardian", || {
         !processes.iter().any(|process| runs(*process))
@@ -92,10 +92,10 @@ fn the_guardian_kills_the_command_of_a_stalled_supervisor() {
 
 #[test(timed)]
 fn a_kill_on_a_stale_deadline_is_a_loss() {
-    let stage = Stage::new(Lease::Renewed(600), 100);
-    stage.touch("just-renewed");
-    let running = stage.script("echo $$ >ready; exec sleep 300");
-    let command = stage.await_processes("ready")[0];
+    let launcher = Launcher::new(Lease::Renewed(600), 100);
+    launcher.touch("just-renewed");
+    let running = launcher.script("echo $$ >ready; exec sleep 300");
+    let command = launcher.await_processes("ready")[0];
     running.signal(Signal::SIGSTOP);
     eventually("killed by the guardian", || !runs(command));
     running.signal(Signal::SIGCONT);
@@ -110,15 +110,15 @@ fn a_command_that_became_another_user_is_reported() {
     if !Uid::effective().is_root() {
         return lockkeeper_testkit::lanes::skip("only root can prepare a command that changes its user");
     }
-    let stage = Stage::new(LONG_LEASE, 300);
-    fs::set_permissions(stage.path("."), Permissions::from_mode(0o777)).expect("a folder for all");
+    let launcher = Launcher::new(LONG_LEASE, 300);
+    fs::set_permissions(launcher.path("."), Permissions::from_mode(0o777)).expect("a folder for all");
     // A setuid program of another user, like sudo.
-    let changes_user = stage.path("changes-user");
+    let changes_user = launcher.path("changes-user");
     fs::copy("/usr/bin/setpriv", &changes_user).expect("copied");
     chown(&changes_user, Some(Uid::from_raw(OTHER)), None).expect("given away");
     fs::set_permissions(&changes_user, Permissions::from_mode(0o4755)).expect("setuid");
     let user = format!("--reuid={OTHER}");
-    let running = stage.start_through(
+    let running = launcher.start_through(
         &["setpriv", "--reuid", OURS, "--regid", OURS, "--clear-groups"],
         &[
             changes_user.to_str().expect("text"),
@@ -128,13 +128,13 @@ fn a_command_that_became_another_user_is_reported() {
             "echo $$ >ready; exec sleep 300",
         ],
     );
-    let process = stage.await_processes("ready")[0];
-    let await_message = |text: &str| eventually(text, || stage.read("stderr").contains(text));
+    let process = launcher.await_processes("ready")[0];
+    let await_message = |text: &str| eventually(text, || launcher.read("stderr").contains(text));
     // The command must be killed even if a message is missing, because nothing else can do it.
     let ran_on = catch_unwind(|| {
         running.signal(Signal::SIGTERM);
         await_message("SIGTERM");
-        stage.touch("lose");
+        launcher.touch("lose");
         await_message("continues without the lock");
         runs(process)
     });

@@ -5,6 +5,7 @@
 
 mod descendants;
 mod guardian;
+mod launcher;
 mod loss;
 mod password;
 mod pausing;
@@ -13,7 +14,6 @@ mod reloading;
 mod screen;
 mod scripts;
 mod signals;
-mod stage;
 mod stand_in;
 mod terminal;
 mod transparency;

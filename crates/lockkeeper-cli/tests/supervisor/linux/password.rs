@@ -1,6 +1,6 @@
 //! Tests that a password typed on the command line is removed from what `ps` shows.
 
-use super::stage::text;
+use super::launcher::text;
 use lockkeeper_cli::arguments::{URL_VARIABLE, hide_passwords};
 use lockkeeper_cli::executable::re_execute;
 use std::process::{Command, ExitCode};

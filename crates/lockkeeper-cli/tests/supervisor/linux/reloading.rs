@@ -1,37 +1,37 @@
 //! Tests SIGHUP on a terminal under the rules of `elect`, where it otherwise means "reload".
 
+use super::launcher::{LONG_LEASE, Launcher};
 use super::processes::{eventually, runs};
 use super::screen::Screen;
-use super::stage::{LONG_LEASE, Stage};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 /// Starts a standby as a background job. Returns the ids of the shell and of the standby.
-fn standby(stage: &Stage, screen: &mut Screen) -> (Pid, Pid) {
-    stage.touch("elect");
-    stage.touch("busy");
-    let (folder, words) = (stage.path(""), stage.words(&["true"]).join(" "));
+fn standby(launcher: &Launcher, screen: &mut Screen) -> (Pid, Pid) {
+    launcher.touch("elect");
+    launcher.touch("busy");
+    let (folder, words) = (launcher.path(""), launcher.words(&["true"]).join(" "));
     screen.command(&format!(
         "cd {}; env --default-signal=HUP {words} & echo $$ $! >ids",
         folder.display()
     ));
-    let ids = stage.await_processes("ids");
-    eventually("the wait", || stage.path("waiting").exists());
+    let ids = launcher.await_processes("ids");
+    eventually("the wait", || launcher.path("waiting").exists());
     (Pid::from_raw(ids[0]), Pid::from_raw(ids[1]))
 }
 
 #[test]
 fn a_standby_ignores_sighup_while_its_terminal_is_open() {
-    let (stage, mut screen) = (Stage::new(LONG_LEASE, 100), Screen::shell());
-    standby(&stage, &mut screen);
+    let (launcher, mut screen) = (Launcher::new(LONG_LEASE, 100), Screen::shell());
+    standby(&launcher, &mut screen);
     screen.command("kill -HUP $!; kill -TERM $!; wait $!");
     screen.expect_code(143);
 }
 
 #[test]
 fn a_standby_obeys_sighup_after_its_terminal_has_closed() {
-    let (stage, mut screen) = (Stage::new(LONG_LEASE, 100), Screen::shell());
-    let (shell, standby) = standby(&stage, &mut screen);
+    let (launcher, mut screen) = (Launcher::new(LONG_LEASE, 100), Screen::shell());
+    let (shell, standby) = standby(&launcher, &mut screen);
     kill(shell, Signal::SIGKILL).expect("killed");
     eventually("the end of the session", || !runs(shell.as_raw()));
     kill(standby, Signal::SIGHUP).expect("signalled");

@@ -1,9 +1,9 @@
 //! Tests a supervised shell script that has started a service. A signal ends the script at once, but the service needs
 //! time to stop. The lock must stay held until the service has ended too.
 
+use super::launcher::{LONG_LEASE, Launcher, Running};
 use super::processes::{eventually, is_reaped, is_stopped, parent, runs};
 use super::screen::Screen;
-use super::stage::{LONG_LEASE, Running, Stage};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -18,10 +18,10 @@ while [ -e ready ] && [ ! -e go ]; do sleep 0.02; done
 const SCRIPT: &str = "env --default-signal=INT sh service & exec sleep 300";
 
 /// Starts the script, and returns the ids of the script and of the service.
-fn start(stage: &Stage) -> (Running, i32, i32) {
-    std::fs::write(stage.path("service"), SERVICE).expect("written");
-    let running = stage.script(SCRIPT);
-    let processes = stage.await_processes("ready");
+fn start(launcher: &Launcher) -> (Running, i32, i32) {
+    std::fs::write(launcher.path("service"), SERVICE).expect("written");
+    let running = launcher.script(SCRIPT);
+    let processes = launcher.await_processes("ready");
     await_sleep(processes[0]);
     (running, processes[0], processes[1])
 }
@@ -32,23 +32,23 @@ fn await_sleep(process: i32) {
 }
 
 /// Only a supervisor that still holds the lock forwards a signal.
-fn assert_is_supervised(stage: &Stage, running: &Running) {
+fn assert_is_supervised(launcher: &Launcher, running: &Running) {
     eventually("a supervisor, without which there are two holders", || {
         // The signal is lost if the supervisor has not yet learned of the script's end.
         running.signal(Signal::SIGUSR2);
-        stage.read("signals").contains("USR2")
+        launcher.read("signals").contains("USR2")
     });
 }
 
 #[test]
 fn the_lock_is_held_until_the_service_has_ended() {
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGUSR1] {
-        let stage = Stage::new(LONG_LEASE, 100);
-        let (running, script, service) = start(&stage);
+        let launcher = Launcher::new(LONG_LEASE, 100);
+        let (running, script, service) = start(&launcher);
         running.signal(signal);
         eventually("the script's end", || is_reaped(script));
-        assert_is_supervised(&stage, &running);
-        stage.touch("go");
+        assert_is_supervised(&launcher, &running);
+        launcher.touch("go");
         assert_eq!(running.code(), Some(128 + signal as i32));
         assert!(!runs(service), "two holders");
     }
@@ -57,8 +57,8 @@ fn the_lock_is_held_until_the_service_has_ended() {
 /// A service manager signals all processes, so the script may have exited before the supervisor reads its own signal.
 #[test]
 fn a_signal_counts_even_if_the_script_has_exited_first() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    let (running, script, _) = start(&stage);
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    let (running, script, _) = start(&launcher);
     running.signal(Signal::SIGSTOP);
     eventually("the stop", || is_stopped(running.number()));
     running.signal(Signal::SIGTERM);
@@ -66,91 +66,95 @@ fn a_signal_counts_even_if_the_script_has_exited_first() {
     eventually("the script's end", || !runs(script));
     running.signal(Signal::SIGCONT);
     eventually("the script is reaped", || is_reaped(script));
-    assert_is_supervised(&stage, &running);
-    stage.touch("go");
+    assert_is_supervised(&launcher, &running);
+    launcher.touch("go");
     assert_eq!(running.code(), Some(137));
 }
 
 #[test]
 fn the_wait_is_explained_and_a_second_signal_does_not_end_it() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    let (running, script, service) = start(&stage);
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    let (running, script, service) = start(&launcher);
     running.signal(Signal::SIGTERM);
     eventually("the script's end", || is_reaped(script));
     running.signal(Signal::SIGINT);
-    eventually("the second signal", || stage.read("signals").contains("INT"));
+    eventually("the second signal", || launcher.read("signals").contains("INT"));
     let named = format!("{service} (sh)");
-    eventually("the explanation", || stage.read("stderr").contains(&named));
-    assert_is_supervised(&stage, &running);
-    stage.touch("go");
+    eventually("the explanation", || launcher.read("stderr").contains(&named));
+    assert_is_supervised(&launcher, &running);
+    launcher.touch("go");
     assert_eq!(running.code(), Some(143));
 }
 
 #[test]
 fn a_loss_during_the_wait_kills_the_service() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    let (running, script, service) = start(&stage);
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    let (running, script, service) = start(&launcher);
     running.signal(Signal::SIGTERM);
     eventually("the script's end", || is_reaped(script));
-    stage.touch("lose");
+    launcher.touch("lose");
     assert_eq!(running.code(), Some(79));
     eventually("the service's end", || !runs(service));
 }
 
 #[test]
 fn a_command_that_succeeds_may_leave_a_daemon() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    std::fs::write(stage.path("service"), SERVICE).expect("written");
-    assert_eq!(stage.script("sh service & exit 0").code(), Some(0));
-    assert!(runs(stage.await_processes("ready")[1]));
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    std::fs::write(launcher.path("service"), SERVICE).expect("written");
+    assert_eq!(launcher.script("sh service & exit 0").code(), Some(0));
+    assert!(runs(launcher.await_processes("ready")[1]));
 }
 
 #[test]
 fn the_interrupt_key_is_not_repeated_and_sigterm_replaces_it_where_it_is_ignored() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    std::fs::write(stage.path("service"), SERVICE).expect("written");
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    std::fs::write(launcher.path("service"), SERVICE).expect("written");
     // A shell starts its background processes with SIGINT ignored.
-    std::fs::write(stage.path("script"), format!("sleep 300 & echo $! >leftover; {SCRIPT}")).expect("written");
+    std::fs::write(
+        launcher.path("script"),
+        format!("sleep 300 & echo $! >leftover; {SCRIPT}"),
+    )
+    .expect("written");
     let mut screen = Screen::shell();
-    let words = stage.words(&["sh", "script"]).join(" ");
-    screen.command(&format!("cd {}; {words}", stage.path("").display()));
-    let leftover = stage.await_processes("leftover")[0];
-    await_sleep(stage.await_processes("ready")[0]);
+    let words = launcher.words(&["sh", "script"]).join(" ");
+    screen.command(&format!("cd {}; {words}", launcher.path("").display()));
+    let leftover = launcher.await_processes("leftover")[0];
+    await_sleep(launcher.await_processes("ready")[0]);
     await_sleep(leftover);
     screen.type_keys("\u{3}");
     eventually("the leftover's end", || !runs(leftover));
     screen.expect("holding the lock");
-    stage.touch("go");
+    launcher.touch("go");
     screen.expect_code(130);
-    assert_eq!(stage.read("signals"), "INT\n");
+    assert_eq!(launcher.read("signals"), "INT\n");
 }
 
 #[test]
 fn an_ignored_interrupt_key_counts_if_it_reaches_a_service_that_handles_it() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    std::fs::write(stage.path("service"), SERVICE).expect("written");
-    std::fs::write(stage.path("script"), "env --default-signal=INT sh service; exit").expect("written");
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    std::fs::write(launcher.path("service"), SERVICE).expect("written");
+    std::fs::write(launcher.path("script"), "env --default-signal=INT sh service; exit").expect("written");
     let mut screen = Screen::shell();
-    let words = stage.words(&["sh", "script"]).join(" ");
+    let words = launcher.words(&["sh", "script"]).join(" ");
     screen.command(&format!(
         "cd {}; env --ignore-signal=INT {words}",
-        stage.path("").display()
+        launcher.path("").display()
     ));
-    let script = stage.await_processes("ready")[0];
+    let script = launcher.await_processes("ready")[0];
     screen.type_keys("\u{3}");
-    stage.await_file("signals");
+    launcher.await_file("signals");
     // This signal is handled after the key, and ends the script without being a request to stop.
     kill(Pid::from_raw(parent(parent(script))), Signal::SIGUSR1).expect("signalled");
     eventually("the script's end", || is_reaped(script));
-    stage.touch("go");
+    launcher.touch("go");
     screen.expect_code(138);
-    assert!(stage.path("asked-to-end").exists());
+    assert!(launcher.path("asked-to-end").exists());
 }
 
 #[test(timed)]
 fn a_log_reader_has_time_for_its_last_lines() {
-    let stage = Stage::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, 100);
     let script = "exec > >(read line; sleep 0.05; echo $line >log); echo last; exit 3";
-    assert_eq!(stage.start(&["bash", "-c", script]).code(), Some(3));
-    assert_in_time!(stage.read("log") == "last\n", "the reader was stopped too early");
+    assert_eq!(launcher.start(&["bash", "-c", script]).code(), Some(3));
+    assert_in_time!(launcher.read("log") == "last\n", "the reader was stopped too early");
 }

@@ -1,7 +1,7 @@
 //! Tests how the supervisor handles the signals that it receives.
 
+use super::launcher::{LONG_LEASE, Launcher, text};
 use super::processes::{eventually, is_reaped, is_stopped};
-use super::stage::{LONG_LEASE, Stage, text};
 use nix::sys::signal::Signal;
 
 const ALL: [Signal; 8] = [
@@ -18,12 +18,12 @@ const ALL: [Signal; 8] = [
 #[test]
 fn signals_are_forwarded() {
     for signal in ALL {
-        let stage = Stage::new(LONG_LEASE, 100);
+        let launcher = Launcher::new(LONG_LEASE, 100);
         let name = signal.as_str().strip_prefix("SIG").expect("a name");
-        let running = stage.script(&format!(
+        let running = launcher.script(&format!(
             "trap 'echo got-{name}; exit 9' {name}; echo >ready; while :; do sleep 0.02; done"
         ));
-        stage.await_file("ready");
+        launcher.await_file("ready");
         running.signal(signal);
         let output = running.end();
         assert_eq!(
@@ -38,38 +38,38 @@ fn a_service_stops_its_own_workers() {
     // The worker's status shows whose signal came first.
     const SERVICE: &str = "sleep 300 & trap 'kill -KILL $!; wait $!; echo $? >worker; exit' TERM; echo >ready; wait";
     for script in ["exec sh service", "sh service; exit"] {
-        let stage = Stage::new(LONG_LEASE, 100);
-        std::fs::write(stage.path("service"), SERVICE).expect("written");
-        let running = stage.script(script);
-        stage.await_file("ready");
+        let launcher = Launcher::new(LONG_LEASE, 100);
+        std::fs::write(launcher.path("service"), SERVICE).expect("written");
+        let running = launcher.script(script);
+        launcher.await_file("ready");
         running.signal(Signal::SIGTERM);
         running.end();
-        assert_eq!(stage.read("worker"), "137\n", "{script}");
+        assert_eq!(launcher.read("worker"), "137\n", "{script}");
     }
 }
 
 #[test]
 fn a_command_ended_by_a_signal_is_128_and_its_number() {
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGUSR1] {
-        let stage = Stage::new(LONG_LEASE, 100);
-        let running = stage.script("echo >ready; exec sleep 300");
-        stage.await_file("ready");
+        let launcher = Launcher::new(LONG_LEASE, 100);
+        let running = launcher.script("echo >ready; exec sleep 300");
+        launcher.await_file("ready");
         running.signal(signal);
         assert_eq!(running.code(), Some(128 + signal as i32));
     }
-    assert_eq!(Stage::new(LONG_LEASE, 100).script("kill -KILL $$").code(), Some(137));
+    assert_eq!(Launcher::new(LONG_LEASE, 100).script("kill -KILL $$").code(), Some(137));
 }
 
 #[test]
 fn a_signal_ends_the_wait_for_the_lock() {
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGUSR1] {
-        let stage = Stage::new(LONG_LEASE, 100);
-        stage.touch("busy");
-        let running = stage.script("echo >started");
-        eventually("the wait", || stage.path("waiting").exists());
+        let launcher = Launcher::new(LONG_LEASE, 100);
+        launcher.touch("busy");
+        let running = launcher.script("echo >started");
+        eventually("the wait", || launcher.path("waiting").exists());
         running.signal(signal);
         assert_eq!(running.code(), Some(128 + signal as i32));
-        assert!(!stage.path("started").exists(), "the command ran without the lock");
+        assert!(!launcher.path("started").exists(), "the command ran without the lock");
     }
 }
 
@@ -79,10 +79,10 @@ const IGNORING: [&str; 2] = ["env", "--ignore-signal=HUP,INT,QUIT"];
 
 #[test]
 fn an_ignored_signal_does_not_end_the_wait() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    stage.touch("busy");
-    let running = stage.start_through(&IGNORING, &["true"]);
-    eventually("the wait", || stage.path("waiting").exists());
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    launcher.touch("busy");
+    let running = launcher.start_through(&IGNORING, &["true"]);
+    eventually("the wait", || launcher.path("waiting").exists());
     for signal in IGNORED {
         running.signal(signal);
     }
@@ -94,17 +94,17 @@ fn an_ignored_signal_does_not_end_the_wait() {
 #[test]
 fn an_ignored_signal_reaches_a_command_that_handles_it() {
     for signal in IGNORED {
-        let stage = Stage::new(LONG_LEASE, 100);
+        let launcher = Launcher::new(LONG_LEASE, 100);
         let script = format!(
             "trap 'exit 0' {}; echo >ready; while :; do sleep 0.02; done",
             signal as i32
         );
-        let running = stage.start_through(&IGNORING, &["env", "--default-signal", "sh", "-c", &script]);
-        stage.await_file("ready");
+        let running = launcher.start_through(&IGNORING, &["env", "--default-signal", "sh", "-c", &script]);
+        launcher.await_file("ready");
         running.signal(signal);
         assert_eq!(running.code(), Some(0));
         assert_eq!(
-            stage.path("asked-to-end").exists(),
+            launcher.path("asked-to-end").exists(),
             signal != Signal::SIGHUP,
             "{signal}"
         );
@@ -113,25 +113,25 @@ fn an_ignored_signal_reaches_a_command_that_handles_it() {
 
 #[test]
 fn a_signal_that_the_command_ignores_too_changes_nothing() {
-    let stage = Stage::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, 100);
     let script = "trap 'exit 0' USR1; echo >ready; while :; do sleep 0.02; done";
-    let running = stage.start_through(&IGNORING, &["sh", "-c", script]);
-    stage.await_file("ready");
+    let running = launcher.start_through(&IGNORING, &["sh", "-c", script]);
+    launcher.await_file("ready");
     for signal in IGNORED {
         running.signal(signal);
     }
     // Signals are handled in order, so this one comes last.
     running.signal(Signal::SIGUSR1);
     assert_eq!(running.code(), Some(0));
-    assert!(!stage.path("asked-to-end").exists());
+    assert!(!launcher.path("asked-to-end").exists());
 }
 
 /// After a signal to the whole group, the supervisor may be too late to see whether the command ignored it.
 #[test]
 fn an_ignored_interrupt_counts_if_the_command_has_exited_first() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    let mut running = stage.start_through(&IGNORING, &["sh", "-c", "echo $$ >ready; read line"]);
-    let command = stage.await_processes("ready")[0];
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    let mut running = launcher.start_through(&IGNORING, &["sh", "-c", "echo $$ >ready; read line"]);
+    let command = launcher.await_processes("ready")[0];
     running.signal(Signal::SIGSTOP);
     eventually("the stop", || is_stopped(running.number()));
     running.signal(Signal::SIGINT);
@@ -139,14 +139,14 @@ fn an_ignored_interrupt_counts_if_the_command_has_exited_first() {
     eventually("the command's end", || is_reaped(command));
     running.signal(Signal::SIGCONT);
     assert_eq!(running.code(), Some(0));
-    assert!(stage.path("asked-to-end").exists());
+    assert!(launcher.path("asked-to-end").exists());
 }
 
 #[test]
 fn a_suspended_command_is_resumed_for_a_stop_request() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    let running = stage.script("trap 'exit 6' TERM; echo $$ >ready; kill -STOP $$");
-    let command = stage.await_processes("ready")[0];
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    let running = launcher.script("trap 'exit 6' TERM; echo $$ >ready; kill -STOP $$");
+    let command = launcher.await_processes("ready")[0];
     eventually("the stop", || is_stopped(command));
     running.signal(Signal::SIGTERM);
     assert_eq!(running.code(), Some(6));

@@ -1,32 +1,32 @@
 //! Job control on a real terminal.
 
+use super::launcher::{LONG_LEASE, Launcher, Lease};
 use super::processes::{eventually, is_stopped, parent, runs};
 use super::screen::Screen;
-use super::stage::{LONG_LEASE, Lease, Stage};
 
 const SUSPEND: &str = "\u{1a}";
 const INTERRUPT: &str = "\u{3}";
 
 /// Writes the script to a file, and returns the shell command that runs it under a supervisor.
-fn line(stage: &Stage, script: &str) -> String {
-    let path = stage.path("script");
-    std::fs::write(&path, format!("cd {}\n{script}\n", stage.path("").display())).expect("written");
-    stage.words(&["sh", path.to_str().expect("text")]).join(" ")
+fn line(launcher: &Launcher, script: &str) -> String {
+    let path = launcher.path("script");
+    std::fs::write(&path, format!("cd {}\n{script}\n", launcher.path("").display())).expect("written");
+    launcher.words(&["sh", path.to_str().expect("text")]).join(" ")
 }
 
 /// The processes in the file `ready`, which begins with the main one, and their supervisor.
-fn await_job(stage: &Stage) -> Vec<i32> {
-    let mut processes = stage.await_processes("ready");
+fn await_job(launcher: &Launcher) -> Vec<i32> {
+    let mut processes = launcher.await_processes("ready");
     processes.push(parent(parent(processes[0])));
     processes
 }
 
 #[test]
 fn the_command_has_the_terminal() {
-    let stage = Stage::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
     screen.command(&line(
-        &stage,
+        &launcher,
         "echo ready-$((3 + 4)); read word; echo \"word:$word:\"; exit 5",
     ));
     screen.expect("ready-7");
@@ -37,19 +37,19 @@ fn the_command_has_the_terminal() {
 
 #[test]
 fn an_interrupt_key_reaches_the_command_once() {
-    let stage = Stage::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
     // The script waits for a file instead of input, because shells may lose input that is typed around a signal.
     let script = "trap 'echo int >>ints' INT; echo ready-$((3 + 4)); until [ -e go ]; do sleep 0.01; done; exit 5";
-    screen.command(&line(&stage, script));
+    screen.command(&line(&launcher, script));
     screen.expect("ready-7");
     screen.type_keys(INTERRUPT);
-    stage.await_file("ints");
-    stage.touch("go");
+    launcher.await_file("ints");
+    launcher.touch("go");
     screen.expect_code(5);
-    assert_eq!(stage.read("ints"), "int\n");
+    assert_eq!(launcher.read("ints"), "int\n");
 
-    screen.command(&line(&stage, "echo again-$((3 + 4)); exec sleep 300"));
+    screen.command(&line(&launcher, "echo again-$((3 + 4)); exec sleep 300"));
     screen.expect("again-7");
     screen.type_keys(INTERRUPT);
     screen.expect_code(130);
@@ -57,11 +57,11 @@ fn an_interrupt_key_reaches_the_command_once() {
 
 #[test]
 fn the_suspend_key_stops_the_job_and_it_can_go_on() {
-    let stage = Stage::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
     let script = "sleep 300 & echo $$ $! >ready; read word; echo \"word:$word:\"; kill $!; exit 5";
-    screen.command(&line(&stage, script));
-    let processes = await_job(&stage);
+    screen.command(&line(&launcher, script));
+    let processes = await_job(&launcher);
     for round in 0..3 {
         screen.type_keys(SUSPEND);
         screen.expect("Stopped");
@@ -78,29 +78,29 @@ fn the_suspend_key_stops_the_job_and_it_can_go_on() {
 
 #[test(timed)]
 fn a_job_suspended_past_its_lease_never_goes_on() {
-    let stage = Stage::new(Lease::Renewed(500), 100);
+    let launcher = Launcher::new(Lease::Renewed(500), 100);
     let mut screen = Screen::shell();
-    screen.command(&line(&stage, "echo $$ >ready; while :; do echo x >>work; done"));
-    let command = stage.await_processes("ready")[0];
+    screen.command(&line(&launcher, "echo $$ >ready; while :; do echo x >>work; done"));
+    let command = launcher.await_processes("ready")[0];
     screen.type_keys(SUSPEND);
     screen.expect("Stopped");
     eventually("stopped or killed", || is_stopped(command) || !runs(command));
-    let work = stage.read("work");
+    let work = launcher.read("work");
     eventually("the end of the lease", || !runs(command));
     screen.command("fg");
     screen.expect_code(79);
-    assert_eq!(stage.read("work"), work, "the command ran after the lease expired");
+    assert_eq!(launcher.read("work"), work, "the command ran after the lease expired");
 }
 
 #[test]
 fn a_background_job_stops_when_it_reads_and_gets_the_terminal_in_front() {
-    let stage = Stage::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
     screen.command(&format!(
         "{} &",
-        line(&stage, "echo $$ >ready; read word; echo \"word:$word:\"; exit 5")
+        line(&launcher, "echo $$ >ready; read word; echo \"word:$word:\"; exit 5")
     ));
-    let processes = await_job(&stage);
+    let processes = await_job(&launcher);
     eventually("stopped for reading", || {
         processes.iter().all(|process| is_stopped(*process))
     });
@@ -114,16 +114,16 @@ fn a_background_job_stops_when_it_reads_and_gets_the_terminal_in_front() {
 
 #[test]
 fn in_a_pipeline_the_command_can_still_ask_for_the_terminal() {
-    let stage = Stage::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
     let script = "read piped; echo ready-$((3 + 4)); read typed </dev/tty; echo \"both:$piped:$typed:\"";
-    screen.command(&format!("echo data | {} | cat", line(&stage, script)));
+    screen.command(&format!("echo data | {} | cat", line(&launcher, script)));
     screen.expect("ready-7");
     screen.type_line("hello");
     screen.expect("both:data:hello:");
     screen.command(&format!(
         "sleep 300 | {}",
-        line(&stage, "echo again-$((3 + 4)); exec sleep 300")
+        line(&launcher, "echo again-$((3 + 4)); exec sleep 300")
     ));
     screen.expect("again-7");
     screen.type_keys(INTERRUPT);
@@ -132,34 +132,34 @@ fn in_a_pipeline_the_command_can_still_ask_for_the_terminal() {
 
 #[test]
 fn the_wait_for_the_lock_can_be_suspended_and_interrupted() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    stage.touch("busy");
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    launcher.touch("busy");
     let mut screen = Screen::shell();
-    let words = line(&stage, "exit 5");
+    let words = line(&launcher, "exit 5");
     screen.command(&words);
-    eventually("the wait", || stage.path("waiting").exists());
+    eventually("the wait", || launcher.path("waiting").exists());
     screen.type_keys(SUSPEND);
     screen.expect("Stopped");
-    std::fs::remove_file(stage.path("busy")).expect("removed");
+    std::fs::remove_file(launcher.path("busy")).expect("removed");
     screen.command("fg");
     screen.expect_code(5);
 
-    std::fs::remove_file(stage.path("waiting")).expect("removed");
-    stage.touch("busy");
+    std::fs::remove_file(launcher.path("waiting")).expect("removed");
+    launcher.touch("busy");
     screen.command(&words);
-    eventually("the wait", || stage.path("waiting").exists());
+    eventually("the wait", || launcher.path("waiting").exists());
     screen.type_keys(INTERRUPT);
     screen.expect_code(130);
 }
 
 #[test]
 fn the_modes_of_the_terminal_come_back_after_a_kill() {
-    let stage = Stage::new(LONG_LEASE, 50);
-    let words = line(&stage, "trap '' TERM; stty raw -echo; echo >ready; exec sleep 300");
+    let launcher = Launcher::new(LONG_LEASE, 50);
+    let words = line(&launcher, "trap '' TERM; stty raw -echo; echo >ready; exec sleep 300");
     // No job control here: such a shell would put the modes back itself.
     let mut screen = Screen::open(&["sh", "-c", &format!("{words}; echo code-$?-; stty -a; echo all-shown")]);
-    stage.await_file("ready");
-    stage.touch("lose");
+    launcher.await_file("ready");
+    launcher.touch("lose");
     screen.expect("code-79-");
     screen.expect(" icanon");
     screen.expect(" echo ");
@@ -168,8 +168,11 @@ fn the_modes_of_the_terminal_come_back_after_a_kill() {
 
 #[test]
 fn a_suspend_key_that_no_shell_would_undo_is_ignored() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    let words = line(&stage, "echo ready-$((3 + 4)); read word; echo \"word:$word:\"; exit 5");
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    let words = line(
+        &launcher,
+        "echo ready-$((3 + 4)); read word; echo \"word:$word:\"; exit 5",
+    );
     let mut screen = Screen::open(&["sh", "-c", &format!("{words}; echo code-$?-")]);
     screen.expect("ready-7");
     screen.type_keys(SUSPEND);
@@ -181,11 +184,14 @@ fn a_suspend_key_that_no_shell_would_undo_is_ignored() {
 #[test]
 fn the_interrupt_key_ends_a_calling_script() {
     for (state, sign) in [("free", "ready"), ("busy", "waiting")] {
-        let stage = Stage::new(LONG_LEASE, 100);
-        stage.touch(state);
+        let launcher = Launcher::new(LONG_LEASE, 100);
+        launcher.touch(state);
         let mut screen = Screen::shell();
-        screen.command(&format!("bash -c '{}; exit 5'", line(&stage, "echo >ready; read word")));
-        eventually(sign, || stage.path(sign).exists());
+        screen.command(&format!(
+            "bash -c '{}; exit 5'",
+            line(&launcher, "echo >ready; read word")
+        ));
+        eventually(sign, || launcher.path(sign).exists());
         screen.type_keys(INTERRUPT);
         screen.expect_code(130);
     }
@@ -193,10 +199,10 @@ fn the_interrupt_key_ends_a_calling_script() {
 
 #[test]
 fn a_pager_can_read_the_terminal_while_the_command_runs() {
-    let stage = Stage::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
     let pager = "(read line; echo ready-$((3 + 4)); read word </dev/tty; echo \"word:$word:\")";
-    screen.command(&format!("{} | {pager}", line(&stage, "exec yes")));
+    screen.command(&format!("{} | {pager}", line(&launcher, "exec yes")));
     screen.expect("ready-7");
     screen.type_line("hello");
     screen.expect("word:hello:");
@@ -205,7 +211,7 @@ fn a_pager_can_read_the_terminal_while_the_command_runs() {
 
 #[test(timed)]
 fn a_nested_job_suspended_past_its_own_lease_is_killed() {
-    let (outer, inner) = (Stage::new(LONG_LEASE, 100), Stage::new(Lease::Renewed(500), 100));
+    let (outer, inner) = (Launcher::new(LONG_LEASE, 100), Launcher::new(Lease::Renewed(500), 100));
     let mut screen = Screen::shell();
     screen.command(&line(&outer, &line(&inner, "echo $$ >ready; exec sleep 300")));
     let command = inner.await_processes("ready")[0];

@@ -1,7 +1,7 @@
 //! A supervised command behaves as if it had been started directly.
 
+use super::launcher::{LONG_LEASE, Launcher, text};
 use super::processes::{children, eventually, guardian, is_zombie, runs};
-use super::stage::{LONG_LEASE, Stage, text};
 use super::stand_in::{OWNER, TOKEN};
 use lockkeeper_cli::supervisor::Moment;
 use nix::sys::signal::{Signal, kill};
@@ -11,8 +11,8 @@ use std::process::{Command, Stdio};
 
 #[test]
 fn input_output_and_error_pass_through() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    let mut running = stage.script("cat; echo problem >&2");
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    let mut running = launcher.script("cat; echo problem >&2");
     running.type_in("first\nsecond\n");
     let output = running.end();
     assert_eq!(text(&output.stdout), "first\nsecond\n");
@@ -31,7 +31,7 @@ fn arguments_may_be_empty_or_larger_than_a_pipe() {
 fn the_commands_code_is_ours() {
     for code in [0, 1, 7, 75, 126, 127, 255] {
         assert_eq!(
-            Stage::new(LONG_LEASE, 100).script(&format!("exit {code}")).code(),
+            Launcher::new(LONG_LEASE, 100).script(&format!("exit {code}")).code(),
             Some(code)
         );
     }
@@ -39,18 +39,18 @@ fn the_commands_code_is_ours() {
 
 #[test]
 fn a_missing_command_is_127_and_one_that_cannot_run_126() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    let output = stage.start(&["no-such-command-anywhere"]).end();
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    let output = launcher.start(&["no-such-command-anywhere"]).end();
     assert_eq!(output.status.code(), Some(127));
     assert!(
         text(&output.stderr).contains("cannot run no-such-command-anywhere"),
         "{output:?}"
     );
 
-    stage.touch("data");
-    let path = stage.path("data");
+    launcher.touch("data");
+    let path = launcher.path("data");
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).expect("permissions");
-    let output = stage.start(&[path.to_str().expect("text")]).end();
+    let output = launcher.start(&[path.to_str().expect("text")]).end();
     assert_eq!(output.status.code(), Some(126));
     assert!(text(&output.stderr).contains("cannot run"), "{output:?}");
 }
@@ -58,7 +58,7 @@ fn a_missing_command_is_127_and_one_that_cannot_run_126() {
 #[test]
 fn the_command_learns_about_its_hold() {
     let before = Moment::now().time_since_boot().as_millis();
-    let output = Stage::new(LONG_LEASE, 100).start(&["env"]).end();
+    let output = Launcher::new(LONG_LEASE, 100).start(&["env"]).end();
     let after = Moment::now().time_since_boot().as_millis();
     let environment = text(&output.stdout);
     let value = |name: &str| {
@@ -92,7 +92,7 @@ fn the_command_stays_in_the_callers_group() {
 
 /// The output of a command with and without the supervisor, both started through the wrapper program `wrapper`.
 fn both_ways(wrapper: &[&str], command: &[&str]) -> [String; 2] {
-    let supervised = Stage::new(LONG_LEASE, 100).start_through(wrapper, command).end();
+    let supervised = Launcher::new(LONG_LEASE, 100).start_through(wrapper, command).end();
     let words = [wrapper, command].concat();
     let direct = Command::new(words[0])
         .args(&words[1..])
@@ -125,17 +125,17 @@ fn no_descriptor_of_ours_is_left_in_the_command() {
 
 #[test]
 fn a_caller_that_ignores_child_signals_does_no_harm() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    let running = stage.start_through(&["env", "--ignore-signal=CHLD"], &["sh", "-c", "exit 7"]);
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    let running = launcher.start_through(&["env", "--ignore-signal=CHLD"], &["sh", "-c", "exit 7"]);
     assert_eq!(running.code(), Some(7));
 }
 
 #[test]
 fn background_processes_outlive_a_successful_command() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    let running = stage.script("sleep 300 </dev/null >/dev/null 2>&1 & echo $! >left");
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    let running = launcher.script("sleep 300 </dev/null >/dev/null 2>&1 & echo $! >left");
     assert_eq!(running.code(), Some(0));
-    let left = stage.await_processes("left")[0];
+    let left = launcher.await_processes("left")[0];
     let lives = runs(left);
     let _ = kill(Pid::from_raw(left), Signal::SIGKILL);
     assert!(lives, "the supervisor does not kill the command's background processes");
@@ -143,9 +143,9 @@ fn background_processes_outlive_a_successful_command() {
 
 #[test]
 fn nothing_else_is_left() {
-    let stage = Stage::new(LONG_LEASE, 100);
-    let mut running = stage.script("echo $$ >ready; read line");
-    let command = stage.await_processes("ready")[0];
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    let mut running = launcher.script("echo $$ >ready; read line");
+    let command = launcher.await_processes("ready")[0];
     let supervisor = running.number();
     eventually("the guardian", || guardian(supervisor).is_some());
     let mut all = children(supervisor);

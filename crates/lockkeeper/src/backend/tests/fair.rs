@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use lockkeeper_testkit::{RedisFeature, RedisServer, real_time, wait_until};
 use tokio::runtime::Handle;
 
-use super::stage::Side;
+use super::clocked_engine::Side;
 use super::stopped_timers::stop_timers;
 use crate::backend::embedded::EmbeddedEngine;
 use crate::backend::recipes::calls_of;
@@ -27,13 +27,14 @@ const HANDOFF_TTL: u64 = 50_000;
 /// The rounding error of a time, in milliseconds.
 const ROUNDING: u64 = 2;
 
-struct FairQueueStage {
+/// The queue of one fair mutex on an engine.
+struct FairQueue {
     engine: Arc<dyn Engine>,
     target: Arc<Target>,
     begun: Instant,
 }
 
-impl FairQueueStage {
+impl FairQueue {
     fn on(engine: Arc<dyn Engine>) -> Self {
         let name = Name::new("f").unwrap();
         let target = Arc::new(Target::new(&FAIR_MUTEX, name));
@@ -169,7 +170,7 @@ async fn redis(server: &RedisServer) -> Arc<dyn Engine> {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 async fn the_queue_has_redissons_layout(side: Side) {
     let (engine, _server) = side.start().await;
-    let queue = FairQueueStage::on(engine);
+    let queue = FairQueue::on(engine);
 
     assert!(queue.is_granted(1).await);
     queue.assert_queue(&[]).await;
@@ -218,7 +219,7 @@ async fn the_queue_has_redissons_layout(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 async fn a_head_that_gives_up_a_free_lock_wakes_the_next(side: Side) {
     let (engine, _server) = side.start().await;
-    let queue = FairQueueStage::on(engine);
+    let queue = FairQueue::on(engine);
     assert!(queue.is_granted(1).await);
     assert!(!queue.is_granted(2).await);
     assert!(!queue.is_granted(3).await);
@@ -237,7 +238,7 @@ async fn a_head_that_gives_up_a_free_lock_wakes_the_next(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 async fn a_head_that_does_not_come_is_hurried_once(side: Side) {
     let (engine, _server) = side.start().await;
-    let queue = FairQueueStage::on(engine);
+    let queue = FairQueue::on(engine);
     assert!(queue.is_granted(1).await);
     assert!(!queue.is_granted(2).await);
 
@@ -261,7 +262,7 @@ async fn a_head_that_does_not_come_is_hurried_once(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 async fn a_disconnected_head_is_skipped(side: Side) {
     let (engine, _server) = side.start().await;
-    let queue = FairQueueStage::on(engine);
+    let queue = FairQueue::on(engine);
     assert!(queue.is_granted(1).await);
     assert!(!queue.is_granted(2).await);
     assert!(!queue.is_granted(3).await);
@@ -275,7 +276,7 @@ async fn a_disconnected_head_is_skipped(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 async fn a_release_hands_off_to_the_head_alone(side: Side) {
     let (engine, _server) = side.start().await;
-    let queue = FairQueueStage::on(engine);
+    let queue = FairQueue::on(engine);
     let waiters = queue.held_with([100, 200, 300]).await;
 
     assert_eq!(queue.release(1).await, Released::Freed { receivers: 0 });
@@ -294,7 +295,7 @@ async fn a_release_hands_off_to_the_head_alone(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 async fn a_disconnected_head_gets_no_handoff(side: Side) {
     let (engine, _server) = side.start().await;
-    let queue = FairQueueStage::on(engine);
+    let queue = FairQueue::on(engine);
     assert!(queue.is_granted(1).await && !queue.is_granted(100).await);
     queue.release(1).await;
     queue.assert_queue(&[(100, 35_000)]).await;
@@ -303,7 +304,7 @@ async fn a_disconnected_head_gets_no_handoff(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 async fn an_outside_subscriber_prevents_the_handoff(side: Side) {
     let (engine, _server) = side.start().await;
-    let queue = FairQueueStage::on(engine);
+    let queue = FairQueue::on(engine);
     let outside = queue.engine.subscribe(&queue.target, &Topic::CHANGE);
     outside.channel().becomes_live().await;
     let _waiters = queue.held_with([100]).await;
@@ -315,7 +316,7 @@ async fn an_outside_subscriber_prevents_the_handoff(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 async fn a_silent_process_loses_all_entries_after_one_grace(side: Side) {
     let (engine, _server) = side.start().await;
-    let queue = FairQueueStage::on(engine);
+    let queue = FairQueue::on(engine);
     let waiters = queue.held_with([100, 200, 101, 201, 102, 103, 202]).await;
 
     queue.release(1).await;
@@ -340,7 +341,7 @@ async fn a_silent_process_loses_all_entries_after_one_grace(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 async fn a_process_that_polls_keeps_its_other_entries(side: Side) {
     let (engine, _server) = side.start().await;
-    let queue = FairQueueStage::on(engine);
+    let queue = FairQueue::on(engine);
     let _waiters = queue.held_with([2, 100, 3]).await;
     queue.release(1).await;
     queue.overtake_silent_head(100).await;
@@ -354,7 +355,7 @@ async fn a_process_that_polls_keeps_its_other_entries(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 async fn a_waiter_behind_peers_is_extended_before_their_grants(side: Side) {
     let (engine, _server) = side.start().await;
-    let queue = FairQueueStage::on(engine);
+    let queue = FairQueue::on(engine);
     let _waiters = queue.held_with([100, 101, 90, 91, 102]).await;
     queue.release(1).await;
     queue.release(100).await;
@@ -380,7 +381,7 @@ async fn a_turn_takes_few_commands_however_many_wait() {
     RedisFeature::PermissionQueries.require();
     let _stopped = stop_timers();
     let server = RedisServer::start();
-    let queue = FairQueueStage::on(redis(&server).await);
+    let queue = FairQueue::on(redis(&server).await);
     let _waiters = queue.held_with(100..199).await;
     queue.release(1).await;
 

@@ -1,8 +1,8 @@
 //! Tests that run on both engines.
 
+pub(super) mod clocked_engine;
 mod differential;
 mod fair;
 mod redis_keys;
-pub(super) mod stage;
 mod steps;
 pub(super) mod stopped_timers;

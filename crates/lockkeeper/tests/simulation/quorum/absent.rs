@@ -8,23 +8,23 @@ use lockkeeper::{Error, Keeper, Lease, Mutex, MutexGuard, Unlocked};
 use tokio::time::sleep;
 
 use super::{Nodes, QUORUMS, THREE, TWO_ROUNDS, assert_outage, held_on, on};
-use crate::fixture::{Bed, Client, ROUND_TRIP, Warnings, acquires, ms, releases, secs, timed};
+use crate::fixture::{Client, ROUND_TRIP, SimulatedRedis, Warnings, acquires, ms, releases, secs, timed};
 
 const LONG: Lease = Lease::fixed(secs(60));
 
 /// A keeper that tracks restarts, and so must connect to a node before it sends an acquire.
-fn connecting(bed: &Bed) -> Client {
+fn connecting(redis: &SimulatedRedis) -> Client {
     let options = ModelOptions {
         quarantine: Some(ms(1)),
         ..ModelOptions::default()
     };
-    bed.client_with(Keeper::builder(), options)
+    redis.client_with(Keeper::builder(), options)
 }
 
 #[test(paused, model = QUORUMS)]
 async fn a_request_still_unsent_at_the_decision_is_never_sent(nodes: Nodes) {
-    let bed = nodes.bed();
-    let (first, second) = (bed.client(), connecting(&bed));
+    let redis = nodes.redis();
+    let (first, second) = (redis.client(), connecting(&redis));
     let guard = first.mutex("a").lease(LONG).lock().await.unwrap();
     let away = second.link.on(on(0..1, Matcher::any())).hold_requests();
     let busy = second.mutex("a").lease(LONG).try_lock().await;
@@ -32,32 +32,32 @@ async fn a_request_still_unsent_at_the_decision_is_never_sent(nodes: Nodes) {
     guard.unlock().await.unwrap();
     away.fired().await;
     away.release();
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
     assert_eq!(second.link.count(&acquires("a").on_node(0)), 0);
 }
 
 /// Acquires on a bare majority that includes node 0.
 ///
 /// Without that node, neither "freed" nor "not held" can reach a majority.
-async fn bare_majority(bed: &Bed, nodes: Nodes) -> (Mutex, MutexGuard) {
-    let mutex = bed.client().mutex("a").lease(LONG);
-    let others = &bed.model.servers()[nodes.majority().end..];
+async fn bare_majority(redis: &SimulatedRedis, nodes: Nodes) -> (Mutex, MutexGuard) {
+    let mutex = redis.client().mutex("a").lease(LONG);
+    let others = &redis.model.servers()[nodes.majority().end..];
     for server in others {
-        server.occupy("a", bed.layout, None);
+        server.occupy("a", redis.layout, None);
     }
     let guard = mutex.lock().await.unwrap();
     for server in others {
         server.remove("a");
     }
-    assert_eq!(held_on(bed, "a", guard.owner()), Vec::from_iter(nodes.majority()));
+    assert_eq!(held_on(redis, "a", guard.owner()), Vec::from_iter(nodes.majority()));
     (mutex, guard)
 }
 
 #[test(paused, model = QUORUMS)]
 async fn a_release_that_depends_on_a_silent_node_holds_up_nobody(nodes: Nodes) {
-    let bed = nodes.bed();
-    let (mutex, guard) = bare_majority(&bed, nodes).await;
-    bed.network.isolate(0);
+    let redis = nodes.redis();
+    let (mutex, guard) = bare_majority(&redis, nodes).await;
+    redis.network.isolate(0);
     // Only the silent node could prove that the lock was held until the release. It gets a quarter of a second.
     let (result, took) = timed(guard.unlock()).await;
     assert_eq!((result.unwrap(), took), (Unlocked::Ended, ROUND_TRIP + ms(250)));
@@ -68,9 +68,9 @@ async fn a_release_that_depends_on_a_silent_node_holds_up_nobody(nodes: Nodes) {
 
 #[test(paused, model = QUORUMS)]
 async fn a_release_that_depends_on_a_dead_node_holds_up_nobody(nodes: Nodes) {
-    let bed = nodes.bed();
-    let (mutex, guard) = bare_majority(&bed, nodes).await;
-    bed.network.stop(0);
+    let redis = nodes.redis();
+    let (mutex, guard) = bare_majority(&redis, nodes).await;
+    redis.network.stop(0);
     drop(guard);
     let (again, took) = timed(mutex.lock()).await;
     assert_eq!(took, ROUND_TRIP + TWO_ROUNDS);
@@ -81,13 +81,13 @@ async fn a_release_that_depends_on_a_dead_node_holds_up_nobody(nodes: Nodes) {
 /// From leandromoreira/redlock-rb#108.
 #[test(paused, model = QUORUMS)]
 async fn a_short_wait_on_slow_nodes_is_no_outage(nodes: Nodes) {
-    let bed = nodes.bed();
-    let mutex = bed.client().mutex("a").max_wait(ms(10));
-    bed.network.on(Matcher::any()).delay_replies(ms(100));
+    let redis = nodes.redis();
+    let mutex = redis.client().mutex("a").max_wait(ms(10));
+    redis.network.on(Matcher::any()).delay_replies(ms(100));
     let (ended, took) = timed(mutex.lock()).await;
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
     assert_eq!(took, ms(10));
-    nodes.all().for_each(|node| bed.network.freeze(node));
+    nodes.all().for_each(|node| redis.network.freeze(node));
     let mut timeouts = 0;
     let outage = loop {
         match mutex.lock().await.unwrap_err() {
@@ -103,45 +103,45 @@ async fn a_short_wait_on_slow_nodes_is_no_outage(nodes: Nodes) {
 /// A node that never received a request needs no clean-up, so `close` does not wait for it.
 #[test(paused)]
 async fn closing_does_not_wait_for_a_node_that_was_never_reached() {
-    let bed = THREE.bed();
-    bed.network.freeze(2);
-    let client = connecting(&bed);
+    let redis = THREE.redis();
+    redis.network.freeze(2);
+    let client = connecting(&redis);
     client.mutex("a").lock().await.unwrap().unlock().await.unwrap();
     let (report, took) = timed(client.close()).await;
     assert!(report.unconfirmed.is_empty() && !report.timed_out, "{report:?}");
     assert_eq!(took, Duration::ZERO);
-    bed.network.thaw(2);
-    bed.nothing_left().await;
+    redis.network.thaw(2);
+    redis.assert_nothing_left().await;
     assert_eq!(client.link.count(&Matcher::kind(CallKind::Acquire).on_node(2)), 0);
 }
 
 /// The majority replies busy, and the node that granted is unreachable for the release.
 #[test(paused, model = QUORUMS)]
 async fn a_failed_attempt_is_undone_on_a_node_that_was_away(nodes: Nodes) {
-    let bed = nodes.bed();
-    let client = bed.client();
+    let redis = nodes.redis();
+    let client = redis.client();
     for node in nodes.majority() {
-        bed.node(node + 1).occupy("a", bed.layout, None);
+        redis.node(node + 1).occupy("a", redis.layout, None);
     }
     let away = client.link.on(releases("a").on_node(0)).black_hole();
     assert!(client.mutex("a").try_lock().await.unwrap_err().is_busy());
     sleep(secs(5)).await;
-    assert_eq!(bed.count("a"), nodes.majority().len() + 1);
-    assert!(bed.node(0).exists("a"));
+    assert_eq!(redis.count("a"), nodes.majority().len() + 1);
+    assert!(redis.node(0).exists("a"));
     away.remove();
     // The pause between two releases is at most a second.
     sleep(secs(1) + ROUND_TRIP).await;
-    assert!(!bed.node(0).exists("a"));
-    assert_eq!(bed.count("a"), nodes.majority().len());
+    assert!(!redis.node(0).exists("a"));
+    assert_eq!(redis.count("a"), nodes.majority().len());
 }
 
 #[test(paused)]
 async fn the_warning_for_an_unreachable_node_is_plain_text() {
     let warnings = Warnings::collect();
-    let bed = THREE.bed();
-    let link = bed.network.link();
+    let redis = THREE.redis();
+    let link = redis.network.link();
     link.partition_from(0);
-    let keeper = bed.model.connect(&link, Keeper::builder(), ModelOptions::default());
+    let keeper = redis.model.connect(&link, Keeper::builder(), ModelOptions::default());
     let _keeper = keeper.await.unwrap();
     sleep(secs(10)).await;
     assert_eq!(warnings.count("a quorum node is unreachable"), 1);

@@ -8,7 +8,7 @@ use lockkeeper::{Keeper, MutexGuard};
 use tokio::time::sleep;
 
 use super::{FIVE, Nodes, THREE};
-use crate::fixture::{Bed, Client, ROUND_TRIP, locking, ms, releases, secs, timed};
+use crate::fixture::{Client, ROUND_TRIP, SimulatedRedis, locking, ms, releases, secs, timed};
 
 /// Several times more holds than a keeper releases at once.
 const MANY: usize = 1_000;
@@ -57,8 +57,8 @@ async fn end_all(guards: Vec<MutexGuard>, ending: Ending) {
     }
 }
 
-fn holds_on(bed: &Bed, node: usize) -> usize {
-    let keys = bed.node(node).keys();
+fn holds_on(redis: &SimulatedRedis, node: usize) -> usize {
+    let keys = redis.node(node).keys();
     keys.iter().filter(|key| key.starts_with("hold:")).count()
 }
 
@@ -77,31 +77,31 @@ async fn assert_closes_within_a_second(client: &Client) {
 #[test(paused, model = OUTAGES)]
 async fn closing_does_not_wait_for_a_failed_minority(outage: Outage) {
     let Outage(nodes, failure, ending, holds) = outage;
-    let bed = nodes.bed();
-    let client = bed.connect(Keeper::builder()).await;
+    let redis = nodes.redis();
+    let client = redis.connect(Keeper::builder()).await;
     let guards = lock_many(&client, holds).await;
 
     for node in nodes.minority() {
         match failure {
-            Failure::Silent => bed.network.isolate(node),
-            Failure::Dead => bed.network.stop(node),
+            Failure::Silent => redis.network.isolate(node),
+            Failure::Dead => redis.network.stop(node),
         }
     }
     end_all(guards, ending).await;
 
     assert_closes_within_a_second(&client).await;
     for node in nodes.minority().end..nodes.all().end {
-        assert_eq!(holds_on(&bed, node), 0, "node {node}");
+        assert_eq!(holds_on(&redis, node), 0, "node {node}");
     }
 }
 
 /// There are more leftovers than a closing keeper retries at once.
 #[test(paused, long)]
 async fn closing_does_not_wait_for_the_leftovers_of_a_long_silence() {
-    let bed = THREE.bed();
-    let client = bed.connect(Keeper::builder()).await;
+    let redis = THREE.redis();
+    let client = redis.connect(Keeper::builder()).await;
 
-    bed.network.isolate(0);
+    redis.network.isolate(0);
     for _ in 0..5 {
         end_all(lock_many(&client, MANY).await, Ending::Unlock).await;
         sleep(secs(1)).await;
@@ -112,11 +112,11 @@ async fn closing_does_not_wait_for_the_leftovers_of_a_long_silence() {
 
 #[test(paused)]
 async fn closing_does_not_wait_for_the_attempts_of_a_waiter_on_a_silent_node() {
-    let bed = THREE.bed();
-    let _guard = bed.client().mutex("a").lock().await.unwrap();
-    let client = bed.connect(Keeper::builder()).await;
+    let redis = THREE.redis();
+    let _guard = redis.client().mutex("a").lock().await.unwrap();
+    let client = redis.connect(Keeper::builder()).await;
 
-    bed.network.isolate(0);
+    redis.network.isolate(0);
     let _waiter = locking(&client.mutex("a"));
     sleep(secs(3)).await;
 
@@ -126,12 +126,12 @@ async fn closing_does_not_wait_for_the_attempts_of_a_waiter_on_a_silent_node() {
 /// The release itself waits briefly for that node, because only its reply could show that the lock was still held.
 #[test(paused)]
 async fn closing_does_not_wait_for_a_silent_node_of_a_bare_majority() {
-    let bed = THREE.bed();
-    let client = bed.connect(Keeper::builder()).await;
-    bed.node(2).occupy("a", bed.layout, None);
+    let redis = THREE.redis();
+    let client = redis.connect(Keeper::builder()).await;
+    redis.node(2).occupy("a", redis.layout, None);
     let guard = client.mutex("a").lock().await.unwrap();
 
-    bed.network.isolate(0);
+    redis.network.isolate(0);
     drop(guard);
 
     assert_closes_within_a_second(&client).await;
@@ -139,74 +139,74 @@ async fn closing_does_not_wait_for_a_silent_node_of_a_bare_majority() {
 
 #[test(paused, model = ENDINGS)]
 async fn a_slow_node_gets_every_release(ending: Ending) {
-    let bed = THREE.bed();
-    let client = bed.client();
+    let redis = THREE.redis();
+    let client = redis.client();
     let guards = lock_many(&client, MANY).await;
 
-    bed.network.on(releases_on(0)).delay_requests(SLOW);
+    redis.network.on(releases_on(0)).delay_requests(SLOW);
     end_all(guards, ending).await;
 
     assert_closes_within_a_second(&client).await;
-    assert_eq!(holds_on(&bed, 0), 0);
+    assert_eq!(holds_on(&redis, 0), 0);
 }
 
 #[test(paused)]
 async fn a_slow_node_gets_every_release_beside_a_silent_one() {
-    let bed = FIVE.bed();
-    let client = bed.client();
+    let redis = FIVE.redis();
+    let client = redis.client();
     let guards = lock_many(&client, MANY).await;
 
-    bed.network.on(releases_on(0)).delay_requests(SLOW);
-    bed.network.isolate(1);
+    redis.network.on(releases_on(0)).delay_requests(SLOW);
+    redis.network.isolate(1);
     drop(guards);
 
     assert_closes_within_a_second(&client).await;
-    assert_eq!(holds_on(&bed, 0), 0);
+    assert_eq!(holds_on(&redis, 0), 0);
 }
 
 /// Most of these retries find no free slot at first.
 #[test(paused)]
 async fn a_slow_node_gets_the_retry_of_every_lost_release() {
-    let bed = THREE.bed();
-    let client = bed.client();
+    let redis = THREE.redis();
+    let client = redis.client();
     let guards = lock_many(&client, MANY).await;
 
-    let outage = bed.network.on(releases_on(0)).black_hole();
+    let outage = redis.network.on(releases_on(0)).black_hole();
     drop(guards);
     sleep(secs(1)).await;
     outage.remove();
-    bed.network.on(releases_on(0)).delay_requests(SLOW);
+    redis.network.on(releases_on(0)).delay_requests(SLOW);
 
     assert_closes_within_a_second(&client).await;
-    assert_eq!(holds_on(&bed, 0), 0);
+    assert_eq!(holds_on(&redis, 0), 0);
 }
 
 #[test(paused, model = ENDINGS)]
 async fn a_slow_grant_that_its_release_has_overtaken_is_revoked(ending: Ending) {
-    let bed = THREE.bed();
-    let client = bed.client();
+    let redis = THREE.redis();
+    let client = redis.client();
     let slow_acquires = Matcher::kind(CallKind::Acquire).on_node(0);
-    bed.network.on(slow_acquires).delay_requests(SLOW);
+    redis.network.on(slow_acquires).delay_requests(SLOW);
 
     end_all(lock_many(&client, MANY).await, ending).await;
     assert_closes_within_a_second(&client).await;
     client.link.crash();
     sleep(SLOW).await;
 
-    assert_eq!(holds_on(&bed, 0), 0);
+    assert_eq!(holds_on(&redis, 0), 0);
 }
 
 #[test(paused)]
 async fn closing_waits_for_a_leftover_that_blocks_the_lock() {
-    let bed = THREE.bed();
-    bed.network.stop(0);
-    let client = bed.client();
+    let redis = THREE.redis();
+    redis.network.stop(0);
+    let client = redis.client();
     let guard = client.mutex("a").lock().await.unwrap();
 
-    bed.network.on(releases("a").on_node(1)).times(5).black_hole();
+    redis.network.on(releases("a").on_node(1)).times(5).black_hole();
     drop(guard);
     let (_, took) = timed(client.close()).await;
 
     assert!(took > secs(1), "{took:?}");
-    assert_eq!(bed.count("a"), 0);
+    assert_eq!(redis.count("a"), 0);
 }

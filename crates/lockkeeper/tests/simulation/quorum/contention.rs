@@ -6,21 +6,22 @@ use lockkeeper::{Error, Layout, Lease};
 use tokio::time::sleep;
 
 use super::{Nodes, QUORUMS};
-use crate::fixture::{Bed, acquires, locking, ms, secs, timed, until};
+use crate::fixture::{SimulatedRedis, acquires, locking, ms, secs, timed, wait_until};
 
 /// Delays each request at random, so that the nodes see the contenders in different orders.
-fn shuffle_requests(bed: &Bed) {
-    bed.network
+fn shuffle_requests(redis: &SimulatedRedis) {
+    redis
+        .network
         .choose(|_| Some(Fault::DelayRequest(ms(fastrand::u64(0..4)))));
 }
 
 #[test(paused, model = QUORUMS)]
 async fn eight_contenders_all_get_their_turns(nodes: Nodes) {
-    let bed = nodes.bed();
-    shuffle_requests(&bed);
+    let redis = nodes.redis();
+    shuffle_requests(&redis);
     let tokens = tokio::sync::Mutex::new(Vec::new());
     let contenders = [(); 8].map(async |()| {
-        let mutex = bed.client().mutex("a").max_wait(secs(10));
+        let mutex = redis.client().mutex("a").max_wait(secs(10));
         for _ in 0..8 {
             let guard = mutex.lock().await.unwrap();
             let mut tokens = tokens.try_lock().expect("two holders at once");
@@ -35,34 +36,34 @@ async fn eight_contenders_all_get_their_turns(nodes: Nodes) {
     assert_eq!(tokens.len(), 64);
     assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
     sleep(ms(100)).await;
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }
 
 /// Otherwise each node would keep the free lock for another waiter, and none would get a majority.
 #[test(paused, model = QUORUMS)]
 async fn all_nodes_order_the_tickets_alike_from_the_start(nodes: Nodes) {
-    let bed = nodes.bed();
-    let _guard = bed.client().mutex("a").lock().await.unwrap();
+    let redis = nodes.redis();
+    let _guard = redis.client().mutex("a").lock().await.unwrap();
     let tickets_on = |node: &ModelServer| node.members("lockkeeper_tickets:{a}");
-    let servers = bed.model.servers();
-    shuffle_requests(&bed);
+    let servers = redis.model.servers();
+    shuffle_requests(&redis);
 
-    let waiters = [(); 8].map(|()| locking(&bed.client().mutex("a")));
-    until("all tickets", || {
+    let waiters = [(); 8].map(|()| locking(&redis.client().mutex("a")));
+    wait_until("all tickets", || {
         servers.iter().all(|node| tickets_on(node).len() == waiters.len())
     })
     .await;
 
     for node in servers {
-        assert_eq!(tickets_on(node), tickets_on(bed.node(0)));
+        assert_eq!(tickets_on(node), tickets_on(redis.node(0)));
     }
 }
 
 #[test(paused, model = QUORUMS)]
 async fn tries_that_split_the_nodes_leave_them_free(nodes: Nodes) {
-    let bed = nodes.bed();
-    shuffle_requests(&bed);
-    let mutexes = [(); 6].map(|()| bed.client().mutex("a"));
+    let redis = nodes.redis();
+    shuffle_requests(&redis);
+    let mutexes = [(); 6].map(|()| redis.client().mutex("a"));
     let mut without_holder = 0;
     for _ in 0..30 {
         let tries = join_all(mutexes.iter().map(|mutex| mutex.try_lock())).await;
@@ -76,7 +77,7 @@ async fn tries_that_split_the_nodes_leave_them_free(nodes: Nodes) {
             }
         }
         sleep(ms(100)).await;
-        bed.nothing_left().await;
+        redis.assert_nothing_left().await;
     }
     assert_ne!(without_holder, 0, "no round split the nodes");
 }
@@ -85,10 +86,10 @@ async fn tries_that_split_the_nodes_leave_them_free(nodes: Nodes) {
 /// which would repeat the cycle for as long as the lock is held.
 #[test(paused, model = QUORUMS)]
 async fn a_minority_that_is_free_calls_nobody_while_the_lock_is_held(nodes: Nodes) {
-    let bed = nodes.bed();
-    let guard = bed.client().mutex("a").lease(Lease::fixed(secs(60))).lock().await;
-    bed.node(0).remove("a");
-    let waiters = [(); 4].map(|()| bed.client());
+    let redis = nodes.redis();
+    let guard = redis.client().mutex("a").lease(Lease::fixed(secs(60))).lock().await;
+    redis.node(0).remove("a");
+    let waiters = [(); 4].map(|()| redis.client());
     let waits = waiters.iter().map(async |waiter| {
         let (ended, took) = timed(waiter.mutex("a").max_wait(secs(2)).lock()).await;
         assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
@@ -96,10 +97,10 @@ async fn a_minority_that_is_free_calls_nobody_while_the_lock_is_held(nodes: Node
         waiter.link.count(&acquires("a").on_node(0))
     });
     let attempts = join_all(waits).await;
-    assert_eq!(bed.network.count(&Matcher::signals()), 0);
+    assert_eq!(redis.network.count(&Matcher::signals()), 0);
     // The pauses are random, and start again when the waiters block each other.
     // The plain layout polls ten times a second anyway.
-    let most = if bed.layout == Layout::Plain { 60 } else { 25 };
+    let most = if redis.layout == Layout::Plain { 60 } else { 25 };
     assert!(attempts.iter().sum::<usize>() <= most * waiters.len(), "{attempts:?}");
     guard.unwrap().unlock().await.unwrap();
 }

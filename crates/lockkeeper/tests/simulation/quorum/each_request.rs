@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use super::{Nodes, QUORUMS, held_on};
-use crate::fixture::{Bed, Client, ms, secs};
+use crate::fixture::{Client, SimulatedRedis, ms, secs};
 
 /// No record expires within a run, so only a release can remove it.
 const LEASE: Duration = secs(600);
@@ -35,12 +35,12 @@ struct Plan {
     count: usize,
 }
 
-async fn take_a_turn(bed: &Bed, client: &Client, last: &Mutex<Option<Token>>, plan: Plan) {
+async fn take_a_turn(redis: &SimulatedRedis, client: &Client, last: &Mutex<Option<Token>>, plan: Plan) {
     let mutex = client.mutex("a").lease(Lease::fixed(LEASE)).max_wait(secs(20));
     let guard = mutex.lock().await.unwrap_or_else(|error| panic!("{plan:?}: {error}"));
     let mut last = last.try_lock().unwrap_or_else(|_| panic!("two holders: {plan:?}"));
     assert!(last.replace(guard.token()) < Some(guard.token()), "{plan:?}");
-    let has_majority = || held_on(bed, "a", guard.owner()).len() >= plan.nodes.majority().len();
+    let has_majority = || held_on(redis, "a", guard.owner()).len() >= plan.nodes.majority().len();
     assert!(has_majority(), "{plan:?}");
     guard
         .extend(LEASE * 2)
@@ -55,23 +55,23 @@ async fn take_a_turn(bed: &Bed, client: &Client, last: &Mutex<Option<Token>>, pl
 
 /// Lets a client and its rival take one turn each. Returns the kind of the client's first request that failed.
 async fn run(plan: Plan) -> Option<CallKind> {
-    let bed = plan.nodes.bed();
-    (0..plan.stopped).for_each(|node| bed.network.stop(node));
-    let (client, rival, last) = (bed.client(), bed.client(), Mutex::new(None));
+    let redis = plan.nodes.redis();
+    (0..plan.stopped).for_each(|node| redis.network.stop(node));
+    let (client, rival, last) = (redis.client(), redis.client(), Mutex::new(None));
     let running = super::on(plan.stopped..plan.nodes.0, Matcher::requests());
     let (requests, mut sent) = (running.on_link(client.link.number()), 0..);
     let (chosen, failing) = (requests.clone(), plan.first..plan.first + plan.count);
-    bed.network.choose(move |call| {
+    redis.network.choose(move |call| {
         let fails = chosen.matches(call) && sent.next().is_some_and(|number| failing.contains(&number));
         fails.then_some(plan.fault)
     });
-    tokio::join!(take_a_turn(&bed, &client, &last, plan), async {
+    tokio::join!(take_a_turn(&redis, &client, &last, plan), async {
         sleep(ms(1)).await;
-        take_a_turn(&bed, &rival, &last, plan).await;
+        take_a_turn(&redis, &rival, &last, plan).await;
     });
     // By then every late request has arrived, and the release was retried after it.
     sleep(secs(6)).await;
-    assert_eq!(bed.leftovers(), [""; 0], "{plan:?}");
+    assert_eq!(redis.leftovers(), [""; 0], "{plan:?}");
     Some(client.link.calls(&requests).get(plan.first)?.kind)
 }
 

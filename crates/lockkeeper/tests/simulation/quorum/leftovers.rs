@@ -22,52 +22,52 @@ async fn take_many_turns(client: &Client, lease: Lease) {
 
 #[test(paused, model = QUORUMS)]
 async fn an_attempt_waits_for_a_leftover_that_it_cannot_outvote(nodes: Nodes) {
-    let bed = nodes.bed();
-    nodes.minority().for_each(|node| bed.network.stop(node));
-    let mutex = bed.client().mutex("a");
+    let redis = nodes.redis();
+    nodes.minority().for_each(|node| redis.network.stop(node));
+    let mutex = redis.client().mutex("a");
     let guard = mutex.lock().await.unwrap();
-    bed.network.on(releases("a").on_node(nodes.0 - 1)).nth(1).black_hole();
+    redis.network.on(releases("a").on_node(nodes.0 - 1)).nth(1).black_hole();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Ended);
     mutex.try_lock().await.map(drop).unwrap();
 }
 
 #[test(paused)]
 async fn leftovers_on_a_silent_node_do_not_delay_the_release_of_a_dropped_guard() {
-    let bed = THREE.bed();
-    bed.network.on(on(THREE.minority(), Matcher::requests())).black_hole();
-    let client = bed.client();
+    let redis = THREE.redis();
+    redis.network.on(on(THREE.minority(), Matcher::requests())).black_hole();
+    let client = redis.client();
     let guard = client.mutex("a").lock().await.unwrap();
     take_many_turns(&client, Lease::default()).await;
     drop(guard);
     sleep(ROUND_TRIP).await;
-    assert_eq!(bed.count("a"), 0);
+    assert_eq!(redis.count("a"), 0);
 }
 
 /// Otherwise the clean-up would fall ever further behind, for as long as the node is silent.
 #[test(paused)]
 async fn a_queued_clean_up_ends_when_its_leftover_has_expired() {
-    let bed = THREE.bed();
-    bed.network.on(on(THREE.minority(), Matcher::requests())).black_hole();
+    let redis = THREE.redis();
+    redis.network.on(on(THREE.minority(), Matcher::requests())).black_hole();
     let (response_timeout, lease) = (ms(500), ms(500));
-    let client = bed.client_within(response_timeout);
+    let client = redis.client_within(response_timeout);
     take_many_turns(&client, Lease::fixed(lease)).await;
     sleep(response_timeout + lease + ms(100)).await;
-    bed.network.clear_log();
+    redis.network.clear_log();
     sleep(secs(1)).await;
     assert_eq!(client.link.count(&Matcher::kind(CallKind::Release)), 0);
 }
 
 #[test(paused, model = QUORUMS)]
 async fn a_ticket_that_reaches_a_node_after_its_grant_delays_nobody_and_expires(nodes: Nodes) {
-    let bed = nodes.bed();
-    let mutex = bed.client().mutex("a");
+    let redis = nodes.redis();
+    let mutex = redis.client().mutex("a");
     let guard = mutex.lock().await.unwrap();
-    let client = bed.client();
+    let client = redis.client();
     let waiter = spawn(async move { client.mutex("a").lock().await.unwrap() });
     sleep(ms(20)).await;
 
     // The waiter's next attempt overtakes this one on node 0.
-    let late = bed.network.on(acquires("a").on_node(0)).nth(1).hold_requests();
+    let late = redis.network.on(acquires("a").on_node(0)).nth(1).hold_requests();
     late.fired().await;
     sleep(ROUND_TRIP).await;
     guard.unlock().await.unwrap();
@@ -76,12 +76,12 @@ async fn a_ticket_that_reaches_a_node_after_its_grant_delays_nobody_and_expires(
     late.release();
     sleep(ROUND_TRIP).await;
     guard.unlock().await.unwrap();
-    assert!(bed.node(0).exists("lockkeeper_tickets:{a}"));
+    assert!(redis.node(0).exists("lockkeeper_tickets:{a}"));
 
     let (guard, took) = timed(mutex.lock()).await;
     assert!(took <= TWO_ROUNDS, "{took:?}");
     guard.unwrap().unlock().await.unwrap();
 
     sleep(secs(2)).await;
-    assert!(!bed.node(0).exists("lockkeeper_tickets:{a}"));
+    assert!(!redis.node(0).exists("lockkeeper_tickets:{a}"));
 }

@@ -21,25 +21,25 @@ fn time_left_of(error: &Error) -> Option<Duration> {
 
 #[test(paused, model = QUORUMS)]
 async fn a_hold_takes_two_rounds_and_its_release_one(nodes: Nodes) {
-    let bed = nodes.bed();
-    let (first, second) = (bed.client(), bed.client());
+    let redis = nodes.redis();
+    let (first, second) = (redis.client(), redis.client());
     let (guard, took) = timed(first.mutex("a").lock()).await;
     let guard = guard.unwrap();
     assert_eq!(took, TWO_ROUNDS);
-    assert_eq!(held_on(&bed, "a", guard.owner()), Vec::from_iter(nodes.all()));
+    assert_eq!(held_on(&redis, "a", guard.owner()), Vec::from_iter(nodes.all()));
     let failed = second.mutex("a").try_lock().await.unwrap_err();
     assert_eq!(time_left_of(&failed), Some(secs(30) - TWO_ROUNDS));
     let (result, took) = timed(guard.unlock()).await;
     assert_eq!((result.unwrap(), took), (Unlocked::Freed, ROUND_TRIP));
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
     assert_eq!(first.traffic("a"), [nodes.0, 0, nodes.0]);
 }
 
 /// Waiting goes on while any majority of the subscriptions works.
 #[test(paused, model = QUORUMS)]
 async fn a_release_wakes_a_waiter_whichever_node_loses_its_signal(nodes: Nodes) {
-    let bed = nodes.bed();
-    let (first, second) = (bed.client(), bed.client());
+    let redis = nodes.redis();
+    let (first, second) = (redis.client(), redis.client());
     for silent in 0..=nodes.0 {
         let guard = first.mutex("a").lock().await.unwrap();
         let waiting = locking(&second.mutex("a"));
@@ -53,74 +53,75 @@ async fn a_release_wakes_a_waiter_whichever_node_loses_its_signal(nodes: Nodes) 
         assert_eq!(lost.times_fired(), u64::from(silent < nodes.0));
         lost.remove();
         next.unlock().await.unwrap();
-        bed.nothing_left().await;
+        redis.assert_nothing_left().await;
     }
 }
 
 #[test(paused, model = QUORUMS)]
 async fn a_busy_attempt_leaves_nothing_behind(nodes: Nodes) {
-    let bed = nodes.bed();
-    let mutex = bed.client().mutex("a");
+    let redis = nodes.redis();
+    let mutex = redis.client().mutex("a");
     for node in nodes.majority() {
-        bed.node(node).occupy("a", bed.layout, None);
+        redis.node(node).occupy("a", redis.layout, None);
     }
     assert_eq!(time_left_of(&mutex.try_lock().await.unwrap_err()), None);
     sleep(ROUND_TRIP).await;
-    assert_eq!(bed.count("a"), nodes.majority().len());
+    assert_eq!(redis.count("a"), nodes.majority().len());
     let (timed_out, took) = timed(mutex.clone().max_wait(ms(100)).lock()).await;
     assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
     assert_eq!(took, ms(100));
     sleep(TWO_ROUNDS).await;
-    assert_eq!(bed.count("a"), nodes.majority().len());
-    nodes.majority().for_each(|node| bed.node(node).remove("a"));
+    assert_eq!(redis.count("a"), nodes.majority().len());
+    nodes.majority().for_each(|node| redis.node(node).remove("a"));
     let guard = mutex.try_lock().await.unwrap();
-    assert_eq!(held_on(&bed, "a", guard.owner()), Vec::from_iter(nodes.all()));
+    assert_eq!(held_on(&redis, "a", guard.owner()), Vec::from_iter(nodes.all()));
 }
 
 /// From redisson/redisson#1175.
 #[test(paused, model = QUORUMS)]
 async fn busy_members_do_not_matter_while_a_majority_is_free(nodes: Nodes) {
-    let bed = nodes.bed();
-    let client = bed.client();
+    let redis = nodes.redis();
+    let client = redis.client();
     for first in nodes.all() {
         let name = format!("busy-{first}");
         for step in nodes.minority() {
-            bed.node((first + step) % nodes.0)
-                .occupy(&name, bed.layout, Some(secs(60)));
+            redis
+                .node((first + step) % nodes.0)
+                .occupy(&name, redis.layout, Some(secs(60)));
         }
         let mutex = client.mutex(&name).lease(Lease::fixed(secs(5))).max_wait(ms(500));
         let (guard, took) = timed(mutex.lock()).await;
         assert_eq!(took, TWO_ROUNDS);
         assert_eq!(guard.unwrap().unlock().await.unwrap(), Unlocked::Freed);
-        assert_eq!(bed.count(&name), nodes.minority().len());
+        assert_eq!(redis.count(&name), nodes.minority().len());
     }
 }
 
 #[test(paused, model = QUORUMS)]
 async fn a_majority_that_is_busy_reports_when_it_may_be_free(nodes: Nodes) {
-    let bed = nodes.bed();
-    for (server, ttl) in bed.model.servers().iter().zip([60, 20, 40, 5]) {
-        server.occupy("a", bed.layout, Some(secs(ttl)));
+    let redis = nodes.redis();
+    for (server, ttl) in redis.model.servers().iter().zip([60, 20, 40, 5]) {
+        server.occupy("a", redis.layout, Some(secs(ttl)));
     }
     // Three busy nodes need two expiries for a majority. So do five nodes of which one is free.
     let expiry = secs(if nodes.0 == 3 { 40 } else { 20 });
-    let failed = bed.client().mutex("a").try_lock().await.unwrap_err();
+    let failed = redis.client().mutex("a").try_lock().await.unwrap_err();
     assert_eq!(time_left_of(&failed), Some(expiry - ROUND_TRIP / 2));
 }
 
 /// Held, majority down, all down. From leandromoreira/redlock-rb#108.
 #[test(paused, model = QUORUMS)]
 async fn too_few_nodes_are_an_outage_and_not_a_holder(nodes: Nodes) {
-    let bed = nodes.bed();
-    let client = bed.client_from(Keeper::builder().unreachable_after(ms(600)));
-    let _held = bed.client().mutex("held").lock().await.unwrap();
+    let redis = nodes.redis();
+    let client = redis.client_from(Keeper::builder().unreachable_after(ms(600)));
+    let _held = redis.client().mutex("held").lock().await.unwrap();
     let busy = client.mutex("held").max_wait(ms(200)).lock().await.unwrap_err();
     assert!(busy.is_busy() && !busy.is_unreachable(), "{busy:?}");
 
     let lease = Lease::fixed(secs(6));
     let guard = client.mutex("mine").lease(lease).lock().await.unwrap();
     let other = client.mutex("other").lease(lease).lock().await.unwrap();
-    nodes.majority().for_each(|node| bed.network.stop(node));
+    nodes.majority().for_each(|node| redis.network.stop(node));
     let (extended, freed) = tokio::join!(guard.extend(secs(40)), other.unlock());
     assert!(extended.unwrap_err().is_lost());
     let error = freed.unwrap_err();
@@ -140,18 +141,18 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(nodes: Nodes) {
         assert_eq!(took, ms(900));
     }
     assert_outage(&timed(client.mutex("free").lock()).await.0.unwrap_err());
-    nodes.all().for_each(|node| bed.network.stop(node));
+    nodes.all().for_each(|node| redis.network.stop(node));
     assert_outage(&client.mutex("free").try_lock().await.unwrap_err());
 }
 
 #[test(paused)]
 async fn each_node_reports_its_own_outcome() {
-    let bed = FIVE.bed();
-    bed.network.on(acquires("a").on_node(0)).refuse(Refusal::OutOfMemory);
-    bed.network.stop(1);
-    bed.network.freeze(2);
-    bed.node(3).set_items("a", vec!["x".to_owned()]);
-    let error = bed.client().mutex("a").try_lock().await.unwrap_err();
+    let redis = FIVE.redis();
+    redis.network.on(acquires("a").on_node(0)).refuse(Refusal::OutOfMemory);
+    redis.network.stop(1);
+    redis.network.freeze(2);
+    redis.node(3).set_items("a", vec!["x".to_owned()]);
+    let error = redis.client().mutex("a").try_lock().await.unwrap_err();
     use NodeOutcome::{Pending, Refused, Unreachable, WrongKind};
     assert!(
         matches!(
@@ -175,8 +176,8 @@ async fn each_node_reports_its_own_outcome() {
 /// From go-redsync/redsync#72 and mike-marcacci/node-redlock#313.
 #[test(paused, model = QUORUMS)]
 async fn a_release_of_an_expired_hold_reports_it_at_once(nodes: Nodes) {
-    let bed = nodes.bed();
-    let (first, second) = (bed.client(), bed.client());
+    let redis = nodes.redis();
+    let (first, second) = (redis.client(), redis.client());
     for is_taken in [false, true] {
         let guard = first.mutex("a").lease(Lease::fixed(ms(300))).lock().await.unwrap();
         // Drift and margin take 35 ms.
@@ -186,7 +187,7 @@ async fn a_release_of_an_expired_hold_reports_it_at_once(nodes: Nodes) {
         );
         assert_eq!(guard.state(), HoldState::Lost(LossReason::DeadlinePassed));
         sleep(ms(40)).await;
-        assert_eq!(bed.count("a"), 0);
+        assert_eq!(redis.count("a"), 0);
         let next = if is_taken {
             Some(second.mutex("a").try_lock().await.unwrap())
         } else {
@@ -201,36 +202,39 @@ async fn a_release_of_an_expired_hold_reports_it_at_once(nodes: Nodes) {
     }
     // The keys vanish before the deadline. The nodes' replies are final.
     let guard = first.mutex("b").lock().await.unwrap();
-    nodes.all().for_each(|node| bed.node(node).remove("b"));
+    nodes.all().for_each(|node| redis.node(node).remove("b"));
     assert_lost!(guard.unlock().await, LossReason::GoneOnServer);
     sleep(secs(10)).await;
     // A native release that finds nothing is followed by the general one.
-    let per_node = if bed.layout == Layout::Plain { 1 } else { 2 };
+    let per_node = if redis.layout == Layout::Plain { 1 } else { 2 };
     assert_eq!(first.traffic("b"), [nodes.0, 0, per_node * nodes.0]);
 }
 
 #[test(paused, model = QUORUMS)]
 async fn a_forced_unlock_frees_all_nodes_and_the_holder_learns_of_it(nodes: Nodes) {
-    let bed = nodes.bed();
-    let (first, second) = (bed.client(), bed.client());
+    let redis = nodes.redis();
+    let (first, second) = (redis.client(), redis.client());
     let guard = first.mutex("a").lease(Lease::renewed(ms(900))).lock().await.unwrap();
     assert!(second.force_unlock("a").await.unwrap());
-    assert_eq!(bed.count("a"), 0);
+    assert_eq!(redis.count("a"), 0);
     assert_eq!(timed(guard.lost()).await.0, LossReason::GoneOnServer);
     assert_eq!(first.traffic("a")[..2], [nodes.0; 2], "its first renewal finds out");
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
     assert!(!second.force_unlock("a").await.unwrap());
 }
 
 #[test(paused, model = QUORUMS)]
 async fn inspection_reports_what_a_majority_has_and_what_each_node_has(nodes: Nodes) {
-    let bed = nodes.bed();
-    let client = bed.client();
-    bed.node(0).occupy("a", bed.layout, Some(secs(60)));
-    let peer = bed.node(0).holder("a").unwrap();
+    let redis = nodes.redis();
+    let client = redis.client();
+    redis.node(0).occupy("a", redis.layout, Some(secs(60)));
+    let peer = redis.node(0).holder("a").unwrap();
     let guard = client.mutex("a").lock().await.unwrap();
     let found = client.inspect("a").await.unwrap();
-    assert_eq!((found.kind, found.layout), (Some(ObjectKind::Mutex), Some(bed.layout)));
+    assert_eq!(
+        (found.kind, found.layout),
+        (Some(ObjectKind::Mutex), Some(redis.layout))
+    );
     assert_eq!(
         Vec::from_iter(found.holders.iter().map(|one| &*one.owner)),
         [guard.owner()]
@@ -248,19 +252,19 @@ async fn inspection_reports_what_a_majority_has_and_what_each_node_has(nodes: No
     assert!(!found.is_held(), "{found:?}");
     assert_eq!(found.nodes[0].holders.as_ref().unwrap()[0].owner, peer);
 
-    bed.network.stop(1);
+    redis.network.stop(1);
     assert_eq!(client.inspect("a").await.unwrap().nodes[1].holders, None);
 }
 
 #[test(paused)]
 async fn a_lock_that_is_split_between_owners_is_not_taken_for_data() {
-    let bed = THREE.bed();
-    let (first, second) = (bed.client(), bed.client());
+    let redis = THREE.redis();
+    let (first, second) = (redis.client(), redis.client());
     let _first = first.mutex("a").lock().await.unwrap();
-    bed.node(1).remove("a");
-    bed.node(2).remove("a");
+    redis.node(1).remove("a");
+    redis.node(2).remove("a");
     let _second = second.mutex("a").lock().await.unwrap();
-    bed.node(2).remove("a");
+    redis.node(2).remove("a");
 
     let found = first.inspect("a").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Mutex));
@@ -269,68 +273,71 @@ async fn a_lock_that_is_split_between_owners_is_not_taken_for_data() {
 
 #[test(paused, model = QUORUMS)]
 async fn closing_the_keeper_frees_all_nodes(nodes: Nodes) {
-    let bed = nodes.bed();
-    let client = bed.client();
+    let redis = nodes.redis();
+    let client = redis.client();
     let _guard = client.mutex("a").lock().await.unwrap();
     let report = client.close().await;
     assert_eq!((report.freed, report.unconfirmed), (vec!["a".to_owned()], vec![]));
-    assert_eq!(bed.count("a"), 0);
+    assert_eq!(redis.count("a"), 0);
 }
 
 #[test(paused, model = QUORUMS)]
 async fn a_wait_of_zero_is_one_full_attempt(nodes: Nodes) {
-    let bed = nodes.bed();
-    bed.network.on(acquires("a")).delay_requests(secs(1));
-    let (guard, took) = timed(bed.client().mutex("a").max_wait(Duration::ZERO).lock()).await;
+    let redis = nodes.redis();
+    redis.network.on(acquires("a")).delay_requests(secs(1));
+    let (guard, took) = timed(redis.client().mutex("a").max_wait(Duration::ZERO).lock()).await;
     assert_eq!((guard.unwrap().state(), took), (HoldState::Held, secs(1) + TWO_ROUNDS));
 }
 
 #[test(paused, model = QUORUMS)]
 async fn another_kind_of_key_on_a_majority_is_reported(nodes: Nodes) {
-    let bed = nodes.bed();
-    let client = bed.client();
+    let redis = nodes.redis();
+    let client = redis.client();
     for node in nodes.majority() {
-        bed.node(node).set_items("a", vec!["x".to_owned()]);
+        redis.node(node).set_items("a", vec!["x".to_owned()]);
     }
     let error = client.mutex("a").try_lock().await.unwrap_err();
     assert!(matches!(error, Error::WrongKind { .. }), "{error:?}");
     sleep(TWO_ROUNDS).await;
-    assert_eq!(bed.count("a"), nodes.majority().len());
+    assert_eq!(redis.count("a"), nodes.majority().len());
     assert!(matches!(client.force_unlock("a").await, Err(Error::WrongKind { .. })));
     // A single wrong key is outvoted and left unchanged.
-    nodes.majority().skip(1).for_each(|node| bed.node(node).remove("a"));
+    nodes.majority().skip(1).for_each(|node| redis.node(node).remove("a"));
     let guard = client.mutex("a").lock().await.unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-    assert_eq!((bed.count("a"), bed.node(0).members("a")), (1, vec!["x".to_owned()]));
+    assert_eq!(
+        (redis.count("a"), redis.node(0).members("a")),
+        (1, vec!["x".to_owned()])
+    );
 }
 
 #[test(paused)]
 async fn an_unlock_counts_what_earlier_requests_freed() {
-    let bed = THREE.bed();
-    let client = bed.client();
+    let redis = THREE.redis();
+    let client = redis.client();
     let guard = client.mutex("a").lock().await.unwrap();
     // The first round frees node 2, and the second round frees node 1.
     client.link.on(releases("a").on_node(0)).times(2).refuse_connections();
     client.link.on(releases("a").on_node(1)).times(1).refuse_connections();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     sleep(ms(100)).await;
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 
     // Only two nodes store the lock. One releases it, but its reply is lost.
-    bed.node(2).occupy("a", bed.layout, Some(secs(60)));
+    redis.node(2).occupy("a", redis.layout, Some(secs(60)));
     let guard = client.mutex("a").lock().await.unwrap();
     client.link.on(releases("a").on_node(0)).swallow_reply_then_reset();
     // The client cannot know whether this call freed the lock on that node.
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Ended);
-    assert_eq!(bed.count("a"), 1);
+    assert_eq!(redis.count("a"), 1);
 }
 
 #[test(paused, model = QUORUMS)]
 async fn a_request_that_runs_just_before_its_timeout_is_revoked(nodes: Nodes) {
-    let bed = nodes.bed();
-    let client = bed.client();
+    let redis = nodes.redis();
+    let client = redis.client();
     client.link.on(acquires("a").on_node(0)).delay_requests(ms(1_999));
     client.mutex("a").lock().await.unwrap().unlock().await.unwrap();
     sleep(secs(4)).await;
-    assert_eq!(bed.count("a"), 0);
+    assert_eq!(redis.count("a"), 0);
 }

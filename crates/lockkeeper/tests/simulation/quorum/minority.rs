@@ -23,70 +23,73 @@ async fn assert_turns_take_no_longer(client: &Client) {
 /// From leandromoreira/redlock-rb#134.
 #[test(paused, model = QUORUMS)]
 async fn a_silent_minority_costs_nothing(nodes: Nodes) {
-    let bed = nodes.bed();
-    let held = bed.network.on(on(nodes.minority(), Matcher::requests())).hold_replies();
-    assert_turns_take_no_longer(&bed.client()).await;
+    let redis = nodes.redis();
+    let held = redis
+        .network
+        .on(on(nodes.minority(), Matcher::requests()))
+        .hold_replies();
+    assert_turns_take_no_longer(&redis.client()).await;
     assert_ne!(held.times_fired(), 0);
     held.release();
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }
 
 /// From leandromoreira/redlock-rb#134.
 #[test(paused, model = QUORUMS)]
 async fn a_dead_minority_costs_nothing(nodes: Nodes) {
-    let bed = nodes.bed();
-    nodes.minority().for_each(|node| bed.network.stop(node));
-    assert_turns_take_no_longer(&bed.client()).await;
-    bed.nothing_left().await;
+    let redis = nodes.redis();
+    nodes.minority().for_each(|node| redis.network.stop(node));
+    assert_turns_take_no_longer(&redis.client()).await;
+    redis.assert_nothing_left().await;
 }
 
 #[test(paused, model = QUORUMS)]
 async fn a_late_grant_belongs_to_the_hold(nodes: Nodes) {
-    let bed = nodes.bed();
-    let client = bed.client();
+    let redis = nodes.redis();
+    let client = redis.client();
     let late = client.link.on(acquires("a").on_node(0)).hold_requests();
     let guard = client.mutex("a").lease(Lease::renewed(ms(900))).lock().await.unwrap();
-    assert_eq!(held_on(&bed, "a", guard.owner()), Vec::from_iter(1..nodes.0));
+    assert_eq!(held_on(&redis, "a", guard.owner()), Vec::from_iter(1..nodes.0));
     late.release();
     sleep(ROUND_TRIP).await;
-    assert_eq!(held_on(&bed, "a", guard.owner()), Vec::from_iter(nodes.all()));
+    assert_eq!(held_on(&redis, "a", guard.owner()), Vec::from_iter(nodes.all()));
     // It is renewed with the others, and freed with them.
     sleep(secs(2)).await;
     assert_eq!(guard.state(), HoldState::Held);
-    assert_eq!(bed.node(0).ttl("a"), bed.node(1).ttl("a"));
+    assert_eq!(redis.node(0).ttl("a"), redis.node(1).ttl("a"));
     assert_eq!(client.link.count(&renewals("a").on_node(0)), 6);
     assert_eq!(client.link.count(&acquires("a")), nodes.0);
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-    assert_eq!(bed.count("a"), 0);
+    assert_eq!(redis.count("a"), 0);
 }
 
 #[test(paused, model = QUORUMS)]
 async fn a_grant_that_comes_after_the_release_is_revoked(nodes: Nodes) {
-    let bed = nodes.bed();
-    let late = bed.network.on(acquires("a").on_node(0)).hold_requests();
-    let client = bed.client();
+    let redis = nodes.redis();
+    let late = redis.network.on(acquires("a").on_node(0)).hold_requests();
+    let client = redis.client();
     let guard = client.mutex("a").lock().await.unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-    assert_late_grant_is_revoked(&bed, late).await;
+    assert_late_grant_is_revoked(&redis, late).await;
 }
 
 #[test(paused, model = QUORUMS)]
 async fn a_cancelled_attempt_is_revoked_everywhere(nodes: Nodes) {
-    let bed = nodes.bed();
-    let mutex = bed.client().mutex("a");
+    let redis = nodes.redis();
+    let mutex = redis.client().mutex("a");
     for round in [acquires("a"), write_backs("a")] {
-        let held = bed.network.on(round).hold_replies();
+        let held = redis.network.on(round).hold_replies();
         let attempt = locking(&mutex);
         held.fired().await;
         sleep(ROUND_TRIP).await;
-        assert_eq!(bed.count("a"), nodes.0);
+        assert_eq!(redis.count("a"), nodes.0);
         attempt.abort();
         assert!(attempt.await.unwrap_err().is_cancelled());
         // The release does not wait for the missing replies.
         sleep(ROUND_TRIP).await;
-        assert_eq!(bed.count("a"), 0);
+        assert_eq!(redis.count("a"), 0);
         held.release();
-        bed.nothing_left().await;
+        redis.assert_nothing_left().await;
     }
     assert_eq!(mutex.try_lock().await.unwrap().unlock().await.unwrap(), Unlocked::Freed);
 }

@@ -18,7 +18,7 @@ use lockkeeper::simulation::{CallKind, Matcher, Rule};
 use lockkeeper::{Error, Layout, NodeOutcome};
 use tokio::time::sleep;
 
-use crate::fixture::{Bed, ROUND_TRIP, releases, secs};
+use crate::fixture::{ROUND_TRIP, SimulatedRedis, releases, secs};
 
 /// One round for the grants, and one to write the token back.
 const TWO_ROUNDS: Duration = ROUND_TRIP.saturating_mul(2);
@@ -33,12 +33,12 @@ const QUORUMS: [Nodes; 2] = [THREE, FIVE];
 
 impl Nodes {
     /// Each node has another time, so each grants another token.
-    fn bed(self) -> Bed {
-        let bed = Bed::quorum(self.0, self.1);
-        for (server, ahead) in bed.model.servers().iter().zip(0..) {
+    fn redis(self) -> SimulatedRedis {
+        let redis = SimulatedRedis::quorum(self.0, self.1);
+        for (server, ahead) in redis.model.servers().iter().zip(0..) {
             server.step_clock_forward(secs(ahead));
         }
-        bed
+        redis
     }
 
     fn all(self) -> Range<usize> {
@@ -57,8 +57,8 @@ impl Nodes {
 }
 
 /// The nodes on which `owner` holds `name`.
-fn held_on(bed: &Bed, name: &str, owner: &str) -> Vec<usize> {
-    let servers = bed.model.servers().iter();
+fn held_on(redis: &SimulatedRedis, name: &str, owner: &str) -> Vec<usize> {
+    let servers = redis.model.servers().iter();
     let holding = servers.filter(|server| server.holder(name).as_deref() == Some(owner));
     holding.map(|server| server.node()).collect()
 }
@@ -69,20 +69,20 @@ fn on(nodes: Range<usize>, calls: Matcher) -> Matcher {
 }
 
 /// Deletes a lock and its grant record from one node.
-fn forget(bed: &Bed, node: usize, name: &str) {
-    bed.node(node).remove(name);
-    bed.node(node).remove(&format!("lockkeeper_token:{{{name}}}"));
+fn forget(redis: &SimulatedRedis, node: usize, name: &str) {
+    redis.node(node).remove(name);
+    redis.node(node).remove(&format!("lockkeeper_token:{{{name}}}"));
 }
 
 /// Lets a held acquire reach node 0 after the release. Asserts that it is granted there, and then revoked.
-async fn assert_late_grant_is_revoked(bed: &Bed, late: Rule) {
-    let retries = bed.network.on(releases("a")).hold_requests();
+async fn assert_late_grant_is_revoked(redis: &SimulatedRedis, late: Rule) {
+    let retries = redis.network.on(releases("a")).hold_requests();
     sleep(ROUND_TRIP).await;
     late.release();
     sleep(ROUND_TRIP).await;
-    assert_eq!((bed.count("a"), bed.node(0).exists("a")), (1, true));
+    assert_eq!((redis.count("a"), redis.node(0).exists("a")), (1, true));
     retries.release();
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }
 
 fn write_backs(name: &str) -> Matcher {

@@ -12,55 +12,55 @@ const SHORT: Lease = Lease::renewed(ms(900));
 
 #[test(paused, model = QUORUMS)]
 async fn a_hold_is_renewed_while_a_majority_answers_and_no_longer(nodes: Nodes) {
-    let bed = nodes.bed();
-    let client = bed.client();
+    let redis = nodes.redis();
+    let client = redis.client();
     let guard = client.mutex("a").lease(SHORT).lock().await.unwrap();
-    nodes.minority().for_each(|node| bed.network.stop(node));
+    nodes.minority().for_each(|node| redis.network.stop(node));
     let renewed = client.link.on(renewals("a").on_node(nodes.0 - 1)).nth(6);
     renewed.delay_requests(ms(0)).fired().await;
     let sent = Instant::now();
     sleep(TWO_ROUNDS).await;
     assert_eq!(guard.state(), HoldState::Held);
-    bed.network.stop(nodes.minority().end);
+    redis.network.stop(nodes.minority().end);
     let reason = timed(guard.lost()).await.0;
     assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
     // Drift and margin take 101 ms, so the deadline passes while a majority still has the record.
     assert_eq!(sent.elapsed(), ms(799));
     let rest = Vec::from_iter(nodes.minority().end..nodes.0);
-    assert_eq!(held_on(&bed, "a", guard.owner()), rest);
+    assert_eq!(held_on(&redis, "a", guard.owner()), rest);
 }
 
 #[test(paused, model = QUORUMS)]
 async fn a_node_that_lost_the_record_is_given_it_again(nodes: Nodes) {
-    let bed = nodes.bed();
-    let client = bed.client();
+    let redis = nodes.redis();
+    let client = redis.client();
     let guard = client.mutex("a").lease(SHORT).lock().await.unwrap();
     for node in nodes.all() {
-        forget(&bed, node, "a");
+        forget(&redis, node, "a");
         let renewed = client.link.on(renewals("a")).nth(1).delay_requests(ms(0));
         renewed.fired().await;
         sleep(TWO_ROUNDS).await;
-        assert_eq!(held_on(&bed, "a", guard.owner()), Vec::from_iter(nodes.all()));
-        assert_eq!(bed.node(node).ttl("a"), Some(ms(899)));
+        assert_eq!(held_on(&redis, "a", guard.owner()), Vec::from_iter(nodes.all()));
+        assert_eq!(redis.node(node).ttl("a"), Some(ms(899)));
         assert_eq!(guard.state(), HoldState::Held);
     }
     assert_eq!(client.traffic("a"), [2 * nodes.0, nodes.0 * nodes.0, 0]);
     assert_eq!(client.inspect("a").await.unwrap().holders.len(), 1);
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }
 
 /// A burst of restores would delay the node's next renewals, so few are in flight at once.
 #[test(paused)]
 async fn many_lost_records_are_restored_a_few_at_a_time() {
-    let bed = THREE.bed();
-    let client = bed.client();
+    let redis = THREE.redis();
+    let client = redis.client();
     let lock = async |number| client.mutex(&format!("name:{number}")).lock().await.unwrap();
     let _guards = join_all((0..64).map(lock)).await;
-    bed.node(0).flush();
-    bed.network.clear_log();
+    redis.node(0).flush();
+    redis.network.clear_log();
     sleep(secs(11)).await;
-    assert_eq!(bed.node(0).keys().len(), 64);
+    assert_eq!(redis.node(0).keys().len(), 64);
     let restores = client.link.calls(&Matcher::kind(CallKind::Acquire));
     let bursts = restores.chunk_by(|one, next| one.at == next.at).map(<[_]>::len);
     assert_eq!(Vec::from_iter(bursts), [2; 32]);
@@ -68,67 +68,67 @@ async fn many_lost_records_are_restored_a_few_at_a_time() {
 
 #[test(paused, model = QUORUMS)]
 async fn a_hold_is_gone_only_when_a_majority_reports_it(nodes: Nodes) {
-    let bed = nodes.bed();
-    let guard = bed
+    let redis = nodes.redis();
+    let guard = redis
         .client()
         .mutex("a")
         .lease(Lease::fixed(secs(20)))
         .lock()
         .await
         .unwrap();
-    nodes.minority().for_each(|node| forget(&bed, node, "a"));
+    nodes.minority().for_each(|node| forget(&redis, node, "a"));
     guard.extend(secs(20)).await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);
     sleep(ROUND_TRIP).await;
-    assert_eq!(bed.count("a"), nodes.0);
-    nodes.majority().for_each(|node| forget(&bed, node, "a"));
+    assert_eq!(redis.count("a"), nodes.0);
+    nodes.majority().for_each(|node| forget(&redis, node, "a"));
     assert_lost!(guard.extend(secs(20)).await, LossReason::GoneOnServer);
     drop(guard);
     // The lock is released on the remaining nodes, and restored on none.
-    bed.nothing_left().await;
-    assert_eq!(bed.network.count(&acquires("a")), nodes.0 + nodes.minority().len());
+    redis.assert_nothing_left().await;
+    assert_eq!(redis.network.count(&acquires("a")), nodes.0 + nodes.minority().len());
 }
 
 #[test(paused, model = QUORUMS)]
 async fn a_record_that_is_restored_after_the_release_is_revoked(nodes: Nodes) {
-    let bed = nodes.bed();
-    let client = bed.client();
+    let redis = nodes.redis();
+    let client = redis.client();
     let guard = client.mutex("a").lock().await.unwrap();
-    forget(&bed, 0, "a");
+    forget(&redis, 0, "a");
     let again = client.link.on(acquires("a")).hold_requests();
     guard.extend(secs(40)).await.unwrap();
     again.fired().await;
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-    assert_late_grant_is_revoked(&bed, again).await;
+    assert_late_grant_is_revoked(&redis, again).await;
 }
 
 /// The node reports its loss only after the release.
 #[test(paused, model = QUORUMS)]
 async fn no_restore_is_sent_after_the_release(nodes: Nodes) {
-    let bed = nodes.bed();
-    let client = bed.client();
+    let redis = nodes.redis();
+    let client = redis.client();
     let guard = client.mutex("a").lock().await.unwrap();
-    forget(&bed, 0, "a");
+    forget(&redis, 0, "a");
     let late = client.link.on(renewals("a").on_node(0)).hold_replies();
     guard.extend(secs(40)).await.unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     late.release();
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
     assert_eq!(client.link.count(&acquires("a")), nodes.0);
 }
 
 /// From go-redsync/redsync#72.
 #[test(paused, model = QUORUMS)]
 async fn an_answer_that_took_longer_than_the_lease_is_worth_nothing(nodes: Nodes) {
-    let bed = nodes.bed();
-    let guard = bed
+    let redis = nodes.redis();
+    let guard = redis
         .client()
         .mutex("a")
         .lease(Lease::fixed(ms(700)))
         .lock()
         .await
         .unwrap();
-    let held = bed.network.on(on(nodes.majority(), renewals("a"))).hold_replies();
+    let held = redis.network.on(on(nodes.majority(), renewals("a"))).hold_replies();
     let (extended, lost) = tokio::join!(guard.extend(ms(700)), timed(guard.lost()));
     // Drift and margin take 79 ms.
     assert_eq!(lost, (LossReason::DeadlinePassed, ms(621) - TWO_ROUNDS));

@@ -7,7 +7,7 @@ use lockkeeper::{NodeOutcome, Refusal, Unlocked};
 use tokio::time::sleep;
 
 use super::{Nodes, QUORUMS, THREE, assert_outage, outcomes, write_backs};
-use crate::fixture::{Bed, Client, ROUND_TRIP, acquires, ms, secs, timed};
+use crate::fixture::{Client, ROUND_TRIP, SimulatedRedis, acquires, ms, secs, timed};
 
 const DAY: Duration = secs(86_400);
 
@@ -15,8 +15,8 @@ const DAY: Duration = secs(86_400);
 const NEARLY_LAST: u64 = (1 << 53) - 2;
 
 /// The token that the last node's clock will reach after `lead`.
-fn token_in(bed: &Bed, lead: Duration) -> u64 {
-    let time = bed.model.servers().last().unwrap().time() + lead;
+fn token_in(redis: &SimulatedRedis, lead: Duration) -> u64 {
+    let time = redis.model.servers().last().unwrap().time() + lead;
     time.as_micros().try_into().unwrap()
 }
 
@@ -32,19 +32,19 @@ async fn lock_once(client: &Client, name: &str) -> u64 {
 #[test(paused, model = QUORUMS)]
 async fn the_next_majority_knows_the_token_of_a_node_that_was_ahead(nodes: Nodes) {
     for ahead in nodes.majority() {
-        let bed = nodes.bed();
-        let high = token_in(&bed, secs(3_000));
-        bed.node(ahead).reserve_tokens("a", high);
-        let first = bed.client();
+        let redis = nodes.redis();
+        let high = token_in(&redis, secs(3_000));
+        redis.node(ahead).reserve_tokens("a", high);
+        let first = redis.client();
         (nodes.majority().end..nodes.0).for_each(|node| first.link.partition_from(node));
         let guard = first.mutex("a").lock().await.unwrap();
         assert_eq!(guard.token().get(), high + 1);
         guard.unlock().await.unwrap();
         // The two majorities share only one node.
-        nodes.minority().for_each(|node| bed.network.stop(node));
-        let next = bed.client().mutex("a").lock().await.unwrap();
+        nodes.minority().for_each(|node| redis.network.stop(node));
+        let next = redis.client().mutex("a").lock().await.unwrap();
         assert_eq!(next.token().get(), high + 2);
-        assert!(lock_once(&bed.client(), "b").await < token_in(&bed, ms(1)));
+        assert!(lock_once(&redis.client(), "b").await < token_in(&redis, ms(1)));
     }
 }
 
@@ -61,12 +61,12 @@ async fn a_minority_can_neither_stop_names_nor_spread_its_token(nodes: Nodes) {
         .into_iter()
         .flat_map(|fault| nodes.majority().map(move |first| (fault, first)))
     {
-        let bed = nodes.bed();
-        nodes.minority().for_each(|node| fault(bed.node(first + node)));
-        let (client, mut last) = (bed.client(), 0);
+        let redis = nodes.redis();
+        nodes.minority().for_each(|node| fault(redis.node(first + node)));
+        let (client, mut last) = (redis.client(), 0);
         for name in ["a", "b", "a", "b", "a"] {
             let token = lock_once(&client, name).await;
-            assert!(last < token && token < token_in(&bed, ms(1)), "{token} after {last}");
+            assert!(last < token && token < token_in(&redis, ms(1)), "{token} after {last}");
             last = token;
         }
     }
@@ -76,17 +76,17 @@ async fn a_minority_can_neither_stop_names_nor_spread_its_token(nodes: Nodes) {
 #[test(paused, model = QUORUMS)]
 async fn tokens_rise_while_nodes_move_ahead_in_steps(nodes: Nodes) {
     for seed in 0..3 {
-        let (bed, mut random) = (nodes.bed(), fastrand::Rng::with_seed(seed));
+        let (redis, mut random) = (nodes.redis(), fastrand::Rng::with_seed(seed));
         let mut last = [0; 2];
         for _ in 0..40 {
-            let (node, name) = (bed.node(random.usize(..nodes.0)), random.usize(..2));
+            let (node, name) = (redis.node(random.usize(..nodes.0)), random.usize(..2));
             let step = secs([0, 1, 3_599, 3_601][random.usize(..4)]);
             let ahead = last[name] + u64::try_from(step.as_micros()).unwrap();
             match random.bool() {
                 true => node.step_clock_forward(step),
                 false => node.set_text(&format!("redisson_lock_token:{{{name}}}"), &ahead.to_string(), None),
             }
-            let (client, is_whole) = (bed.client(), random.bool());
+            let (client, is_whole) = (redis.client(), random.bool());
             for _ in nodes.minority().filter(|_| !is_whole) {
                 client.link.partition_from(random.usize(..nodes.0));
             }
@@ -107,94 +107,94 @@ async fn tokens_rise_while_nodes_move_ahead_in_steps(nodes: Nodes) {
 /// The other node may be the only one that knows the last token, so neither token can be used.
 #[test(paused)]
 async fn a_node_that_is_far_ahead_does_not_complete_a_majority() {
-    let bed = THREE.bed();
-    bed.node(0).reserve_tokens("a", 1 << 52);
-    bed.network.stop(2);
-    let client = bed.client();
+    let redis = THREE.redis();
+    redis.node(0).reserve_tokens("a", 1 << 52);
+    redis.network.stop(2);
+    let client = redis.client();
     let error = client.mutex("a").try_lock().await.unwrap_err();
     use NodeOutcome::{Done, Refused, Unreachable};
     assert!(
         matches!(&*outcomes(&error), [Refused(Refusal::Other, _), Done, Unreachable(_)]),
         "{error:?}"
     );
-    assert!(lock_once(&client, "b").await < token_in(&bed, ms(1)));
-    bed.nothing_left().await;
+    assert!(lock_once(&client, "b").await < token_in(&redis, ms(1)));
+    redis.assert_nothing_left().await;
 }
 
 #[test(paused)]
 async fn a_node_that_is_far_ahead_leaves_a_split_vote_busy() {
-    let bed = THREE.bed();
-    bed.node(0).reserve_tokens("a", 1 << 52);
-    bed.node(2).occupy("a", bed.layout, Some(secs(1)));
-    let mutex = bed.client().mutex("a");
+    let redis = THREE.redis();
+    redis.node(0).reserve_tokens("a", 1 << 52);
+    redis.node(2).occupy("a", redis.layout, Some(secs(1)));
+    let mutex = redis.client().mutex("a");
     assert!(mutex.try_lock().await.unwrap_err().is_busy());
-    assert!(mutex.lock().await.unwrap().token().get() < token_in(&bed, ms(1)));
+    assert!(mutex.lock().await.unwrap().token().get() < token_in(&redis, ms(1)));
 }
 
 #[test(paused, model = QUORUMS)]
 async fn a_name_that_is_far_ahead_on_a_majority_stays_ahead_alone(nodes: Nodes) {
     const HIGH: u64 = 1 << 52;
-    let bed = nodes.bed();
+    let redis = nodes.redis();
     nodes
         .majority()
-        .for_each(|node| bed.node(node).reserve_tokens("a", HIGH));
-    let client = bed.client();
+        .for_each(|node| redis.node(node).reserve_tokens("a", HIGH));
+    let client = redis.client();
     assert_eq!(lock_once(&client, "a").await, HIGH + 1);
-    nodes.minority().for_each(|node| bed.network.stop(node));
+    nodes.minority().for_each(|node| redis.network.stop(node));
     assert_eq!(lock_once(&client, "a").await, HIGH + 2);
-    assert!(lock_once(&client, "b").await < token_in(&bed, ms(1)));
+    assert!(lock_once(&client, "b").await < token_in(&redis, ms(1)));
 }
 
 #[test(paused)]
 async fn a_node_whose_clock_is_far_behind_keeps_nothing_for_each_name() {
-    let bed = THREE.bed();
-    bed.node(0).step_clock_back(DAY);
-    let client = bed.client();
+    let redis = THREE.redis();
+    redis.node(0).step_clock_back(DAY);
+    let client = redis.client();
     let last = lock_once(&client, "a").await;
     // The node has learnt the others' time, so it can stand in for one of them.
-    bed.network.stop(1);
+    redis.network.stop(1);
     assert!(lock_once(&client, "a").await > last);
     lock_once(&client, "b").await;
-    assert_eq!(bed.node(0).members("lockkeeper_clock:{aaaa}:"), [""]);
+    assert_eq!(redis.node(0).members("lockkeeper_clock:{aaaa}:"), [""]);
 }
 
 /// The node has restarted since the others' clocks were ahead.
 #[test(paused)]
 async fn a_node_whose_high_water_mark_is_far_behind_keeps_entries_for_few_names() {
-    let bed = THREE.bed();
-    let high = token_in(&bed, DAY);
-    (1..3).for_each(|node| bed.node(node).reserve_tokens("", high));
-    let client = bed.client();
+    let redis = THREE.redis();
+    let high = token_in(&redis, DAY);
+    (1..3).for_each(|node| redis.node(node).reserve_tokens("", high));
+    let client = redis.client();
     for name in 0..300 {
         assert!(lock_once(&client, &name.to_string()).await > high);
     }
-    assert_eq!(bed.node(0).members("lockkeeper_clock:{aaaa}:").len(), 128 + 1);
+    assert_eq!(redis.node(0).members("lockkeeper_clock:{aaaa}:").len(), 128 + 1);
     // It has learnt the others' high-water mark, so it can stand in for one of them.
-    bed.network.stop(1);
+    redis.network.stop(1);
     assert!(lock_once(&client, "a").await > high);
 }
 
 #[test(paused, model = QUORUMS)]
 async fn tokens_that_cannot_be_written_back_are_not_given_out(nodes: Nodes) {
-    let bed = nodes.bed();
-    let mutex = bed.client_within(ms(300)).mutex("a");
-    let held = bed.network.on(write_backs("a")).hold_replies();
+    let redis = nodes.redis();
+    let mutex = redis.client_within(ms(300)).mutex("a");
+    let held = redis.network.on(write_backs("a")).hold_replies();
     let (failed, took) = timed(mutex.try_lock()).await;
     assert_outage(&failed.unwrap_err());
     assert_eq!(took, ms(300));
     held.release();
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
     assert_eq!(mutex.try_lock().await.unwrap().unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// That node has granted a low token to another caller, which can still win a majority with the third.
 #[test(paused)]
 async fn a_write_back_does_not_count_on_a_node_that_another_owner_holds() {
-    let bed = THREE.bed();
-    bed.node(0).occupy("a", bed.layout, None);
-    bed.node(1).reserve_tokens("a", token_in(&bed, secs(60)));
-    bed.network.on(write_backs("a").on_node(2)).black_hole();
-    let client = bed.client();
+    let redis = THREE.redis();
+    redis.node(0).occupy("a", redis.layout, None);
+    redis.node(1).reserve_tokens("a", token_in(&redis, secs(60)));
+    redis.network.on(write_backs("a").on_node(2)).black_hole();
+    let client = redis.client();
     let error = client.mutex("a").try_lock().await.unwrap_err();
     use NodeOutcome::{Done, NotThere, Unreachable};
     assert!(

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::load::{Comparison, Demand, Disturbance, Waiting, Workload};
 use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{Bed, ROUND_TRIP, ms, secs, spawn, timed};
+use crate::fixture::{ROUND_TRIP, SimulatedRedis, ms, secs, spawn, timed};
 use crate::world::{self, Object};
 
 /// The `max_wait` of the callers that time out and come back.
@@ -115,9 +115,9 @@ async fn a_crowd_of_writers_that_time_out_sends_few_requests(store: Store) {
 
 #[test(paused)]
 async fn a_poller_takes_its_turn_although_the_tries_of_its_process_succeed() {
-    let bed = Bed::new(Layout::Redisson);
-    let busy = bed.client().semaphore("a").permits(5);
-    let polling = bed.client().semaphore("a").permits(5);
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let busy = redis.client().semaphore("a").permits(5);
+    let polling = redis.client().semaphore("a").permits(5);
 
     // These holds overlap, so all permits are never free by chance.
     spawn(async move {
@@ -167,18 +167,18 @@ fn waiters_without_signals_work_off_a_backlog(waiting: Waiting) {
 
 #[test(paused)]
 async fn a_reader_that_is_killed_while_it_waits_costs_only_one_short_write() {
-    let bed = Bed::new(Layout::Redisson);
-    let writing = bed.client().rwlock("a").max_wait(ms(100));
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let writing = redis.client().rwlock("a").max_wait(ms(100));
     let guard = writing.write().await.unwrap();
 
-    let killed = bed.client();
+    let killed = redis.client();
     let doomed = killed.rwlock("a");
     spawn(async move { doomed.read().await });
-    bed.somebody_listens("a").await;
+    redis.wait_for_subscriber("a").await;
     killed.link.crash();
     guard.unlock().await.unwrap();
 
-    let reading = bed.client().rwlock("a");
+    let reading = redis.client().rwlock("a");
     spawn(async move {
         for _ in 0..1_000 {
             let reading = reading.clone();

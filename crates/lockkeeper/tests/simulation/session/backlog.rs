@@ -8,15 +8,15 @@ use lockkeeper::simulation::Matcher;
 use lockkeeper::{Error, Unlocked};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Site, commits};
+use super::{SimulatedSessionStore, commits};
 use crate::fixture::{ms, secs, timed};
 
 /// Locks a mutex whose requests are held back for 40 s. The keeper uses another lock at each of the seconds `progress`.
 ///
 /// Returns the outcome, and when the wait ended. A request has 2 s, and a server is unreachable after 10 s.
 async fn outcome(flavour: Flavour, wait: Option<Duration>, progress: &[u64]) -> (Result<Unlocked, Error>, Duration) {
-    let site = Site::on(flavour);
-    let process = site.process_for(secs(600)).await;
+    let store = SimulatedSessionStore::on(flavour);
+    let process = store.process_for(secs(600)).await;
     let (began, mutex) = (Instant::now(), process.mutex("last"));
     let mutex = wait.into_iter().fold(mutex, lockkeeper::Mutex::max_wait);
     let held_back = process.link.on(commits("last")).hold_requests();
@@ -69,8 +69,8 @@ async fn a_backlog_ends_an_earlier_silence(flavour: Flavour) {
 /// The try adds an entry and removes it again, which together takes longer than one request may.
 #[test(paused)]
 async fn a_busy_attempt_that_outlasts_a_response_timeout_is_reported_as_busy() {
-    let site = Site::on(ZooKeeper);
-    let (holder, process) = (site.process_for(secs(600)).await, site.process_for(secs(600)).await);
+    let store = SimulatedSessionStore::on(ZooKeeper);
+    let (holder, process) = (store.process_for(secs(600)).await, store.process_for(secs(600)).await);
     let _held = holder.mutex("a").lock().await.unwrap();
     process.mutex("first").lock().await.unwrap().unlock().await.unwrap();
     process.link.on(Matcher::requests()).delay_replies(ms(1_500));

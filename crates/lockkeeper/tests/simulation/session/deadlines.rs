@@ -9,8 +9,8 @@ use crate::fixture::{ROUND_TRIP, ms, secs, soon, timed};
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_long_lease_is_doubtful_after_half_of_the_session_and_lost_with_it(flavour: Flavour) {
-    let (site, timeout) = (Site::on(flavour), secs(6));
-    let holder = site.process_for(timeout).await;
+    let (store, timeout) = (SimulatedSessionStore::on(flavour), secs(6));
+    let holder = store.process_for(timeout).await;
     let guard = holder.mutex("a").lease(Lease::fixed(secs(600))).lock().await.unwrap();
     holder.link.partition();
     // The drift allowance and the margin.
@@ -26,8 +26,8 @@ async fn a_long_lease_is_doubtful_after_half_of_the_session_and_lost_with_it(fla
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_fixed_lease_that_ends_first_does_not_blame_the_heartbeats(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let holder = site.process_for(secs(6)).await;
+    let store = SimulatedSessionStore::on(flavour);
+    let holder = store.process_for(secs(6)).await;
     let guard = holder.mutex("a").lease(Lease::fixed(secs(3))).lock().await.unwrap();
     holder.link.partition();
     let left = guard.remaining();
@@ -36,8 +36,8 @@ async fn a_fixed_lease_that_ends_first_does_not_blame_the_heartbeats(flavour: Fl
 
 #[test(paused, model = Flavour::ALL)]
 async fn an_extension_does_not_rely_on_the_watch(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (holder, operator) = (site.process().await, site.process().await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (holder, operator) = (store.process().await, store.process().await);
     let guard = holder.mutex("a").lock().await.unwrap();
     // The hold has its watch then.
     sleep(secs(2)).await;
@@ -50,8 +50,8 @@ async fn an_extension_does_not_rely_on_the_watch(flavour: Flavour) {
 #[test(paused, model = Flavour::ALL)]
 async fn a_renewal_does_not_wait_for_a_read(flavour: Flavour) {
     for lease in [2, 3, 5].map(secs) {
-        let site = Site::on(flavour);
-        let (holder, other) = (site.process().await, site.process().await);
+        let store = SimulatedSessionStore::on(flavour);
+        let (holder, other) = (store.process().await, store.process().await);
         let guard = holder.mutex("a").lease(Lease::renewed(lease)).lock().await.unwrap();
         let reads = holder.link.on(Matcher::kind(CallKind::Read)).black_hole();
         for _ in 0..200 {
@@ -68,8 +68,8 @@ async fn a_renewal_does_not_wait_for_a_read(flavour: Flavour) {
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_failed_heartbeat_is_retried_within_a_quarter_of_its_interval(flavour: Flavour) {
-    let (site, heartbeats) = (Site::on(flavour), Matcher::kind(CallKind::Heartbeat));
-    let (holder, interval) = (site.process_for(secs(3)).await, ms(500));
+    let (store, heartbeats) = (SimulatedSessionStore::on(flavour), Matcher::kind(CallKind::Heartbeat));
+    let (holder, interval) = (store.process_for(secs(3)).await, ms(500));
     let guard = holder.mutex("a").lock().await.unwrap();
     let outage = holder.link.on(heartbeats.clone()).refuse_connections();
     sleep(guard.remaining() - interval).await;
@@ -83,8 +83,8 @@ async fn a_failed_heartbeat_is_retried_within_a_quarter_of_its_interval(flavour:
 
 #[test(paused, model = Flavour::ALL)]
 async fn the_margin_is_the_shorter_of_those_of_the_lease_and_the_session(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let holder = site.process_for(secs(6)).await;
+    let store = SimulatedSessionStore::on(flavour);
+    let holder = store.process_for(secs(6)).await;
     for (lease, margin) in [(secs(2), ms(200)), (secs(9), ms(600))] {
         let guard = holder.mutex("a").lease(Lease::fixed(lease)).lock().await.unwrap();
         assert_eq!(guard.view().margin(), margin);

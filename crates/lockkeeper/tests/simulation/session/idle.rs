@@ -4,21 +4,21 @@ use lockkeeper::simulation::{CallKind, Matcher};
 use lockkeeper::{HoldState, Keeper, Lease};
 use tokio::time::sleep;
 
-use super::site::Process;
+use super::simulated_store::Process;
 use super::*;
 use crate::fixture::{ROUND_TRIP, hour, hourly, locking, ms, runs, secs, spawn, timed};
 
 /// A process that has sent nothing.
-fn fresh(site: &Site) -> Process {
-    let link = site.network.link();
-    let keeper = site.model.keeper(&link, Keeper::builder());
+fn fresh(store: &SimulatedSessionStore) -> Process {
+    let link = store.network.link();
+    let keeper = store.model.keeper(&link, Keeper::builder());
     Process { keeper, link }
 }
 
 #[test(paused, model = Flavour::ALL)]
 async fn reading_writes_nothing_and_needs_no_session(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (writer, leader, reader) = (site.process().await, site.process().await, fresh(&site));
+    let store = SimulatedSessionStore::on(flavour);
+    let (writer, leader, reader) = (store.process().await, store.process().await, fresh(&store));
     writer
         .semaphore("expired")
         .try_set_permits_for(3, secs(1))
@@ -51,16 +51,16 @@ async fn reading_writes_nothing_and_needs_no_session(flavour: Flavour) {
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_first_try_waits_for_its_session(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let process = fresh(&site);
+    let store = SimulatedSessionStore::on(flavour);
+    let process = fresh(&store);
     process.link.set_latency(ms(900));
     drop(process.mutex("a").try_lock().await.unwrap());
 }
 
 #[test(paused, model = Flavour::ALL)]
 async fn an_idle_keeper_closes_its_session_and_sends_nothing(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let process = fresh(&site);
+    let store = SimulatedSessionStore::on(flavour);
+    let process = fresh(&store);
     assert!(runs(&hourly(&process, "job")).await.unwrap());
     process
         .semaphore("permits")
@@ -68,18 +68,18 @@ async fn an_idle_keeper_closes_its_session_and_sends_nothing(flavour: Flavour) {
         .await
         .unwrap();
     sleep(secs(9)).await;
-    assert!(site.model.session_time_left(&process.link).is_some());
+    assert!(store.model.session_time_left(&process.link).is_some());
     sleep(secs(2)).await;
-    assert_eq!(site.model.session_time_left(&process.link), None);
-    site.network.clear_log();
+    assert_eq!(store.model.session_time_left(&process.link), None);
+    store.network.clear_log();
     sleep(secs(600)).await;
-    assert_eq!(site.network.trace(), [""; 0]);
+    assert_eq!(store.network.trace(), [""; 0]);
 }
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_caller_never_gets_a_session_that_is_closing(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let mutex = fresh(&site).mutex("a");
+    let store = SimulatedSessionStore::on(flavour);
+    let mutex = fresh(&store).mutex("a");
     for idle_ms in 9_995..10_010 {
         let guard = mutex.try_lock().await.unwrap();
         sleep(secs(25)).await;
@@ -91,8 +91,8 @@ async fn a_caller_never_gets_a_session_that_is_closing(flavour: Flavour) {
 
 #[test(paused, model = Flavour::ALL)]
 async fn holders_and_waiters_keep_their_session_and_send_little_else(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let [holder, locker, runner, searcher, latched] = site.processes().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let [holder, locker, runner, searcher, latched] = store.processes().await;
     let _held = holder.multi_lock(["a", "b"]).lock().await.unwrap();
     locker.latch("latch").try_set_count(1).await.unwrap();
     let (job, any, latch) = (
@@ -105,22 +105,22 @@ async fn holders_and_waiters_keep_their_session_and_send_little_else(flavour: Fl
     spawn(async move { drop(any.lock().await) });
     spawn(async move { drop(latch.wait().await) });
     sleep(secs(35)).await;
-    site.network.clear_log();
+    store.network.clear_log();
     sleep(secs(600)).await;
     let others = Matcher::any().when(|call| !matches!(call.kind, CallKind::Heartbeat | CallKind::Entries));
     assert_eq!(holder.link.count(&others), 0);
     // A waiter reads and watches each of its names again twice a minute.
     let counts = [locker, runner, searcher, latched].map(|waiter| waiter.link.count(&others));
     assert!(counts.iter().all(|count| *count <= 80), "{counts:?}");
-    assert_eq!(site.network.count(&Matcher::kind(CallKind::Close)), 0);
+    assert_eq!(store.network.count(&Matcher::kind(CallKind::Close)), 0);
 }
 
 #[test(paused, model = Flavour::ALL)]
 async fn short_processes_and_short_sessions_sweep_what_earlier_ones_have_left(flavour: Flavour) {
     for exits in [true, false] {
-        let site = Site::on(flavour);
+        let store = SimulatedSessionStore::on(flavour);
         for run in 0..40 {
-            let process = fresh(&site);
+            let process = fresh(&store);
             let job = process.job(format!("old:job{run}")).once_per(secs(1)).due(hour(0));
             assert!(runs(&job).await.unwrap());
             process
@@ -135,15 +135,15 @@ async fn short_processes_and_short_sessions_sweep_what_earlier_ones_have_left(fl
             // The mark of a job lasts ten minutes.
             sleep(secs(630)).await;
         }
-        let left = site.model.names();
+        let left = store.model.names();
         assert!(left.len() <= 2, "{left:?}");
     }
 }
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_keeper_sweeps_once_in_five_minutes_however_many_sessions_it_opens(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let process = fresh(&site);
+    let store = SimulatedSessionStore::on(flavour);
+    let process = fresh(&store);
     let count = |kind: CallKind| process.link.count(&Matcher::kind(kind));
     let mut sweeping_runs = Vec::new();
     for run in 0..10 {
@@ -159,8 +159,8 @@ async fn a_keeper_sweeps_once_in_five_minutes_however_many_sessions_it_opens(fla
 #[test(paused, model = Flavour::ALL)]
 async fn a_session_that_was_slow_to_open_keeps_its_first_hold(flavour: Flavour) {
     for delay in (100..2_000).step_by(100).map(ms) {
-        let site = Site::on(flavour);
-        let process = fresh(&site);
+        let store = SimulatedSessionStore::on(flavour);
+        let process = fresh(&store);
         let _slow = process.link.on(Matcher::kind(CallKind::Open)).delay_requests(delay);
         let guard = process.mutex("a").lease(Lease::renewed(secs(2))).lock().await.unwrap();
         sleep(secs(10)).await;
@@ -171,8 +171,8 @@ async fn a_session_that_was_slow_to_open_keeps_its_first_hold(flavour: Flavour) 
 /// A task that is left would keep the keeper's thread and its connections.
 #[test(paused, model = Flavour::ALL)]
 async fn guards_that_outlive_their_closed_keeper_leave_no_task(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let process = fresh(&site);
+    let store = SimulatedSessionStore::on(flavour);
+    let process = fresh(&store);
     let expired = process
         .mutex("expired")
         .lease(Lease::fixed(secs(30)))

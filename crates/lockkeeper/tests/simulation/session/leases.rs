@@ -10,8 +10,8 @@ use crate::fixture::{ROUND_TRIP, ms, secs, spawn, timed};
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_crash_frees_each_kind_of_hold_after_its_own_lease(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let [holder, other] = site.processes().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let [holder, other] = store.processes().await;
     let lease = |seconds| Lease::renewed(secs(seconds));
     let _long = holder.mutex("long").lease(lease(90)).lock().await.unwrap();
     let _leader = holder.election("leader").lease(lease(3)).campaign().await.unwrap();
@@ -44,8 +44,8 @@ async fn a_crash_frees_each_kind_of_hold_after_its_own_lease(flavour: Flavour) {
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_crashed_participant_breaks_the_barrier_after_its_own_lease(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let [crashing, other] = site.processes().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let [crashing, other] = store.processes().await;
     for lease in [60, 3] {
         let barrier = crashing.barrier("a", 4).lease(Lease::renewed(secs(lease)));
         spawn(async move { drop(barrier.wait().await) });
@@ -61,8 +61,8 @@ async fn a_crashed_participant_breaks_the_barrier_after_its_own_lease(flavour: F
 
 #[test(paused, model = Flavour::ALL)]
 async fn the_loss_of_a_short_lease_does_not_touch_a_long_one(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let holder = site.process().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let holder = store.process().await;
     let short = holder
         .mutex("short")
         .lease(Lease::renewed(secs(3)))
@@ -85,8 +85,8 @@ async fn the_loss_of_a_short_lease_does_not_touch_a_long_one(flavour: Flavour) {
 
 #[test(paused, model = Flavour::ALL)]
 async fn many_leases_share_few_sessions_and_none_gets_a_shorter_one(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let [holder, other] = site.processes().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let [holder, other] = store.processes().await;
     let leases = Vec::from_iter((1..60).map(|number| secs(number * number)));
     let mut guards = Vec::new();
     for lease in &leases {
@@ -108,8 +108,8 @@ async fn many_leases_share_few_sessions_and_none_gets_a_shorter_one(flavour: Fla
 
 #[test(paused, model = Flavour::ALL)]
 async fn an_extended_hold_outlasts_the_timeout_of_its_session(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let [holder, other] = site.processes().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let [holder, other] = store.processes().await;
     let guard = holder.mutex("a").lease(Lease::fixed(secs(3))).lock().await.unwrap();
     guard.extend(secs(100)).await.unwrap();
     assert!(guard.remaining() < secs(3));
@@ -121,8 +121,8 @@ async fn an_extended_hold_outlasts_the_timeout_of_its_session(flavour: Flavour) 
 
 #[test(paused, model = Flavour::ALL)]
 async fn permits_of_alternating_leases_still_share_transactions(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let keeper = site.process().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let keeper = store.process().await;
     let handles = [30, 60].map(|lease| keeper.semaphore("s").permits(100).lease(Lease::renewed(secs(lease))));
     let mut permits = Vec::new();
     for handle in handles.iter().cycle().take(100) {

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use lockkeeper::simulation::SessionOptions;
 use lockkeeper::{Error, Keeper, Lease, LossReason, Mutex, MutexGuard, Unlocked};
 
-use super::site::Process;
+use super::simulated_store::Process;
 use super::*;
 use crate::fixture::{SteeredClock, ms, secs, soon};
 
@@ -23,7 +23,7 @@ fn queued(mutex: &Mutex, count: usize) -> Vec<Locking<'_>> {
 }
 
 /// A keeper whose clock is stopped, so that only the test uses up its hand-off budget.
-async fn stopped_keeper(site: &Site) -> (Process, SteeredClock) {
+async fn stopped_keeper(store: &SimulatedSessionStore) -> (Process, SteeredClock) {
     let clock = SteeredClock::running();
     clock.stop();
     let builder = Keeper::builder().clock(clock.clone());
@@ -32,7 +32,7 @@ async fn stopped_keeper(site: &Site) -> (Process, SteeredClock) {
         session_limits: (secs(30), Duration::MAX),
         ..SessionOptions::default()
     };
-    (site.process_with(builder, options).await, clock)
+    (store.process_with(builder, options).await, clock)
 }
 
 /// Returns the first guard of a run, with callers queued behind it. A hold that began without waiters starts no run.
@@ -45,12 +45,12 @@ async fn begin_run(mutex: &Mutex, waiting: usize) -> (MutexGuard, Vec<Locking<'_
 
 #[test(paused, model = Flavour::ALL)]
 async fn one_entry_serves_a_block_of_callers_and_then_another_process(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let ((keeper, _clock), other) = tokio::join!(stopped_keeper(&site), site.process());
+    let store = SimulatedSessionStore::on(flavour);
+    let ((keeper, _clock), other) = tokio::join!(stopped_keeper(&store), store.process());
     let mutex = keeper.mutex(NAME);
     let block = if flavour == Postgres { 1_024 } else { 64 };
     let (mut guard, mut queue) = begin_run(&mutex, usize::try_from(block).unwrap()).await;
-    let (outsider, first) = (site.enqueue(&other, NAME).await, guard.token().get());
+    let (outsider, first) = (store.enqueue(&other, NAME).await, guard.token().get());
     assert!(first % 64 == 0 || flavour == Postgres);
     for turn in 1..block {
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::HandedOff);
@@ -69,8 +69,8 @@ async fn one_entry_serves_a_block_of_callers_and_then_another_process(flavour: F
 
 #[test(paused, model = Flavour::ALL)]
 async fn the_budget_ends_by_time(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (keeper, clock) = stopped_keeper(&site).await;
+    let store = SimulatedSessionStore::on(flavour);
+    let (keeper, clock) = stopped_keeper(&store).await;
     let mutex = keeper.mutex(NAME);
     let (first, mut queue) = begin_run(&mutex, 2).await;
     clock.put_forward(ms(1));
@@ -83,8 +83,8 @@ async fn the_budget_ends_by_time(flavour: Flavour) {
 /// The grant takes far longer than the hand-off budget.
 #[test(paused, model = Flavour::ALL)]
 async fn each_local_holder_has_its_whole_fixed_lease_after_a_slow_grant(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (keeper, clock) = stopped_keeper(&site).await;
+    let store = SimulatedSessionStore::on(flavour);
+    let (keeper, clock) = stopped_keeper(&store).await;
     let mutex = keeper.mutex(NAME).lease(Lease::fixed(secs(5)));
     let direct = mutex.lock().await.unwrap();
     let (whole, mut queue) = (direct.remaining(), queued(&mutex, 3));
@@ -105,11 +105,11 @@ async fn each_local_holder_has_its_whole_fixed_lease_after_a_slow_grant(flavour:
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_forced_unlock_ends_the_run(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let ((keeper, _clock), operator) = tokio::join!(stopped_keeper(&site), site.process());
+    let store = SimulatedSessionStore::on(flavour);
+    let ((keeper, _clock), operator) = tokio::join!(stopped_keeper(&store), store.process());
     let mutex = keeper.mutex(NAME);
     let (first, mut queue) = begin_run(&mutex, 1).await;
-    let (outsider, token) = (site.enqueue(&operator, NAME).await, first.token());
+    let (outsider, token) = (store.enqueue(&operator, NAME).await, first.token());
     assert!(operator.force_unlock(NAME).await.unwrap());
     let (outsider, _) = soon("the other process", outsider).await.unwrap().unwrap();
     assert!(
@@ -127,10 +127,10 @@ async fn a_forced_unlock_ends_the_run(flavour: Flavour) {
 
 #[test(paused, model = Flavour::ALL)]
 async fn later_callers_do_not_cost_a_waiter_its_position(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (keeper, other) = tokio::join!(site.process(), site.process());
+    let store = SimulatedSessionStore::on(flavour);
+    let (keeper, other) = tokio::join!(store.process(), store.process());
     let held = other.fair_mutex(NAME).lock().await.unwrap();
-    let (early, late) = (site.enqueue(&keeper, NAME).await, site.enqueue(&other, NAME).await);
+    let (early, late) = (store.enqueue(&keeper, NAME).await, store.enqueue(&other, NAME).await);
     let mutex = keeper.mutex(NAME);
     let _behind = queued(&mutex, 2);
     held.unlock().await.unwrap();

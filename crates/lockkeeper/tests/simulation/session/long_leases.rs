@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::*;
-use crate::fixture::{ROUND_TRIP, locking, secs, soon, spawn, timed, until};
+use crate::fixture::{ROUND_TRIP, locking, secs, soon, spawn, timed, wait_until};
 
 const LONG: Lease = Lease::renewed(secs(600));
 
@@ -27,11 +27,11 @@ fn rivals(keeper: &Keeper) -> [MultiLock; 5] {
     ]
 }
 
-async fn enqueue(site: &Site, lock: MultiLock, name: &str) -> JoinHandle<MultiLockGuard> {
-    let before = site.roles(name).len();
+async fn enqueue(store: &SimulatedSessionStore, lock: MultiLock, name: &str) -> JoinHandle<MultiLockGuard> {
+    let before = store.roles(name).len();
     let waiter = spawn(async move { lock.lock().await.unwrap() });
     sleep(secs(1)).await;
-    assert_eq!(site.roles(name).len(), before + 1);
+    assert_eq!(store.roles(name).len(), before + 1);
     waiter
 }
 
@@ -42,10 +42,10 @@ fn moves() -> Matcher {
 #[test(paused, model = [Etcd, Postgres])]
 async fn a_killed_waiter_delays_others_by_at_most_the_default_lease(flavour: Flavour) {
     for kind in 0..5 {
-        let site = Site::on(flavour);
-        let [holder, killed, next] = site.processes().await;
+        let store = SimulatedSessionStore::on(flavour);
+        let [holder, killed, next] = store.processes().await;
         let held = rivals(&holder)[kind].lock().await.unwrap();
-        enqueue(&site, kinds(&killed)[kind].clone().lease(LONG), &kind.to_string()).await;
+        enqueue(&store, kinds(&killed)[kind].clone().lease(LONG), &kind.to_string()).await;
         killed.link.crash();
         held.unlock().await.unwrap();
         let (guard, took) = timed(rivals(&next)[kind].lock()).await;
@@ -56,11 +56,11 @@ async fn a_killed_waiter_delays_others_by_at_most_the_default_lease(flavour: Fla
 #[test(paused, model = [Etcd, Postgres])]
 async fn a_holder_that_had_to_wait_outlasts_an_outage_of_minutes(flavour: Flavour) {
     for kind in 0..5 {
-        let (site, name) = (Site::on(flavour), kind.to_string());
-        let [holder, waiting_process, next] = site.processes().await;
+        let (store, name) = (SimulatedSessionStore::on(flavour), kind.to_string());
+        let [holder, waiting_process, next] = store.processes().await;
         let held = rivals(&holder)[kind].lock().await.unwrap();
-        let waiter = enqueue(&site, kinds(&waiting_process)[kind].clone().lease(LONG), &name).await;
-        let behind = enqueue(&site, rivals(&next)[kind].clone(), &name).await;
+        let waiter = enqueue(&store, kinds(&waiting_process)[kind].clone().lease(LONG), &name).await;
+        let behind = enqueue(&store, rivals(&next)[kind].clone(), &name).await;
         held.unlock().await.unwrap();
         let guard = soon("the grant", waiter).await.unwrap();
         waiting_process.link.partition_for(secs(180));
@@ -75,8 +75,8 @@ async fn a_holder_that_had_to_wait_outlasts_an_outage_of_minutes(flavour: Flavou
 
 #[test(paused, model = [Etcd, Postgres])]
 async fn a_free_lock_takes_one_transaction_in_one_session(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let keeper = site.process().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let keeper = store.process().await;
     sleep(secs(60)).await;
     let opened = keeper.link.count(&Matcher::kind(CallKind::Open));
     let _guard = keeper.mutex("a").lease(LONG).lock().await.unwrap();
@@ -92,11 +92,11 @@ async fn a_waiter_keeps_its_turn_through_a_fault_of_its_move(flavour: Flavour) {
         Fault::DelayRequest(secs(8)),
         Fault::Refuse(Refusal::NotReady),
     ] {
-        let site = Site::on(flavour);
-        let [holder, waiting_process, next] = site.processes().await;
+        let store = SimulatedSessionStore::on(flavour);
+        let [holder, waiting_process, next] = store.processes().await;
         let held = holder.mutex("0").lock().await.unwrap();
-        let waiter = enqueue(&site, kinds(&waiting_process)[0].clone().lease(LONG), "0").await;
-        let behind = enqueue(&site, rivals(&next)[0].clone(), "0").await;
+        let waiter = enqueue(&store, kinds(&waiting_process)[0].clone().lease(LONG), "0").await;
+        let behind = enqueue(&store, rivals(&next)[0].clone(), "0").await;
         let rule = waiting_process.link.on(moves()).times(1).inject(fault);
         held.unlock().await.unwrap();
         let guard = soon("the grant", waiter).await.unwrap();
@@ -105,7 +105,7 @@ async fn a_waiter_keeps_its_turn_through_a_fault_of_its_move(flavour: Flavour) {
         assert!(!behind.is_finished(), "two holders after {fault:?}");
         drop(guard);
         drop(soon("the next grant", behind).await);
-        site.is_without("0").await;
+        store.wait_for_cleanup("0").await;
     }
 }
 
@@ -114,8 +114,8 @@ async fn a_waiter_keeps_its_turn_through_a_fault_of_its_move(flavour: Flavour) {
 /// lasts.
 #[test(paused, model = [Etcd, Postgres])]
 async fn a_move_whose_reply_is_lost_in_a_long_outage_leaves_no_orphan(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let [holder, waiting_process] = site.processes().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let [holder, waiting_process] = store.processes().await;
     let _in_long_session = waiting_process.mutex("other").lease(LONG).lock().await.unwrap();
     let held = holder.mutex("a").lock().await.unwrap();
     let waiter = locking(&waiting_process.mutex("a").lease(LONG).max_wait(secs(3_600)));
@@ -126,40 +126,40 @@ async fn a_move_whose_reply_is_lost_in_a_long_outage_leaves_no_orphan(flavour: F
     sleep(ROUND_TRIP).await;
     waiting_process.link.partition_for(secs(60));
     sleep(secs(120)).await;
-    assert!(waiter.is_finished(), "{:?}", site.roles("a"));
+    assert!(waiter.is_finished(), "{:?}", store.roles("a"));
     drop(waiter.await.unwrap().unwrap());
-    site.is_without("a").await;
+    store.wait_for_cleanup("a").await;
 }
 
 #[test(paused, model = [Etcd, Postgres])]
 async fn a_waiter_that_is_cancelled_during_its_move_leaves_nothing(flavour: Flavour) {
     for fault in [Fault::LoseReply, Fault::DelayRequest(secs(8))] {
-        let site = Site::on(flavour);
-        let [holder, waiting_process] = site.processes().await;
+        let store = SimulatedSessionStore::on(flavour);
+        let [holder, waiting_process] = store.processes().await;
         let held = holder.mutex("0").lock().await.unwrap();
-        let waiter = enqueue(&site, kinds(&waiting_process)[0].clone().lease(LONG), "0").await;
+        let waiter = enqueue(&store, kinds(&waiting_process)[0].clone().lease(LONG), "0").await;
         let rule = waiting_process.link.on(moves()).times(1).inject(fault);
         held.unlock().await.unwrap();
         soon("the move", rule.fired()).await;
         waiter.abort();
         sleep(secs(9)).await;
-        assert!(site.roles("0").is_empty(), "{fault:?}");
+        assert!(store.roles("0").is_empty(), "{fault:?}");
     }
 }
 
 #[test(paused, model = [Etcd, Postgres])]
 async fn an_entry_that_is_gone_before_its_move_grants_nothing(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let [holder, waiting_process] = site.processes().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let [holder, waiting_process] = store.processes().await;
     let held = holder.mutex("0").lock().await.unwrap();
-    let waiter = enqueue(&site, kinds(&waiting_process)[0].clone().lease(LONG), "0").await;
+    let waiter = enqueue(&store, kinds(&waiting_process)[0].clone().lease(LONG), "0").await;
     let rule = waiting_process.link.on(moves()).times(1).hold_requests();
     held.unlock().await.unwrap();
     soon("the move", rule.fired()).await;
     assert!(holder.force_unlock("0").await.unwrap());
     let held = holder.mutex("0").lock().await.unwrap();
     rule.release();
-    until("a new entry", || site.roles("0").len() == 2).await;
+    wait_until("a new entry", || store.roles("0").len() == 2).await;
     sleep(ROUND_TRIP * 10).await;
     assert!(!waiter.is_finished(), "two holders");
     drop(held);
@@ -168,16 +168,16 @@ async fn an_entry_that_is_gone_before_its_move_grants_nothing(flavour: Flavour) 
 
 #[test(paused, model = [Etcd, Postgres])]
 async fn a_waiter_whose_move_keeps_being_refused_leaves_the_queue(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let [holder, waiting_process] = site.processes().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let [holder, waiting_process] = store.processes().await;
     let held = holder.mutex("a").lock().await.unwrap();
     let waiter = locking(&waiting_process.mutex("a").lease(LONG));
-    until("the waiter", || site.roles("a").len() == 2).await;
+    wait_until("the waiter", || store.roles("a").len() == 2).await;
     let lost = waiting_process.link.on(moves()).times(1).inject(Fault::Lose);
     held.unlock().await.unwrap();
     soon("the move", lost.fired()).await;
     waiting_process.link.on(moves()).refuse(Refusal::OutOfMemory);
     let error = soon("the refusal", waiter).await.unwrap().unwrap_err();
     assert!(error.to_string().contains("out of memory"), "{error}");
-    site.is_without("a").await;
+    store.wait_for_cleanup("a").await;
 }

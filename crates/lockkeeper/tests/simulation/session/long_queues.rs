@@ -6,7 +6,7 @@ use lockkeeper::{Error, Keeper, Refusal};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::site::{Process, Site};
+use super::simulated_store::{Process, SimulatedSessionStore};
 use crate::fixture::{SteeredClock, ms, secs, spawn};
 
 async fn fair_waiters(keeper: &Keeper, count: usize) -> Vec<JoinHandle<Result<(), Error>>> {
@@ -17,12 +17,12 @@ async fn fair_waiters(keeper: &Keeper, count: usize) -> Vec<JoinHandle<Result<()
 }
 
 /// A process whose watches lose each event, and do not notice.
-async fn without_events(site: &Site) -> Process {
+async fn without_events(store: &SimulatedSessionStore) -> Process {
     let options = SessionOptions {
         response_timeout: secs(3_600),
         ..SessionOptions::default()
     };
-    let process = site.process_with(Keeper::builder(), options).await;
+    let process = store.process_with(Keeper::builder(), options).await;
     process.link.on(Matcher::signals()).black_hole();
     process
 }
@@ -31,8 +31,8 @@ async fn without_events(site: &Site) -> Process {
 async fn a_longer_queue_costs_no_more_polls(flavour: Flavour) {
     let mut polls = Vec::new();
     for count in [20, 200] {
-        let site = Site::on(flavour);
-        let (holder, other) = (site.process().await, site.process().await);
+        let store = SimulatedSessionStore::on(flavour);
+        let (holder, other) = (store.process().await, store.process().await);
         let _held = holder.fair_mutex("a").lock().await.unwrap();
         let _waiters = fair_waiters(&other, count).await;
         let reads = || other.link.count(&Matcher::kind(CallKind::Read));
@@ -45,8 +45,8 @@ async fn a_longer_queue_costs_no_more_polls(flavour: Flavour) {
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_long_queue_is_served_without_any_event(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (holder, other) = (site.process().await, without_events(&site).await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (holder, other) = (store.process().await, without_events(&store).await);
     let held = holder.fair_mutex("a").lock().await.unwrap();
     let mut waiters = fair_waiters(&other, 60).await;
     waiters.drain(..20).for_each(|waiter| waiter.abort());
@@ -58,16 +58,16 @@ async fn a_long_queue_is_served_without_any_event(flavour: Flavour) {
 
 #[test(paused, model = Flavour::ALL)]
 async fn waiters_that_enqueue_again_in_another_order_are_served_without_any_event(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let holder = site.process().await;
-    let other = without_events(&site).await;
+    let store = SimulatedSessionStore::on(flavour);
+    let holder = store.process().await;
+    let other = without_events(&store).await;
     let held = holder.fair_mutex("a").lock().await.unwrap();
     let waiters = fair_waiters(&other, 10).await;
     other
         .link
         .network()
         .choose(|_| Some(Fault::DelayRequest(ms(fastrand::u64(..50)))));
-    site.model.end_sessions(&other.link);
+    store.model.end_sessions(&other.link);
     sleep(secs(60)).await;
     drop(held);
     for result in timeout(secs(10 * 35), join_all(waiters)).await.unwrap() {
@@ -77,8 +77,8 @@ async fn waiters_that_enqueue_again_in_another_order_are_served_without_any_even
 
 #[test(paused, model = Flavour::ALL)]
 async fn all_waiters_of_a_long_queue_learn_of_an_outage(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (holder, other) = (site.process().await, site.process().await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (holder, other) = (store.process().await, store.process().await);
     let _held = holder.fair_mutex("a").lock().await.unwrap();
     let waiters = fair_waiters(&other, 100).await;
     other.link.partition();
@@ -89,8 +89,8 @@ async fn all_waiters_of_a_long_queue_learn_of_an_outage(flavour: Flavour) {
 
 #[test(paused, model = Flavour::ALL)]
 async fn one_poll_makes_up_for_a_lost_event_of_many_readers(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (holder, other) = (site.process().await, without_events(&site).await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (holder, other) = (store.process().await, without_events(&store).await);
     let (held, lock) = (holder.rwlock("a").write().await.unwrap(), other.rwlock("a"));
     let mut readers = join_all((0..100).map(|_| lock.read()));
     timeout(secs(1), &mut readers).await.unwrap_err();
@@ -100,8 +100,8 @@ async fn one_poll_makes_up_for_a_lost_event_of_many_readers(flavour: Flavour) {
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_waiter_behind_callers_that_are_not_polled_still_polls(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (holder, other) = (site.process().await, site.process().await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (holder, other) = (store.process().await, store.process().await);
     let (_held, mutex) = (holder.fair_mutex("a").lock().await.unwrap(), other.fair_mutex("a"));
     let mut forgotten = join_all((0..20).map(|_| mutex.lock()));
     assert!(poll_immediate(&mut forgotten).await.is_none());
@@ -116,11 +116,11 @@ async fn a_waiter_behind_callers_that_are_not_polled_still_polls(flavour: Flavou
 /// After a failed first request, a waiter has its position before it has subscribed.
 #[test(paused, model = Flavour::ALL)]
 async fn a_waiter_whose_session_ends_before_it_subscribes_enqueues_again(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let holder = site.process().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let holder = store.process().await;
     let clock = SteeredClock::running();
     let builder = Keeper::builder().clock(clock.clone());
-    let other = site.process_with(builder, SessionOptions::default()).await;
+    let other = store.process_with(builder, SessionOptions::default()).await;
     let held = holder.fair_mutex("a").lock().await.unwrap();
     let _first = fair_waiters(&other, 1).await;
     let commits = || other.link.on(Matcher::kind(CallKind::Commit).named("a"));

@@ -13,9 +13,9 @@ mod outages;
 mod permits;
 mod records;
 mod sets;
-mod site;
+mod simulated_store;
 mod unknown_outcomes;
 
 use lockkeeper::simulation::Flavour::{self, Etcd, Postgres, ZooKeeper};
 
-use self::site::{Site, commits};
+use self::simulated_store::{SimulatedSessionStore, commits};

@@ -5,32 +5,35 @@ use lockkeeper::{Error, HoldState};
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::fixture::{ROUND_TRIP, ms, secs, soon, spawn, timed, until};
+use crate::fixture::{ROUND_TRIP, ms, secs, soon, spawn, timed, wait_until};
 
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
 async fn a_lock_takes_one_request_and_reaches_the_next_waiter_by_its_watch(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (holder, other) = (site.process().await, site.process().await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (holder, other) = (store.process().await, store.process().await);
     let (held, took) = timed(holder.mutex("a").lock()).await;
     assert_eq!(took, ROUND_TRIP);
-    let (held, waiter) = (held.unwrap(), site.enqueue(&other, "a").await);
+    let (held, waiter) = (held.unwrap(), store.enqueue(&other, "a").await);
     let (token, released) = (held.token(), Instant::now());
     held.unlock().await.unwrap();
     let (guard, granted) = waiter.await.unwrap().unwrap();
     assert!(guard.token() > token);
     assert_eq!((granted - released, other.link.count(&commits("a"))), (ROUND_TRIP, 1));
     drop(guard);
-    site.is_without("a").await;
+    store.wait_for_cleanup("a").await;
 }
 
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
 async fn a_silent_holder_knows_of_its_loss_before_its_session_expires(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (holder, other) = (site.process_for(secs(6)).await, site.process().await);
-    let (held, waiter) = (holder.mutex("a").lock().await.unwrap(), site.enqueue(&other, "a").await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (holder, other) = (store.process_for(secs(6)).await, store.process().await);
+    let (held, waiter) = (
+        holder.mutex("a").lock().await.unwrap(),
+        store.enqueue(&other, "a").await,
+    );
     sleep(ms(2_500)).await;
     holder.link.partition();
-    let left = site.model.session_time_left(&holder.link).unwrap();
+    let left = store.model.session_time_left(&holder.link).unwrap();
     let (_, lost_after) = timed(held.lost()).await;
     let (granted, took) = timed(waiter).await;
     drop(granted.unwrap().unwrap());
@@ -41,36 +44,39 @@ async fn a_silent_holder_knows_of_its_loss_before_its_session_expires(flavour: F
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
 async fn a_late_commit_has_no_effect_unless_settling_is_broken(flavour: Flavour) {
     for is_broken in [false, true] {
-        let site = Site::on(flavour);
-        let process = site.process_for(secs(3_600)).await;
+        let store = SimulatedSessionStore::on(flavour);
+        let process = store.process_for(secs(3_600)).await;
         if is_broken {
-            site.model.plant(SessionDefect::SettleDoesNothing);
+            store.model.plant(SessionDefect::SettleDoesNothing);
         }
         process.link.on(commits("a")).nth(1).delay_requests(secs(5));
         process.mutex("a").lock().await.unwrap().unlock().await.unwrap();
-        site.network.wait_until_idle().await;
-        assert_eq!(site.roles("a").len(), usize::from(is_broken));
+        store.network.wait_until_idle().await;
+        assert_eq!(store.roles("a").len(), usize::from(is_broken));
     }
 }
 
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
 async fn only_postgres_loses_a_release_in_a_crash_and_its_keeper_retries_it(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let process = site.process().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let process = store.process().await;
     process.mutex("a").lock().await.unwrap().unlock().await.unwrap();
-    site.model.crash();
+    store.model.crash();
     assert!(matches!(process.inspect("a").await, Err(Error::Unreachable { .. })));
-    assert_eq!(site.roles("a").len(), usize::from(flavour == Postgres));
-    site.model.restart();
-    site.is_without("a").await;
+    assert_eq!(store.roles("a").len(), usize::from(flavour == Postgres));
+    store.model.restart();
+    store.wait_for_cleanup("a").await;
 }
 
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
 async fn a_waiter_survives_a_broken_watch_and_a_lost_event(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (holder, other) = (site.process().await, site.process().await);
-    let (held, waiter) = (holder.mutex("a").lock().await.unwrap(), site.enqueue(&other, "a").await);
-    site.model.break_watches();
+    let store = SimulatedSessionStore::on(flavour);
+    let (holder, other) = (store.process().await, store.process().await);
+    let (held, waiter) = (
+        holder.mutex("a").lock().await.unwrap(),
+        store.enqueue(&other, "a").await,
+    );
+    store.model.break_watches();
     sleep(ms(200)).await;
     assert_eq!(other.link.count(&Matcher::kind(CallKind::Watch)), 2);
     other.link.on(Matcher::signals()).nth(1).black_hole();
@@ -82,11 +88,11 @@ async fn a_waiter_survives_a_broken_watch_and_a_lost_event(flavour: Flavour) {
 
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
 async fn a_holder_learns_that_an_operator_has_ended_its_session(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let process = site.process().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let process = store.process().await;
     let held = process.mutex("a").lock().await.unwrap();
-    site.model.end_sessions(&process.link);
-    assert_eq!(site.model.names(), [""; 0]);
+    store.model.end_sessions(&process.link);
+    assert_eq!(store.model.names(), [""; 0]);
     soon("the loss", held.lost()).await;
     drop(held);
     assert_eq!(process.mutex("a").lock().await.unwrap().state(), HoldState::Held);
@@ -94,34 +100,34 @@ async fn a_holder_learns_that_an_operator_has_ended_its_session(flavour: Flavour
 
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
 async fn records_expire_in_virtual_time(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let barrier = site.process().await.barrier("b", 1);
+    let store = SimulatedSessionStore::on(flavour);
+    let barrier = store.process().await.barrier("b", 1);
     barrier.wait().await.unwrap();
     sleep(secs(59)).await;
-    assert!(site.model.record("b").is_some());
+    assert!(store.model.record("b").is_some());
     sleep(secs(2)).await;
-    assert_eq!(site.model.record("b"), None);
+    assert_eq!(store.model.record("b"), None);
 }
 
 #[test(paused)]
 async fn a_holder_does_not_believe_a_deposed_primary_that_lacks_its_entry() {
-    let site = Site::on(Postgres);
-    let process = site.process().await;
-    site.model.depose();
+    let store = SimulatedSessionStore::on(Postgres);
+    let process = store.process().await;
+    store.model.depose();
     let held = process.mutex("a").lock().await.unwrap();
     sleep(secs(2)).await;
     let reads = process.link.calls(&Matcher::kind(CallKind::Read));
     assert_eq!(Vec::from_iter(reads.iter().map(|read| &read.detail)), ["", "durable"]);
-    assert_eq!((held.state(), site.roles("a")), (HoldState::Held, vec!["mutex"]));
+    assert_eq!((held.state(), store.roles("a")), (HoldState::Held, vec!["mutex"]));
 }
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_writer_that_an_upgrade_has_overtaken_gets_the_higher_token(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let [first, second] = site.processes::<2>().await.map(|keeper| keeper.rwlock("a"));
+    let store = SimulatedSessionStore::on(flavour);
+    let [first, second] = store.processes::<2>().await.map(|keeper| keeper.rwlock("a"));
     let reader = first.read().await.unwrap();
     let waiting = spawn(async move { second.write().await });
-    until("the writer's entry", || site.roles("a") == ["reader", "writer"]).await;
+    wait_until("the writer's entry", || store.roles("a") == ["reader", "writer"]).await;
     let upgraded = reader.try_upgrade().await.unwrap();
     let token = upgraded.token();
     upgraded.unlock().await.unwrap();

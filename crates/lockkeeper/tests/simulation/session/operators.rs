@@ -14,8 +14,8 @@ const LONG: Duration = secs(3_600);
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_forced_unlock_reaches_the_holder_without_a_renewal(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (keeper, operator) = (site.process_for(LONG).await, site.process().await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (keeper, operator) = (store.process_for(LONG).await, store.process().await);
     let lease = Lease::renewed(LONG);
     let spared = keeper.mutex("spared").lease(lease).lock().await.unwrap();
     let renewed = keeper.mutex("renewed").lease(lease).lock().await.unwrap();
@@ -52,8 +52,8 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(flavour: Flavour) 
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_hold_gets_its_watch_after_a_second_or_with_an_extension(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (keeper, operator) = (site.process().await, site.process().await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (keeper, operator) = (store.process().await, store.process().await);
     let (young, granted) = (keeper.mutex("young").lock().await.unwrap(), Instant::now());
     let extended = keeper.mutex("extended").lock().await.unwrap();
     extended.extend(LONG).await.unwrap();
@@ -70,8 +70,8 @@ async fn a_hold_gets_its_watch_after_a_second_or_with_an_extension(flavour: Flav
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_forced_unlock_needs_the_right_name(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (keeper, other) = (site.process().await, site.process().await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (keeper, other) = (store.process().await, store.process().await);
     let guard = keeper.mutex("a").lock().await.unwrap();
     assert!(!keeper.force_unlock_holder("b", guard.owner()).await.unwrap());
     assert!(matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. })));
@@ -80,24 +80,24 @@ async fn a_forced_unlock_needs_the_right_name(flavour: Flavour) {
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_restored_backup_revives_no_released_entry(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (keeper, opened) = (site.process().await, Instant::now());
+    let store = SimulatedSessionStore::on(flavour);
+    let (keeper, opened) = (store.process().await, Instant::now());
     let semaphore = keeper.semaphore("permits").permits(3);
     // The waiter uses another kind of mutex, so it waits in the store and not in the process.
     let kept = keeper.fair_mutex("kept").lock().await.unwrap();
-    let (kept_permit, waiter) = (semaphore.acquire().await.unwrap(), site.enqueue(&keeper, "kept").await);
+    let (kept_permit, waiter) = (semaphore.acquire().await.unwrap(), store.enqueue(&keeper, "kept").await);
     assert!(runs(&hourly(&keeper, "job")).await.unwrap());
     let mutex = keeper.mutex("mutex").lock().await.unwrap();
     let writer = keeper.rwlock("writer").write().await.unwrap();
     let permits = semaphore.acquire_many(2).await.unwrap();
-    let backup = site.model.back_up();
+    let backup = store.model.back_up();
     mutex.unlock().await.unwrap();
     writer.unlock().await.unwrap();
     permits.unlock().await.unwrap();
-    site.model.restore(backup);
+    store.model.restore(backup);
 
     // The keeper checks its entries in each third of its session timeout.
-    let entries = || ["mutex", "writer", "permits", "job:lockkeeper_mark", "kept"].map(|name| site.roles(name).len());
+    let entries = || ["mutex", "writer", "permits", "job:lockkeeper_mark", "kept"].map(|name| store.roles(name).len());
     sleep_until(opened + secs(10) - ROUND_TRIP).await;
     assert_eq!(entries(), [1, 1, 3, 1, 2]);
     sleep(ROUND_TRIP * 3).await;
@@ -110,8 +110,8 @@ async fn a_restored_backup_revives_no_released_entry(flavour: Flavour) {
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (earlier, holder) = (site.process().await, site.process_for(LONG).await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (earlier, holder) = (store.process().await, store.process_for(LONG).await);
     let guard = holder.mutex("held").lock().await.unwrap();
     earlier.semaphore("declared").try_set_permits(1).await.unwrap();
     assert!(runs(&hourly(&earlier, "recent")).await.unwrap());
@@ -124,21 +124,21 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(flavour: Flavour)
     }
     earlier.close().await;
 
-    let later = site.process().await;
+    let later = store.process().await;
     later.latch("latch").try_set_count(1).await.unwrap();
     // This keeps the session open, so that the sweep is a regular one.
-    let _waiter = site.enqueue(&later, "held").await;
+    let _waiter = store.enqueue(&later, "held").await;
     sleep(ms(29_900)).await;
-    assert!(site.model.record("expired").is_some());
+    assert!(store.model.record("expired").is_some());
     sleep(ms(400)).await;
-    let mut names = site.model.names();
+    let mut names = store.model.names();
     names.retain(|name| !name.starts_with("lockkeeper_"));
     assert_eq!(
         names,
         ["declared", "held", "lasting", "latch", "recent:lockkeeper_mark"]
     );
     assert_eq!(
-        (site.roles("recent:lockkeeper_mark"), guard.state()),
+        (store.roles("recent:lockkeeper_mark"), guard.state()),
         (vec!["mark"], HoldState::Held)
     );
     assert_eq!(holder.link.count(&Matcher::kind(CallKind::List)), 0);

@@ -6,20 +6,23 @@ use lockkeeper::{Error, HoldState, Keeper, Lease};
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::fixture::{ROUND_TRIP, SteeredClock, locking, ms, secs, soon, succeeding, timed, until};
+use crate::fixture::{ROUND_TRIP, SteeredClock, locking, ms, secs, soon, succeeding, timed, wait_until};
 
 /// The server gets each heartbeat of the first session, so it keeps that for longer than the keeper relies on it.
 #[test(paused, model = Flavour::ALL)]
 async fn a_waiter_does_not_rely_on_its_entry_in_a_lost_session(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (holder, other) = (site.process().await, site.process_for(secs(5)).await);
-    let (held, waiter) = (holder.mutex("a").lock().await.unwrap(), site.enqueue(&other, "a").await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (holder, other) = (store.process().await, store.process_for(secs(5)).await);
+    let (held, waiter) = (
+        holder.mutex("a").lock().await.unwrap(),
+        store.enqueue(&other, "a").await,
+    );
     let heartbeats = other.link.on(Matcher::kind(CallKind::Heartbeat)).lose_replies();
     other.link.on(Matcher::kind(CallKind::Close)).black_hole().fired().await;
     heartbeats.remove();
-    let old_session_ends = Instant::now() + site.model.session_time_left(&other.link).unwrap();
-    until("a second entry of the waiter", || site.roles("a").len() == 3).await;
-    let entries = site.model.entries("a");
+    let old_session_ends = Instant::now() + store.model.session_time_left(&other.link).unwrap();
+    wait_until("a second entry of the waiter", || store.roles("a").len() == 3).await;
+    let entries = store.model.entries("a");
     assert_eq!(entries[1], entries[2]);
 
     let token = held.token();
@@ -39,18 +42,18 @@ async fn a_waiter_does_not_rely_on_its_entry_in_a_lost_session(flavour: Flavour)
 /// good.
 #[test(paused, model = Flavour::ALL)]
 async fn a_late_heartbeat_does_not_revive_a_session_that_was_given_up(flavour: Flavour) {
-    let (site, clock) = (Site::on(flavour), SteeredClock::running());
-    let holder = site.process().await;
+    let (store, clock) = (SimulatedSessionStore::on(flavour), SteeredClock::running());
+    let holder = store.process().await;
     let builder = Keeper::builder().clock(clock.clone());
     let options = SessionOptions {
         session_limits: (secs(6), secs(6)),
         ..SessionOptions::default()
     };
-    let suspended = site.process_with(builder, options).await;
+    let suspended = store.process_with(builder, options).await;
     let held = holder.mutex("a").lock().await.unwrap();
     let _other_held = holder.mutex("b").lock().await.unwrap();
-    let waiter = site.enqueue(&suspended, "a").await;
-    let _other_waiter = site.enqueue(&suspended, "b").await;
+    let waiter = store.enqueue(&suspended, "a").await;
+    let _other_waiter = store.enqueue(&suspended, "b").await;
     let heartbeat = suspended
         .link
         .on(Matcher::kind(CallKind::Heartbeat))
@@ -63,37 +66,37 @@ async fn a_late_heartbeat_does_not_revive_a_session_that_was_given_up(flavour: F
     sleep(ms(100)).await;
     heartbeat.release();
     sleep(secs(120)).await;
-    assert!(waiter.is_finished(), "{:?}", site.roles("a"));
+    assert!(waiter.is_finished(), "{:?}", store.roles("a"));
 }
 
 /// The first release is not sent, and the retry finds the entry gone, because its task has removed it meanwhile.
 #[test(paused, model = Flavour::ALL)]
 async fn an_unlock_during_an_outage_reports_no_loss(flavour: Flavour) {
     for outage in [1, 20, 200, 700].map(ms) {
-        let site = Site::on(flavour);
-        let process = site.process().await;
+        let store = SimulatedSessionStore::on(flavour);
+        let process = store.process().await;
         let guard = process.mutex("a").lock().await.unwrap();
-        site.model.crash();
+        store.model.crash();
         let end_of_outage = async {
             sleep(outage).await;
-            site.model.restart();
+            store.model.restart();
         };
         let (outcome, ()) = tokio::join!(guard.run(|_| succeeding(async {})), end_of_outage);
         outcome.unwrap_or_else(|error| panic!("{outage:?}: {error}"));
-        assert_eq!(site.roles("a").len(), 0, "{outage:?}");
+        assert_eq!(store.roles("a").len(), 0, "{outage:?}");
     }
 }
 
 #[test(paused, model = Flavour::ALL)]
 async fn an_unanswered_request_does_not_shorten_a_later_grant(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (holder, other) = (site.process().await, site.process_for(secs(300)).await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (holder, other) = (store.process().await, store.process_for(secs(300)).await);
     let (held, lease) = (holder.mutex("a").lock().await.unwrap(), Lease::fixed(secs(120)));
     let replies = other.link.on(Matcher::any()).hold_replies();
     let waiter = locking(&other.mutex("a").lease(lease));
     sleep(ms(3_500)).await;
     replies.release();
-    until("the watch", || other.link.count(&Matcher::kind(CallKind::Watch)) == 1).await;
+    wait_until("the watch", || other.link.count(&Matcher::kind(CallKind::Watch)) == 1).await;
     sleep(ROUND_TRIP).await;
     held.unlock().await.unwrap();
     let (guard, granted) = waiter.await.unwrap().unwrap();
@@ -103,9 +106,9 @@ async fn an_unanswered_request_does_not_shorten_a_later_grant(flavour: Flavour) 
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_broken_watch_is_an_outage_and_no_busy_lock(flavour: Flavour) {
-    let site = Site::on(flavour);
+    let store = SimulatedSessionStore::on(flavour);
     // No heartbeat falls into the wait.
-    let (holder, other) = (site.process().await, site.process_for(secs(300)).await);
+    let (holder, other) = (store.process().await, store.process_for(secs(300)).await);
     let _held = holder.mutex("a").lock().await.unwrap();
     let mutex = other.mutex("a").max_wait(secs(14));
     let ((result, took), ()) = tokio::join!(timed(mutex.lock()), async {
@@ -118,17 +121,17 @@ async fn a_broken_watch_is_an_outage_and_no_busy_lock(flavour: Flavour) {
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_waiter_that_is_no_longer_polled_leaves_the_queue_if_its_watch_breaks(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (holder, other) = (site.process().await, site.process_for(secs(4)).await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (holder, other) = (store.process().await, store.process_for(secs(4)).await);
     let (_held, mutex) = (holder.mutex("a").lock().await.unwrap(), other.mutex("a"));
     let mut stalled = Box::pin(mutex.lock());
     assert!(poll_immediate(&mut stalled).await.is_none());
     sleep(secs(10)).await;
-    assert_eq!(site.roles("a").len(), 2);
+    assert_eq!(store.roles("a").len(), 2);
 
-    site.model.break_watches();
-    let broke = site.network.now();
-    until("the removal", || site.roles("a").len() == 1).await;
+    store.model.break_watches();
+    let broke = store.network.now();
+    wait_until("the removal", || store.roles("a").len() == 1).await;
     // The news of the break, the pause after a failed watch, and one session timeout.
     let removal = other.link.calls(&Matcher::kind(CallKind::Remove))[0].at;
     assert_eq!(removal - broke, ms(1) + ms(100) + secs(4));

@@ -9,7 +9,7 @@ use lockkeeper::{Error, LossReason, Semaphore, SemaphorePermit, Unlocked};
 use tokio::time::sleep;
 
 use super::*;
-use crate::fixture::{ROUND_TRIP, ms, soon, spawn, timed, until};
+use crate::fixture::{ROUND_TRIP, ms, soon, spawn, timed, wait_until};
 
 const NAME: &str = "pool";
 
@@ -19,8 +19,8 @@ const FEW_REQUESTS: Duration = ms(20);
 type Acquiring<'a> = BoxFuture<'a, Result<SemaphorePermit, Error>>;
 
 /// Counts the permits and the applicants that the server has.
-fn stored(site: &Site) -> [usize; 2] {
-    ["permit", "applicant"].map(|wanted| site.roles(NAME).iter().filter(|role| **role == wanted).count())
+fn stored(store: &SimulatedSessionStore) -> [usize; 2] {
+    ["permit", "applicant"].map(|wanted| store.roles(NAME).iter().filter(|role| **role == wanted).count())
 }
 
 /// Enqueues callers in order.
@@ -38,8 +38,8 @@ async fn queued(semaphore: &Semaphore, count: usize) -> Vec<Acquiring<'_>> {
 
 #[test(paused, model = Flavour::ALL)]
 async fn waiters_share_their_requests_and_keep_their_order(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (keeper, other) = (site.process().await, site.process().await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (keeper, other) = (store.process().await, store.process().await);
     let all = other.semaphore(NAME).permits(100).acquire_many(100).await.unwrap();
     let semaphore = keeper.semaphore(NAME);
     let mut queue = queued(&semaphore, 150).await;
@@ -52,28 +52,28 @@ async fn waiters_share_their_requests_and_keep_their_order(flavour: Flavour) {
     sleep(FEW_REQUESTS).await;
     assert!(queue.iter_mut().all(|acquiring| acquiring.now_or_never().is_none()));
     assert_eq!(
-        (stored(&site), semaphore.acquired_permits().await.unwrap()),
+        (stored(&store), semaphore.acquired_permits().await.unwrap()),
         ([100, 1], 100)
     );
 }
 
 #[test(paused, model = Flavour::ALL)]
 async fn concurrent_tries_take_exactly_the_free_permits(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let semaphores = site.processes::<2>().await.map(|keeper| keeper.semaphore(NAME));
+    let store = SimulatedSessionStore::on(flavour);
+    let semaphores = store.processes::<2>().await.map(|keeper| keeper.semaphore(NAME));
     semaphores[0].set_permits(130).await.unwrap();
     let tries = semaphores.iter().cycle().take(200).map(Semaphore::try_acquire);
     let (granted, busy): (Vec<_>, Vec<_>) = join_all(tries).await.into_iter().partition(Result::is_ok);
     assert!(busy.iter().all(|result| matches!(result, Err(Error::Busy { .. }))));
-    assert_eq!((granted.len(), stored(&site)), (130, [130, 0]));
+    assert_eq!((granted.len(), stored(&store)), (130, [130, 0]));
     assert_eq!(semaphores[0].acquired_permits().await.unwrap(), 130);
 }
 
 /// All callers find the permits available at the same time.
 #[test(paused, model = Flavour::ALL)]
 async fn competing_processes_never_exceed_the_total(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (keepers, inside) = (site.processes::<6>().await, Cell::new(0));
+    let store = SimulatedSessionStore::on(flavour);
+    let (keepers, inside) = (store.processes::<6>().await, Cell::new(0));
     let callers = keepers.iter().zip(0..).map(async |(keeper, number)| {
         let semaphore = keeper.semaphore(NAME).permits(3);
         for round in 0..10 {
@@ -96,42 +96,42 @@ async fn competing_processes_never_exceed_the_total(flavour: Flavour) {
 /// The first waiter wants more than there are, and the third must not take the free permit from the second.
 #[test(paused, model = Flavour::ALL)]
 async fn permits_go_to_processes_in_arrival_order(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let keepers = site.processes::<4>().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let keepers = store.processes::<4>().await;
     let held = keepers[3].semaphore(NAME).permits(2).acquire().await.unwrap();
     let mut waits = Vec::new();
     for (keeper, wanted) in keepers.iter().zip([3, 2, 1]) {
         let semaphore = keeper.semaphore(NAME);
         waits.push(spawn(async move { semaphore.acquire_many(wanted).await }));
         sleep(FEW_REQUESTS).await;
-        assert_eq!(stored(&site), [1, waits.len()]);
+        assert_eq!(stored(&store), [1, waits.len()]);
     }
     drop(held);
     for (wait, expected) in waits.drain(1..).zip([[2, 2], [1, 1]]) {
         sleep(FEW_REQUESTS).await;
-        assert_eq!(stored(&site), expected);
+        assert_eq!(stored(&store), expected);
         drop(wait.now_or_never().unwrap().unwrap().unwrap());
     }
     waits[0].abort();
     sleep(FEW_REQUESTS).await;
-    assert_eq!(stored(&site), [0, 0]);
+    assert_eq!(stored(&store), [0, 0]);
 }
 
 #[test(paused, model = Flavour::ALL)]
 async fn followers_leave_permits_to_an_earlier_waiter(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (keeper, other) = (site.process().await, site.process().await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (keeper, other) = (store.process().await, store.process().await);
     let semaphore = keeper.semaphore(NAME).permits(20);
     let held = join_all((0..20).map(|_| semaphore.acquire())).await;
     let large = other.semaphore(NAME);
     let large = spawn(async move { large.acquire_many(20).await });
-    until("the earlier waiter", || stored(&site) == [20, 1]).await;
+    wait_until("the earlier waiter", || stored(&store) == [20, 1]).await;
     let mut queue = queued(&semaphore, 20).await;
     let mut held = held.into_iter().map(|permit| permit.unwrap().unlock());
     let releases = async {
         for left in [20, 15, 10, 5] {
             sleep(FEW_REQUESTS).await;
-            assert_eq!(stored(&site), [left, 2]);
+            assert_eq!(stored(&store), [left, 2]);
             assert!(join_all(held.by_ref().take(5)).await.iter().all(Result::is_ok));
         }
         soon("the earlier waiter", large).await.unwrap().unwrap()
@@ -145,8 +145,8 @@ async fn followers_leave_permits_to_an_earlier_waiter(flavour: Flavour) {
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_shared_request_whose_reply_is_lost_leaks_no_permit(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let keeper = site.process().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let keeper = store.process().await;
     let semaphore = keeper.semaphore(NAME);
     semaphore.set_permits(30).await.unwrap();
     keeper.link.on(commits(NAME)).nth(1).lose_replies();
@@ -154,29 +154,29 @@ async fn a_shared_request_whose_reply_is_lost_leaks_no_permit(flavour: Flavour) 
     tokio::select! {
         biased;
         results = join_all(&mut callers) => panic!("{results:?}"),
-        () = sleep(FEW_REQUESTS) => assert_eq!(stored(&site), [30, 0]),
+        () = sleep(FEW_REQUESTS) => assert_eq!(stored(&store), [30, 0]),
     }
     // The first half of the callers cancel, and the others retry.
     callers.drain(..15);
     let permits = soon("the retries", join_all(callers)).await;
     sleep(FEW_REQUESTS).await;
-    assert_eq!(stored(&site), [15, 0]);
+    assert_eq!(stored(&store), [15, 0]);
     for permit in permits {
         permit.unwrap().unlock().await.unwrap();
     }
-    assert_eq!(stored(&site), [0, 0]);
+    assert_eq!(stored(&store), [0, 0]);
 }
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (keeper, other) = (site.process().await, site.process().await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (keeper, other) = (store.process().await, store.process().await);
     let semaphore = keeper.semaphore(NAME).permits(3);
     keeper.link.on(commits(NAME)).nth(1).lose_replies();
     tokio::select! {
         biased;
         permit = semaphore.acquire_many(2) => panic!("{permit:?}"),
-        () = sleep(FEW_REQUESTS) => assert_eq!(stored(&site), [2, 0]),
+        () = sleep(FEW_REQUESTS) => assert_eq!(stored(&store), [2, 0]),
     }
     let (all, took) = timed(other.semaphore(NAME).acquire_many(3)).await;
     assert_eq!(all.unwrap().num_permits(), 3);
@@ -186,8 +186,8 @@ async fn a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit(flavour: Flavo
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_permit_that_is_gone_fails_no_other_release(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (keeper, operator) = (site.process().await, site.process().await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (keeper, operator) = (store.process().await, store.process().await);
     let semaphore = keeper.semaphore(NAME).permits(20);
     let held = join_all((0..20).map(|_| semaphore.acquire().map(Result::unwrap))).await;
     let id = held[10].ids().next().unwrap();
@@ -204,8 +204,8 @@ async fn a_permit_that_is_gone_fails_no_other_release(flavour: Flavour) {
 /// Both read that a permit is free, and both add one. Only their order decides.
 #[test(paused, model = Flavour::ALL)]
 async fn of_two_permits_beyond_the_total_only_the_first_is_held(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let [first, second] = site.processes::<2>().await.map(|keeper| keeper.semaphore(NAME));
+    let store = SimulatedSessionStore::on(flavour);
+    let [first, second] = store.processes::<2>().await.map(|keeper| keeper.semaphore(NAME));
     first.set_permits(1).await.unwrap();
     let both = tokio::join!(first.try_acquire(), second.try_acquire());
     assert!(
@@ -215,6 +215,6 @@ async fn of_two_permits_beyond_the_total_only_the_first_is_held(flavour: Flavour
         ),
         "{both:?}"
     );
-    assert_eq!(site.network.count(&commits(NAME).containing("add permit")), 2);
-    assert_eq!(stored(&site), [1, 0]);
+    assert_eq!(store.network.count(&commits(NAME).containing("add permit")), 2);
+    assert_eq!(stored(&store), [1, 0]);
 }

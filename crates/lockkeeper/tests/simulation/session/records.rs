@@ -6,7 +6,7 @@ use lockkeeper::{Barrier, Effect, Error, LatchEnd};
 use tokio::time::sleep;
 
 use super::*;
-use crate::fixture::{ROUND_TRIP, ms, secs, soon, timed, until};
+use crate::fixture::{ROUND_TRIP, ms, secs, soon, timed, wait_until};
 
 /// The start of the names under which a keeper stores the receipts for its writes.
 const RECEIPTS: &str = "lockkeeper_result";
@@ -14,9 +14,9 @@ const RECEIPTS: &str = "lockkeeper_result";
 /// The record is deleted and created again before the retry, so it cannot say what happened.
 #[test(paused, model = Flavour::ALL)]
 async fn a_count_down_whose_reply_is_lost_counts_once(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let keeper = site.process().await;
-    let (latch, other) = (keeper.latch("l"), site.process().await.latch("l"));
+    let store = SimulatedSessionStore::on(flavour);
+    let keeper = store.process().await;
+    let (latch, other) = (keeper.latch("l"), store.process().await.latch("l"));
     other.try_set_count(2).await.unwrap();
     keeper.link.on(commits("l")).nth(1).inject(Fault::DelayReply(secs(5)));
     let (left, ()) = tokio::join!(latch.count_down(), async {
@@ -26,14 +26,14 @@ async fn a_count_down_whose_reply_is_lost_counts_once(flavour: Flavour) {
     });
     assert_eq!((left.unwrap(), other.count().await.unwrap()), (1, 2));
     assert_eq!(keeper.link.count(&commits("l")), 1);
-    site.is_without(RECEIPTS).await;
+    store.wait_for_cleanup(RECEIPTS).await;
 }
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_count_down_is_not_retried_in_a_new_session(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let keeper = site.process_for(secs(3)).await;
-    let (latch, other) = (keeper.latch("l"), site.process().await.latch("l"));
+    let store = SimulatedSessionStore::on(flavour);
+    let keeper = store.process_for(secs(3)).await;
+    let (latch, other) = (keeper.latch("l"), store.process().await.latch("l"));
     other.try_set_count(5).await.unwrap();
     let write = keeper.link.on(commits("l")).nth(1).lose_replies();
     let (left, ()) = tokio::join!(latch.count_down(), async {
@@ -41,7 +41,7 @@ async fn a_count_down_is_not_retried_in_a_new_session(flavour: Flavour) {
         sleep(ROUND_TRIP).await;
         keeper.link.partition();
         // The receipt ends with the session.
-        site.is_without(RECEIPTS).await;
+        store.wait_for_cleanup(RECEIPTS).await;
         keeper.link.heal();
     });
     assert_eq!(left.unwrap_err().effect(), Effect::Possible);
@@ -52,8 +52,8 @@ async fn a_count_down_is_not_retried_in_a_new_session(flavour: Flavour) {
 /// The late request expects no record, and finds none again.
 #[test(paused, model = Flavour::ALL)]
 async fn a_change_that_arrives_after_its_retry_has_no_effect(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let keeper = site.process().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let keeper = store.process().await;
     let (semaphore, late) = (
         keeper.semaphore("s"),
         keeper.link.on(commits("s")).nth(1).hold_requests(),
@@ -68,18 +68,18 @@ async fn a_change_that_arrives_after_its_retry_has_no_effect(flavour: Flavour) {
     );
     assert!(semaphore.remove().await.unwrap());
     late.release();
-    site.network.wait_until_idle().await;
+    store.network.wait_until_idle().await;
     assert_eq!(
-        (site.model.record("s"), semaphore.total_permits().await.unwrap()),
+        (store.model.record("s"), semaphore.total_permits().await.unwrap()),
         (None, 0)
     );
 }
 
 #[test(paused, model = Flavour::ALL)]
 async fn an_arrival_whose_reply_is_lost_takes_one_seat(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let keeper = site.process().await;
-    let (barrier, other) = (keeper.barrier("b", 2), site.process().await.barrier("b", 2));
+    let store = SimulatedSessionStore::on(flavour);
+    let keeper = store.process().await;
+    let (barrier, other) = (keeper.barrier("b", 2), store.process().await.barrier("b", 2));
     // Without a record, the first write would only create that.
     other.reset().await.unwrap();
     for index in [0, 1] {
@@ -100,20 +100,20 @@ async fn an_arrival_whose_reply_is_lost_takes_one_seat(flavour: Flavour) {
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_participant_that_times_out_before_its_arrival_breaks_the_barrier(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let keeper = site.process().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let keeper = store.process().await;
     let (barrier, requests) = (keeper.barrier("b", 2), keeper.link.on(Matcher::any()).hold_requests());
     assert!(barrier.clone().max_wait(ms(200)).wait().await.is_err());
-    assert_eq!(site.model.record("b"), None);
+    assert_eq!(store.model.record("b"), None);
     requests.release();
     sleep(ms(20)).await;
-    assert!(site.process().await.barrier("b", 2).is_broken().await.unwrap());
+    assert!(store.process().await.barrier("b", 2).is_broken().await.unwrap());
 }
 
 #[test(paused, model = Flavour::ALL)]
 async fn competing_count_downs_all_succeed_and_leave_nothing(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let keepers = site.processes::<8>().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let keepers = store.processes::<8>().await;
     let latch = keepers[0].latch("done");
     latch.try_set_count(1_200).await.unwrap();
     let callers = keepers.iter().cycle().take(400).map(async |keeper| {
@@ -124,15 +124,15 @@ async fn competing_count_downs_all_succeed_and_leave_nothing(flavour: Flavour) {
     let mut counts = counts.concat();
     counts.sort_unstable();
     assert_eq!((end.unwrap(), counts), (LatchEnd::Open, (0..1_200).collect()));
-    site.is_without("done").await;
-    site.is_without(RECEIPTS).await;
+    store.wait_for_cleanup("done").await;
+    store.wait_for_cleanup(RECEIPTS).await;
 }
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_permit_is_either_drained_or_granted(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let keeper = site.process().await;
-    let (semaphore, other) = (keeper.semaphore("s"), site.process().await.semaphore("s"));
+    let store = SimulatedSessionStore::on(flavour);
+    let keeper = store.process().await;
+    let (semaphore, other) = (keeper.semaphore("s"), store.process().await.semaphore("s"));
     other.set_permits(5).await.unwrap();
     let drain = keeper.link.on(commits("s").containing("total=0")).hold_requests();
     let (drained, _permit) = tokio::join!(semaphore.drain_permits(), async {
@@ -146,14 +146,14 @@ async fn a_permit_is_either_drained_or_granted(flavour: Flavour) {
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_cancelled_wait_leaves_the_latch_at_the_next_clean_up(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let keeper = site.process().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let keeper = store.process().await;
     let latch = keeper.latch("l");
     latch.try_set_count(1).await.unwrap();
     tokio::select! {
         biased;
         end = latch.wait() => panic!("{end:?}"),
-        () = sleep(ms(20)) => assert_eq!(site.roles("l").len(), 1),
+        () = sleep(ms(20)) => assert_eq!(store.roles("l").len(), 1),
     }
     let answered = keeper
         .link
@@ -162,7 +162,7 @@ async fn a_cancelled_wait_leaves_the_latch_at_the_next_clean_up(flavour: Flavour
         .unwrap()
         .at
         + ROUND_TRIP;
-    until("the removal", || site.roles("l").is_empty()).await;
+    wait_until("the removal", || store.roles("l").is_empty()).await;
     let removal = keeper.link.calls(&Matcher::kind(CallKind::Remove).named("l"))[0].at;
     // The clean-up reads first.
     assert_eq!(removal - answered, ms(500) + ROUND_TRIP);
@@ -170,17 +170,17 @@ async fn a_cancelled_wait_leaves_the_latch_at_the_next_clean_up(flavour: Flavour
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_dead_process_breaks_its_round_and_returns_its_permits(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (dying, keeper) = (site.process_for(secs(3)).await, site.process().await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (dying, keeper) = (store.process_for(secs(3)).await, store.process().await);
     let _permit = dying.semaphore("s").permits(1).acquire().await.unwrap();
     let (barrier, other) = (dying.barrier("b", 3), keeper.barrier("b", 3).max_wait(secs(60)));
     let mut wait = Box::pin(barrier.wait());
     assert!(poll_immediate(&mut wait).await.is_none());
     sleep(ms(20)).await;
-    assert_eq!(site.roles("b"), ["participant"]);
+    assert_eq!(store.roles("b"), ["participant"]);
     dying.link.crash();
     let (left, semaphore) = (
-        site.model.session_time_left(&dying.link).unwrap(),
+        store.model.session_time_left(&dying.link).unwrap(),
         keeper.semaphore("s"),
     );
     let ((met, broke), (permit, granted)) = tokio::join!(timed(other.wait()), timed(semaphore.acquire()));
@@ -195,8 +195,8 @@ async fn a_dead_process_breaks_its_round_and_returns_its_permits(flavour: Flavou
 
 #[test(paused, model = Flavour::ALL)]
 async fn an_expired_semaphore_frees_its_name_without_its_creator(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let (creator, keeper) = (site.process().await, site.process().await);
+    let store = SimulatedSessionStore::on(flavour);
+    let (creator, keeper) = (store.process().await, store.process().await);
     for name in ["listed", "reused"] {
         assert!(creator.semaphore(name).try_set_permits_for(1, ms(500)).await.unwrap());
     }
@@ -207,22 +207,22 @@ async fn an_expired_semaphore_frees_its_name_without_its_creator(flavour: Flavou
     sleep(ms(10)).await;
     drop(keeper.mutex("reused").try_lock().await.unwrap());
     assert_eq!(keeper.scan("listed").unwrap().next().await.unwrap(), None);
-    assert!(site.model.record("listed").is_some(), "a listing writes nothing");
+    assert!(store.model.record("listed").is_some(), "a listing writes nothing");
 }
 
 /// A deposed primary lacks the receipt, and would have the permits added twice.
 #[test(paused)]
 async fn a_receipt_is_not_looked_for_on_a_deposed_primary() {
-    let site = Site::on(Postgres);
-    let keeper = site.process().await;
+    let store = SimulatedSessionStore::on(Postgres);
+    let keeper = store.process().await;
     let semaphore = keeper.semaphore("s");
     semaphore.set_permits(1).await.unwrap();
     sleep(ROUND_TRIP * 3).await;
-    site.model.depose();
-    site.network.clear_log();
+    store.model.depose();
+    store.network.clear_log();
     keeper.link.on(commits("s")).swallow_reply_then_reset();
     soon("the result", semaphore.add_permits(1)).await.unwrap();
     assert_eq!(keeper.link.count(&commits("s")), 1);
-    site.model.restart();
+    store.model.restart();
     assert_eq!(semaphore.available_permits().await.unwrap(), 2);
 }

@@ -7,15 +7,15 @@ use crate::fixture::{ROUND_TRIP, ms, soon, spawn, timed};
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_set_gives_way_to_nested_locks_and_keeps_its_place_in_the_queue(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let [keeper, peer, later] = site.processes().await;
+    let store = SimulatedSessionStore::on(flavour);
+    let [keeper, peer, later] = store.processes().await;
     let outer = peer.mutex("b").lock().await.unwrap();
     let both = keeper.multi_lock(["a", "b"]);
     let waiting = spawn(async move { both.lock().await });
     // On ZooKeeper, the first attempt also has an entry for a moment.
     sleep(ROUND_TRIP * 5).await;
-    assert_eq!(site.roles("b").len(), 2);
-    let behind = site.enqueue(&later, "b").await;
+    assert_eq!(store.roles("b").len(), 2);
+    let behind = store.enqueue(&later, "b").await;
 
     let (inner, waited) = timed(peer.mutex("a").lock()).await;
     assert!((ms(30)..=ms(100) + ROUND_TRIP).contains(&waited), "{waited:?}");

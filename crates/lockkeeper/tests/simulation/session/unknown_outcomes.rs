@@ -7,8 +7,8 @@ use lockkeeper::simulation::{CallKind, Fault, Flavour, Matcher};
 use lockkeeper::{Effect, Error, LatchEnd};
 use tokio::time::{sleep, timeout};
 
-use super::site::Process;
-use super::{Site, commits};
+use super::simulated_store::Process;
+use super::{SimulatedSessionStore, commits};
 use crate::fixture::{ROUND_TRIP, ms, spawn, timed};
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -18,8 +18,8 @@ const PARTITION: Duration = Duration::from_secs(5);
 const RECOVERY: Duration = Duration::from_millis(2_500);
 
 /// A process whose next write to `name` is lost, and its session with it.
-async fn cut_off_at_its_write(site: &Site, name: &str) -> Process {
-    let process = site.process_for(SESSION_TIMEOUT).await;
+async fn cut_off_at_its_write(store: &SimulatedSessionStore, name: &str) -> Process {
+    let process = store.process_for(SESSION_TIMEOUT).await;
     process
         .link
         .on(commits(name))
@@ -30,9 +30,9 @@ async fn cut_off_at_its_write(site: &Site, name: &str) -> Process {
 
 #[test(paused, model = Flavour::ALL)]
 async fn an_outcome_that_no_retry_can_learn_is_reported_at_once(flavour: Flavour) {
-    let site = Site::on(flavour);
-    site.process().await.latch("gate").try_set_count(2).await.unwrap();
-    let latch = cut_off_at_its_write(&site, "gate").await.latch("gate");
+    let store = SimulatedSessionStore::on(flavour);
+    store.process().await.latch("gate").try_set_count(2).await.unwrap();
+    let latch = cut_off_at_its_write(&store, "gate").await.latch("gate");
     let (result, took) = timed(latch.count_down()).await;
     let error = result.unwrap_err();
     assert!(
@@ -45,11 +45,11 @@ async fn an_outcome_that_no_retry_can_learn_is_reported_at_once(flavour: Flavour
 #[test(paused, model = Flavour::ALL)]
 async fn a_participant_that_is_told_of_a_break_has_broken_its_round(flavour: Flavour) {
     for parties in [2, 3] {
-        let site = Site::on(flavour);
-        let early = site.process().await.barrier("start", parties);
+        let store = SimulatedSessionStore::on(flavour);
+        let early = store.process().await.barrier("start", parties);
         let early = tokio::spawn(async move { early.wait().await });
         sleep(Duration::from_secs(1)).await;
-        let late = cut_off_at_its_write(&site, "start").await.barrier("start", parties);
+        let late = cut_off_at_its_write(&store, "start").await.barrier("start", parties);
         let result = late.wait().await;
         assert!(matches!(result, Err(Error::BarrierBroken { .. })), "{result:?}");
         let result = timeout(Duration::from_secs(1), early).await;
@@ -59,8 +59,8 @@ async fn a_participant_that_is_told_of_a_break_has_broken_its_round(flavour: Fla
 
 #[test(paused, model = Flavour::ALL)]
 async fn an_arrival_is_retried_if_its_lost_write_only_created_the_barrier(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let barrier = cut_off_at_its_write(&site, "start").await.barrier("start", 1);
+    let store = SimulatedSessionStore::on(flavour);
+    let barrier = cut_off_at_its_write(&store, "start").await.barrier("start", 1);
     assert!(barrier.wait().await.unwrap().is_leader());
 }
 
@@ -68,13 +68,13 @@ async fn an_arrival_is_retried_if_its_lost_write_only_created_the_barrier(flavou
 #[test(paused, model = Flavour::ALL)]
 async fn a_first_participant_that_is_told_of_a_break_has_broken_the_barrier(flavour: Flavour) {
     for other_is_later_by in [Duration::ZERO, RECOVERY * 2] {
-        let site = Site::on(flavour);
-        let (first, other) = (site.process_for(SESSION_TIMEOUT).await, site.process().await);
+        let store = SimulatedSessionStore::on(flavour);
+        let (first, other) = (store.process_for(SESSION_TIMEOUT).await, store.process().await);
         let arrival = first.link.on(commits("start")).nth(2);
         arrival.inject(Fault::Partition(PARTITION));
         let first = spawn(async move { first.barrier("start", 2).wait().await });
         sleep(PARTITION - ms(500)).await;
-        assert_eq!(site.model.record("start"), None);
+        assert_eq!(store.model.record("start"), None);
         sleep(other_is_later_by).await;
         let other = timeout(RECOVERY * 2, other.barrier("start", 2).wait()).await;
         let first = first.await.unwrap();
@@ -87,8 +87,8 @@ async fn a_first_participant_that_is_told_of_a_break_has_broken_the_barrier(flav
 #[test(paused, model = Flavour::ALL)]
 async fn a_participant_that_misses_the_opening_breaks_the_next_round_unless_it_has_left(flavour: Flavour) {
     for has_left in [false, true] {
-        let site = Site::on(flavour);
-        let (early, last) = (site.process().await, site.process_for(SESSION_TIMEOUT).await);
+        let store = SimulatedSessionStore::on(flavour);
+        let (early, last) = (store.process().await, store.process_for(SESSION_TIMEOUT).await);
         let (early, barrier) = (early.barrier("start", 2), last.barrier("start", 2));
         let early = spawn(async move {
             early.wait().await.unwrap();
@@ -113,9 +113,9 @@ async fn a_participant_that_misses_the_opening_breaks_the_next_round_unless_it_h
 
 #[test(paused, model = Flavour::ALL)]
 async fn an_arrival_in_doubt_does_not_break_a_barrier_that_was_reset_since(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let barrier = site.process().await.barrier("start", 3);
-    let late = cut_off_at_its_write(&site, "start").await.barrier("start", 3);
+    let store = SimulatedSessionStore::on(flavour);
+    let barrier = store.process().await.barrier("start", 3);
+    let late = cut_off_at_its_write(&store, "start").await.barrier("start", 3);
     let (_, late, ()) = tokio::join!(
         barrier.wait(),
         async {
@@ -133,8 +133,8 @@ async fn an_arrival_in_doubt_does_not_break_a_barrier_that_was_reset_since(flavo
 
 #[test(paused, model = Flavour::ALL)]
 async fn the_entry_of_a_waiter_is_removed_again_after_a_restore(flavour: Flavour) {
-    let site = Site::on(flavour);
-    let process = site.process_for(SESSION_TIMEOUT).await;
+    let store = SimulatedSessionStore::on(flavour);
+    let process = store.process_for(SESSION_TIMEOUT).await;
     let latch = process.latch("gate");
     latch.try_set_count(1).await.unwrap();
     let removal = process
@@ -147,18 +147,18 @@ async fn the_entry_of_a_waiter_is_removed_again_after_a_restore(flavour: Flavour
     };
     let backing_up = async {
         removal.fired().await;
-        let backup = site.model.back_up();
+        let backup = store.model.back_up();
         removal.release();
         backup
     };
     let (end, count, backup) = tokio::join!(latch.wait(), opening, backing_up);
     assert_eq!((end.unwrap(), count.unwrap()), (LatchEnd::Open, 0));
 
-    site.model.restore(backup);
-    assert_eq!(site.roles("gate"), ["participant"]);
+    store.model.restore(backup);
+    assert_eq!(store.roles("gate"), ["participant"]);
     // The record that the entry keeps must not in turn keep the entry.
     assert_eq!(latch.count().await.unwrap(), 0);
     sleep(SESSION_TIMEOUT * 2).await;
-    assert!(site.roles("gate").is_empty());
-    site.is_without("gate").await;
+    assert!(store.roles("gate").is_empty());
+    store.wait_for_cleanup("gate").await;
 }

@@ -180,14 +180,14 @@ async fn run(mix: &str) {
             "the first grant after a fault came after {waited:?}"
         );
     }
-    nothing_left(&server).await;
+    assert_nothing_left(&server).await;
 }
 
 /// Asserts that only expiring records remain after the leases.
 ///
 /// Two of Redisson's structures are exempt: the fenced mutex's token, and the fair mutex's queue. A killed waiter stays
 /// in that queue until the next request.
-async fn nothing_left(server: &RedisServer) {
+async fn assert_nothing_left(server: &RedisServer) {
     let ours = async || {
         let mut keys = server.keys().await;
         keys.retain(|key| !key.starts_with("redisson_lock_"));

@@ -8,7 +8,7 @@ use lockkeeper_testkit::Matcher;
 use super::checker::Promise;
 use super::driver::Run;
 use super::job::{HOT, Job, Work};
-use crate::fixture::{Bed, LONG_TIMEOUT, ms};
+use crate::fixture::{LONG_TIMEOUT, ProxiedRedis, ms};
 
 const LEASE: Duration = ms(800);
 const NAMES: [&str; 2] = [HOT, "warm"];
@@ -25,19 +25,19 @@ enum Fault {
 
 #[test(long, multi_thread)]
 async fn three_nodes() {
-    run(Bed::quorum(3, Layout::Redisson)).await;
+    run(ProxiedRedis::quorum(3, Layout::Redisson)).await;
 }
 
 #[test(long, multi_thread)]
 async fn five_nodes() {
-    run(Bed::quorum(5, Layout::Plain)).await;
+    run(ProxiedRedis::quorum(5, Layout::Plain)).await;
 }
 
-async fn run(bed: Bed) {
+async fn run(redis: ProxiedRedis) {
     use Fault::{Delay, Freeze, Outage, Reset, Restart, RestartMinority};
 
     let job = Job {
-        layout: bed.layout,
+        layout: redis.layout,
         leases: vec![Lease::renewed(LEASE), Lease::fixed(LEASE)],
         // A renewed hold survives that, and a fixed one is lost.
         long_hold: Some((24, LEASE + LEASE / 4)),
@@ -48,7 +48,7 @@ async fn run(bed: Bed) {
         NAMES.map(|name| job.doing(&[Work::Mutex], &[name])).into(),
         LONG_TIMEOUT,
     );
-    let url = bed.forgetful_url() + "&response-timeout=300ms";
+    let url = redis.forgetful_url() + "&response-timeout=300ms";
     let mut keepers = Vec::new();
     for index in 0..3 {
         keepers.push(Keeper::connect(&url).await.unwrap());
@@ -56,22 +56,22 @@ async fn run(bed: Bed) {
     }
     let faults = [Restart, Freeze, Reset, Delay, Outage, RestartMinority];
     run.repeat(&faults, Duration::ZERO, async |run, fault| {
-        inject(run, &bed, fault).await;
+        inject(run, &redis, fault).await;
     })
     .await;
     run.is_served(1).await;
     run.check(Promise::Exclusion).await;
     for name in NAMES {
-        bed.everywhere(name, 0).await;
+        redis.wait_for_copies(name, 0).await;
     }
 }
 
 /// The consequences of a fault may last into the next one.
-async fn inject(run: &mut Run, bed: &Bed, fault: Fault) {
+async fn inject(run: &mut Run, redis: &ProxiedRedis, fault: Fault) {
     tokio::time::sleep(ms(run.random.u64(100..400))).await;
-    let nodes = bed.servers.len();
+    let nodes = redis.servers.len();
     let node = run.random.usize(..nodes);
-    let (server, proxy) = (&bed.servers[node], &bed.proxies[node]);
+    let (server, proxy) = (&redis.servers[node], &redis.proxies[node]);
     match fault {
         Fault::Restart => server.restart_empty(),
         Fault::Freeze => {
@@ -90,6 +90,6 @@ async fn inject(run: &mut Run, bed: &Bed, fault: Fault) {
             run.sleep_up_to(ms(600)).await;
             server.restart_empty();
         }
-        Fault::RestartMinority => (0..nodes / 2).for_each(|step| bed.servers[(node + step) % nodes].restart_empty()),
+        Fault::RestartMinority => (0..nodes / 2).for_each(|step| redis.servers[(node + step) % nodes].restart_empty()),
     }
 }

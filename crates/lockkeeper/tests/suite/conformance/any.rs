@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep, timeout};
 use super::capability::Capability;
 use super::multi::{NAMES, is_free};
 use super::timing::{assert_just_expired, cancel, let_others_run, times_out};
-use super::{Stage, Stages};
-use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, succeeding, until};
+use super::{StoreSet, StoreUnderTest};
+use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, succeeding, wait_for};
 
-const STAGES: Stages = Stages::ONE_LAYOUT;
+const STORES: StoreSet = StoreSet::ONE_LAYOUT;
 
 fn numbered(count: usize) -> Vec<String> {
     (0..count).map(|number| format!("id:{number}")).collect()
@@ -52,16 +52,16 @@ async fn quiet_waiter(keeper: &Keeper, names: &[impl AsRef<str>]) -> JoinHandle<
 
 async fn no_waiter_is_left(keeper: &Keeper) {
     for name in NAMES {
-        until("no waiter", async || {
+        wait_for("no waiter", async || {
             keeper.inspect(name).await.unwrap().waiting.is_empty()
         })
         .await;
     }
 }
 
-#[test(on = STAGES.load())]
-async fn a_hundred_callers_get_one_name_each(stage: Stage) {
-    let keepers = join_all((0..4).map(|_| stage.keeper())).await;
+#[test(on = STORES.load())]
+async fn a_hundred_callers_get_one_name_each(store: StoreUnderTest) {
+    let keepers = join_all((0..4).map(|_| store.keeper())).await;
     let names = numbered(100);
 
     let mut callers = JoinSet::new();
@@ -76,10 +76,10 @@ async fn a_hundred_callers_get_one_name_each(stage: Stage) {
     assert_eq!(found.holders[0].owner, guards[0].owner());
 }
 
-#[test(on = STAGES.needing(&[Capability::PlainLayout]))]
-async fn a_waiter_in_the_plain_layout_gets_the_name_that_is_released(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let other = stage.keeper().await;
+#[test(on = STORES.needing(&[Capability::PlainLayout]))]
+async fn a_waiter_in_the_plain_layout_gets_the_name_that_is_released(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let names = numbered(8);
     let mut held = try_join_all(
         names
@@ -92,7 +92,7 @@ async fn a_waiter_in_the_plain_layout_gets_the_name_that_is_released(stage: Stag
     let ids = keeper.any_mutex(&names).layout(Layout::Plain);
     let before = keeper.round_trips();
     let waiting = spawn(async move { ids.lock().await });
-    until("a search", async || keeper.round_trips() > before + 8).await;
+    wait_for("a search", async || keeper.round_trips() > before + 8).await;
 
     held.remove(5).unlock().await.unwrap();
     let guard = soon("the free name", waiting).await.unwrap().unwrap();
@@ -100,9 +100,9 @@ async fn a_waiter_in_the_plain_layout_gets_the_name_that_is_released(stage: Stag
     assert_eq!(other.inspect("id:5").await.unwrap().layout, Some(Layout::Plain));
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn callers_start_at_different_names(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.shared_layer())]
+async fn callers_start_at_different_names(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let mut chosen = BTreeSet::new();
     for _ in 0..20 {
         let ids = keeper.any_mutex(numbered(100));
@@ -115,10 +115,10 @@ async fn callers_start_at_different_names(stage: Stage) {
     assert!(chosen.len() > 5, "{chosen:?}");
 }
 
-#[test(on = STAGES.load())]
-async fn the_only_free_one_of_1024_is_found_at_once(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let other = stage.keeper().await;
+#[test(on = STORES.load())]
+async fn the_only_free_one_of_1024_is_found_at_once(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let names = numbered(1_024);
     let _held = hold_all(&other, &names[1..]).await;
     let ids = keeper.any_mutex(&names);
@@ -133,15 +133,15 @@ async fn the_only_free_one_of_1024_is_found_at_once(stage: Stage) {
 
         assert_eq!(guard.name(), "id:0");
         // The embedded engine runs in virtual time, which passes only if the caller waits for a timer.
-        assert!(stage.url().is_some() || took.is_zero(), "{took:?}");
-        assert!(!stage.has_sessions() || requests < 500, "{requests} requests");
+        assert!(store.url().is_some() || took.is_zero(), "{took:?}");
+        assert!(!store.has_sessions() || requests < 500, "{requests} requests");
         guard.unlock().await.unwrap();
     }
 }
 
-#[test(on = STAGES.core())]
-async fn a_release_of_any_name_wakes_a_waiter(stage: Stage) {
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.core())]
+async fn a_release_of_any_name_wakes_a_waiter(store: StoreUnderTest) {
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
     let names = numbered(6);
     let mut held = try_join_all(names.iter().map(async |name| other.mutex(name).lock().await))
         .await
@@ -163,10 +163,10 @@ async fn a_release_of_any_name_wakes_a_waiter(stage: Stage) {
     }
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_name_whose_holder_crashed_is_found(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let other = stage.keeper().await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_name_whose_holder_crashed_is_found(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let names = numbered(50);
     let _held = hold_all(&other, &names[1..]).await;
     let crashed = other.mutex("id:0").lease(Lease::fixed(ms(500)));
@@ -178,10 +178,10 @@ async fn a_name_whose_holder_crashed_is_found(stage: Stage) {
     assert_just_expired(began, ms(500));
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn waiters_share_their_reads_and_are_quiet(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let other = stage.keeper().await;
+#[test(on = STORES.in_virtual_time())]
+async fn waiters_share_their_reads_and_are_quiet(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let names = numbered(1_024);
     let _held = hold_all(&other, &names[1..]).await;
     let last = other.mutex("id:0").lock().await.unwrap();
@@ -194,7 +194,7 @@ async fn waiters_share_their_reads_and_are_quiet(stage: Stage) {
     }
 
     // On sessions, one request may read many names.
-    falls_quiet(&keeper, before + if stage.has_sessions() { 20 } else { 2_048 }).await;
+    falls_quiet(&keeper, before + if store.has_sessions() { 20 } else { 2_048 }).await;
     let requests = keeper.round_trips() - before;
     assert!(requests < 6 * 1_024, "{requests} requests");
 
@@ -203,11 +203,11 @@ async fn waiters_share_their_reads_and_are_quiet(stage: Stage) {
     assert_eq!(guard.name(), "id:0");
 }
 
-#[test(on = STAGES.load())]
-async fn a_waiter_for_many_names_is_woken(stage: Stage) {
+#[test(on = STORES.load())]
+async fn a_waiter_for_many_names_is_woken(store: StoreUnderTest) {
     // On sessions each name has a watch, which is slow in a build without optimization.
-    let names = numbered(if stage.has_sessions() { 128 } else { 1_024 });
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+    let names = numbered(if store.has_sessions() { 128 } else { 1_024 });
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
     let _held = hold_all(&other, &names[1..]).await;
     let last = other.mutex("id:0").lock().await.unwrap();
     let waiting = quiet_waiter(&keeper, &names).await;
@@ -217,9 +217,9 @@ async fn a_waiter_for_many_names_is_woken(stage: Stage) {
     assert_eq!(guard.name(), "id:0");
 }
 
-#[test(on = STAGES)]
-async fn more_callers_than_names_take_turns(stage: Stage) {
-    let keepers = join_all((0..3).map(|_| stage.keeper())).await;
+#[test(on = STORES)]
+async fn more_callers_than_names_take_turns(store: StoreUnderTest) {
+    let keepers = join_all((0..3).map(|_| store.keeper())).await;
     let users = NAMES.map(|_| tokio::sync::Mutex::new(0));
 
     let callers = keepers.iter().cycle().take(12).map(async |keeper| {
@@ -234,17 +234,17 @@ async fn more_callers_than_names_take_turns(stage: Stage) {
     timeout(ALL_ROUNDS, join_all(callers)).await.unwrap();
 
     for name in NAMES {
-        until("no caller to keep a second name", async || {
+        wait_for("no caller to keep a second name", async || {
             is_free(&keepers[0], name).await
         })
         .await;
     }
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_holder_that_locks_again_at_once_starves_no_waiter(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let other = stage.keeper().await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_holder_that_locks_again_at_once_starves_no_waiter(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let names = numbered(50);
     let _held = hold_all(&other, &names[1..]).await;
     let mutex = other.mutex("id:0");
@@ -264,19 +264,19 @@ async fn a_holder_that_locks_again_at_once_starves_no_waiter(stage: Stage) {
     rival.abort();
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_standing_queue_starves_no_waiter(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let other = stage.keeper().await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_standing_queue_starves_no_waiter(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let names = numbered(50);
     let _held = hold_all(&other, &names[1..]).await;
 
     let mut rivals = JoinSet::new();
-    for rival in join_all((0..4).map(|_| stage.keeper())).await {
+    for rival in join_all((0..4).map(|_| store.keeper())).await {
         let mutex = rival.mutex("id:0");
         rivals.spawn(async move { while mutex.run(|_| succeeding(sleep(ms(50)))).await.is_ok() {} });
     }
-    until("a queue", async || {
+    wait_for("a queue", async || {
         other.inspect("id:0").await.unwrap().waiting.len() > 1
     })
     .await;
@@ -285,9 +285,9 @@ async fn a_standing_queue_starves_no_waiter(stage: Stage) {
     assert_eq!(guard.name(), "id:0");
 }
 
-#[test(on = STAGES)]
-async fn a_call_that_fails_leaves_nothing(stage: Stage) {
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_call_that_fails_leaves_nothing(store: StoreUnderTest) {
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
     let _held = other.multi_lock(NAMES).lock().await.unwrap();
     assert_eq!(
         keeper.any_mutex(NAMES).try_lock().await.unwrap_err().to_string(),
@@ -304,17 +304,17 @@ async fn a_call_that_fails_leaves_nothing(stage: Stage) {
     ));
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_wait_that_times_out_leaves_nothing(stage: Stage) {
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn a_wait_that_times_out_leaves_nothing(store: StoreUnderTest) {
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
     let _held = other.multi_lock(NAMES).lock().await.unwrap();
     times_out(ms(200), keeper.any_mutex(NAMES).max_wait(ms(200)).lock()).await;
     no_waiter_is_left(&other).await;
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn names_are_checked_before_anything_is_sent(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.shared_layer())]
+async fn names_are_checked_before_anything_is_sent(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let before = keeper.round_trips();
 
     for (ids, expected) in [

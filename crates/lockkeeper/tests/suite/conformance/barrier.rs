@@ -8,10 +8,10 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use super::capability::Capability;
 use super::timing::{cancel, let_others_run, times_out};
-use super::{Stage, Stages};
-use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, until};
+use super::{StoreSet, StoreUnderTest};
+use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, wait_for};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 type Waiting = JoinHandle<Result<BarrierRound, Error>>;
 
@@ -21,7 +21,7 @@ pub(super) fn coming(barrier: &Barrier) -> Waiting {
 }
 
 pub(super) async fn becomes(barrier: &Barrier, waiting: u32) {
-    until(&format!("{waiting} parties"), async || {
+    wait_for(&format!("{waiting} parties"), async || {
         let found = barrier.waiting().await.unwrap();
         if found == waiting { Ok(()) } else { Err(found) }
     })
@@ -29,8 +29,8 @@ pub(super) async fn becomes(barrier: &Barrier, waiting: u32) {
 }
 
 /// The numbers of parties and of waiting participants, and 1 if the barrier is broken.
-pub(super) async fn counts(stage: &Stage, name: &str) -> [u32; 3] {
-    let found = stage.keeper().await.inspect(name).await.unwrap();
+pub(super) async fn counts(store: &StoreUnderTest, name: &str) -> [u32; 3] {
+    let found = store.keeper().await.inspect(name).await.unwrap();
     [
         found.parties().unwrap(),
         found.waiting.len().try_into().unwrap(),
@@ -46,17 +46,17 @@ pub(super) fn is_broken<T: std::fmt::Debug>(outcome: &Result<T, Error>, name: &s
 }
 
 /// Handles to one barrier from `processes` separate keepers.
-pub(super) async fn seen_by(stage: &Stage, processes: usize, name: &str, parties: u32) -> Vec<Barrier> {
+pub(super) async fn seen_by(store: &StoreUnderTest, processes: usize, name: &str, parties: u32) -> Vec<Barrier> {
     let mut barriers = Vec::new();
     for _ in 0..processes {
-        barriers.push(stage.keeper().await.barrier(name, parties));
+        barriers.push(store.keeper().await.barrier(name, parties));
     }
     barriers
 }
 
 /// Runs `meanwhile` with a third participant while a round of two runs its action. That participant then arrives.
-async fn during_the_action(stage: &Stage, meanwhile: impl AsyncFnOnce(&Barrier)) {
-    let barriers = seen_by(stage, 3, "full", 2).await;
+async fn during_the_action(store: &StoreUnderTest, meanwhile: impl AsyncFnOnce(&Barrier)) {
+    let barriers = seen_by(store, 3, "full", 2).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
 
@@ -75,7 +75,7 @@ async fn during_the_action(stage: &Stage, meanwhile: impl AsyncFnOnce(&Barrier))
 
     meanwhile(&barriers[2]).await;
     let early = coming(&barriers[2]);
-    let_others_run(&stage.keeper().await).await;
+    let_others_run(&store.keeper().await).await;
     assert!(!waiting.is_finished());
 
     end.send(()).unwrap();
@@ -87,9 +87,9 @@ async fn during_the_action(stage: &Stage, meanwhile: impl AsyncFnOnce(&Barrier))
     assert_eq!(soon("the early one", early).await.unwrap().unwrap().round, next.round);
 }
 
-#[test(on = STAGES.core())]
-async fn participants_of_all_processes_meet(stage: Stage) {
-    let barriers = seen_by(&stage, 3, "meet", 6).await;
+#[test(on = STORES.core())]
+async fn participants_of_all_processes_meet(store: StoreUnderTest) {
+    let barriers = seen_by(&store, 3, "meet", 6).await;
 
     let mut parties = JoinSet::new();
     for number in 0..6 {
@@ -106,16 +106,16 @@ async fn participants_of_all_processes_meet(stage: Stage) {
     let leaders: Vec<_> = met.iter().filter(|round| round.is_leader()).collect();
     assert!(leaders.len() == 1 && leaders[0].index == 5, "{met:?}");
 
-    assert_eq!(counts(&stage, "meet").await, [6, 0, 0]);
-    let found = stage.keeper().await.inspect("meet").await.unwrap();
+    assert_eq!(counts(&store, "meet").await, [6, 0, 0]);
+    let found = store.keeper().await.inspect("meet").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Barrier));
     assert!(found.holders.is_empty());
 }
 
-#[test(on = STAGES)]
-async fn inspection_reports_waiters_and_broken_rounds(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "looked at", 3).await;
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn inspection_reports_waiters_and_broken_rounds(store: StoreUnderTest) {
+    let barriers = seen_by(&store, 2, "looked at", 3).await;
+    let keeper = store.keeper().await;
     let lease = Lease::renewed(Duration::from_secs(60));
     let first = coming(&barriers[0].clone().lease(lease));
     becomes(&barriers[1], 1).await;
@@ -123,7 +123,7 @@ async fn inspection_reports_waiters_and_broken_rounds(stage: Stage) {
     let found = keeper.inspect("looked at").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Barrier));
     assert_eq!(found.waiting.len(), 1);
-    stage.check_ttl(found.waiting[0].time_left, lease.duration() / 2..=lease.duration());
+    store.check_ttl(found.waiting[0].time_left, lease.duration() / 2..=lease.duration());
     assert_eq!((found.parties(), found.is_broken()), (Some(3), false));
 
     let second = coming(&barriers[1]);
@@ -137,9 +137,9 @@ async fn inspection_reports_waiters_and_broken_rounds(stage: Stage) {
     );
 }
 
-#[test(on = STAGES)]
-async fn no_participant_continues_before_all_have_arrived(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "all", 3).await;
+#[test(on = STORES)]
+async fn no_participant_continues_before_all_have_arrived(store: StoreUnderTest) {
+    let barriers = seen_by(&store, 2, "all", 3).await;
     let first = coming(&barriers[0]);
     becomes(&barriers[1], 1).await;
     let second = coming(&barriers[1]);
@@ -159,11 +159,11 @@ async fn no_participant_continues_before_all_have_arrived(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn rounds_follow_each_other_and_rise(stage: Stage) {
+#[test(on = STORES)]
+async fn rounds_follow_each_other_and_rise(store: StoreUnderTest) {
     const PARTIES: u32 = 4;
     const ROUNDS: u64 = 25;
-    let barriers = seen_by(&stage, 2, "rounds", PARTIES).await;
+    let barriers = seen_by(&store, 2, "rounds", PARTIES).await;
     let here = Arc::new(AtomicU64::new(0));
 
     let mut parties = JoinSet::new();
@@ -192,18 +192,18 @@ async fn rounds_follow_each_other_and_rise(stage: Stage) {
     tokio::time::timeout(ALL_ROUNDS, parties.join_all()).await.unwrap();
 }
 
-#[test(on = STAGES)]
-async fn a_barrier_of_one_never_waits(stage: Stage) {
-    let barrier = stage.keeper().await.barrier("alone", 1);
+#[test(on = STORES)]
+async fn a_barrier_of_one_never_waits(store: StoreUnderTest) {
+    let barrier = store.keeper().await.barrier("alone", 1);
     let first = soon("a round", barrier.wait()).await.unwrap();
     let second = soon("a round", barrier.wait()).await.unwrap();
     assert!(first.is_leader() && second.is_leader() && second.round > first.round);
 }
 
-#[test(on = STAGES)]
-async fn the_last_arrival_runs_the_action_before_the_barrier_opens(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "act", 3).await;
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn the_last_arrival_runs_the_action_before_the_barrier_opens(store: StoreUnderTest) {
+    let barriers = seen_by(&store, 2, "act", 3).await;
+    let keeper = store.keeper().await;
     for _ in 0..3 {
         let acted = Arc::new(AtomicU32::new(0));
         let mut parties = JoinSet::new();
@@ -230,15 +230,15 @@ async fn the_last_arrival_runs_the_action_before_the_barrier_opens(stage: Stage)
     }
 }
 
-#[test(on = STAGES)]
-async fn an_arrival_during_the_action_joins_the_next_round(stage: Stage) {
-    during_the_action(&stage, async |_| {}).await;
+#[test(on = STORES)]
+async fn an_arrival_during_the_action_joins_the_next_round(store: StoreUnderTest) {
+    during_the_action(&store, async |_| {}).await;
 }
 
 /// A late arrival does not open the round, run its action, or break it by leaving.
-#[test(on = STAGES.in_virtual_time())]
-async fn an_attempt_during_the_action_changes_nothing(stage: Stage) {
-    during_the_action(&stage, async |late| {
+#[test(on = STORES.in_virtual_time())]
+async fn an_attempt_during_the_action_changes_nothing(store: StoreUnderTest) {
+    during_the_action(&store, async |late| {
         let attempt = late.clone().max_wait(Duration::ZERO);
         times_out(Duration::ZERO, attempt.wait()).await;
         let twice = async || -> Result<(), Error> { panic!("a second action in one round") };
@@ -247,9 +247,9 @@ async fn an_attempt_during_the_action_changes_nothing(stage: Stage) {
     .await;
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_waiting_participant_outlives_its_lease(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "patient", 2).await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_waiting_participant_outlives_its_lease(store: StoreUnderTest) {
+    let barriers = seen_by(&store, 2, "patient", 2).await;
     let lease = ms(200);
     let waiting = coming(&barriers[0].clone().lease(Lease::renewed(lease)));
     becomes(&barriers[1], 1).await;
@@ -260,9 +260,9 @@ async fn a_waiting_participant_outlives_its_lease(stage: Stage) {
 }
 
 /// From redisson/redisson#4033.
-#[test(on = STAGES.in_virtual_time())]
-async fn a_zero_timeout_is_one_attempt(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "zero", 2).await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_zero_timeout_is_one_attempt(store: StoreUnderTest) {
+    let barriers = seen_by(&store, 2, "zero", 2).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
 
@@ -277,29 +277,29 @@ async fn a_zero_timeout_is_one_attempt(stage: Stage) {
 }
 
 /// From redisson/redisson#4023.
-#[test(on = STAGES)]
-async fn another_number_of_participants_is_reported(stage: Stage) {
-    let keepers = [stage.keeper().await, stage.keeper().await];
+#[test(on = STORES)]
+async fn another_number_of_participants_is_reported(store: StoreUnderTest) {
+    let keepers = [store.keeper().await, store.keeper().await];
     let (two, three) = (keepers[0].barrier("parties", 2), keepers[1].barrier("parties", 3));
     let waiting = coming(&two);
     becomes(&two, 1).await;
 
     assert_invalid(soon("a rejection", three.wait()).await, "expects 2 participants, not 3");
-    assert_eq!(counts(&stage, "parties").await[0], 2);
+    assert_eq!(counts(&store, "parties").await[0], 2);
     assert!(!waiting.is_finished(), "nobody else is bothered");
 
     soon("the second of two", two.wait()).await.unwrap();
     soon("the first of two", waiting).await.unwrap().unwrap();
 
     three.reset().await.unwrap();
-    assert_eq!(counts(&stage, "parties").await[0], 3);
+    assert_eq!(counts(&store, "parties").await[0], 3);
     assert_invalid(soon("a rejection", two.wait()).await, "expects 3 participants, not 2");
 }
 
 /// From redisson/redisson#4023.
-#[test(on = STAGES)]
-async fn a_name_of_another_kind_is_reported(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn a_name_of_another_kind_is_reported(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let guard = keeper.mutex("lock").lock().await.unwrap();
     let barrier = keeper.barrier("lock", 2);
 
@@ -314,7 +314,7 @@ async fn a_name_of_another_kind_is_reported(stage: Stage) {
             }) => {
                 assert_eq!(
                     (&*name, wanted, found),
-                    ("lock", ObjectKind::Barrier, stage.kind_of_mutex())
+                    ("lock", ObjectKind::Barrier, store.kind_of_mutex())
                 );
             }
             other => panic!("{other:?}"),
@@ -325,9 +325,9 @@ async fn a_name_of_another_kind_is_reported(stage: Stage) {
 }
 
 /// From redisson/redisson#4023.
-#[test(on = STAGES)]
-async fn other_kinds_reject_the_name_of_a_barrier(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn other_kinds_reject_the_name_of_a_barrier(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let barrier = keeper.barrier("taken", 1);
     barrier.wait().await.unwrap();
 
@@ -348,7 +348,7 @@ async fn other_kinds_reject_the_name_of_a_barrier(stage: Stage) {
     ] {
         match rejected {
             Err(Error::WrongKind { name, found, .. }) => assert_eq!((&*name, found), ("taken", ObjectKind::Barrier)),
-            Err(Error::Unsupported { .. }) if stage.has_sessions() => {}
+            Err(Error::Unsupported { .. }) if store.has_sessions() => {}
             other => panic!("{other:?}"),
         }
     }
@@ -356,9 +356,9 @@ async fn other_kinds_reject_the_name_of_a_barrier(stage: Stage) {
     assert!(!barrier.is_broken().await.unwrap(), "nothing was changed");
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn bad_arguments_are_rejected_before_anything_is_sent(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.shared_layer())]
+async fn bad_arguments_are_rejected_before_anything_is_sent(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let before = keeper.round_trips();
 
     assert_invalid(keeper.barrier("x", 0).wait().await, "at least one participant");

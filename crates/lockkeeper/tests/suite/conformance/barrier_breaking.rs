@@ -8,15 +8,15 @@ use lockkeeper::{Error, Keeper, Lease};
 use super::barrier::{becomes, coming, counts, is_broken, seen_by};
 use super::capability::Capability;
 use super::timing::times_out;
-use super::{Stage, Stages};
+use super::{StoreSet, StoreUnderTest};
 use crate::fixture::clock::SteeredClock;
-use crate::fixture::{ms, soon, spawn, until};
+use crate::fixture::{ms, soon, spawn, wait_for};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
-#[test(on = STAGES)]
-async fn an_action_that_fails_breaks_the_barrier(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "fails", 2).await;
+#[test(on = STORES)]
+async fn an_action_that_fails_breaks_the_barrier(store: StoreUnderTest) {
+    let barriers = seen_by(&store, 2, "fails", 2).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
 
@@ -27,9 +27,9 @@ async fn an_action_that_fails_breaks_the_barrier(stage: Stage) {
     assert!(barriers[0].is_broken().await.unwrap());
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn an_action_that_panics_breaks_the_barrier(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "panics", 2).await;
+#[test(on = STORES.shared_layer())]
+async fn an_action_that_panics_breaks_the_barrier(store: StoreUnderTest) {
+    let barriers = seen_by(&store, 2, "panics", 2).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
 
@@ -42,9 +42,9 @@ async fn an_action_that_panics_breaks_the_barrier(stage: Stage) {
     is_broken(&soon("the other", waiting).await.unwrap(), "panics");
 }
 
-#[test(on = STAGES)]
-async fn an_action_is_cancelled_when_its_round_is_broken(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "cancelled", 2).await;
+#[test(on = STORES)]
+async fn an_action_is_cancelled_when_its_round_is_broken(store: StoreUnderTest) {
+    let barriers = seen_by(&store, 2, "cancelled", 2).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
 
@@ -64,9 +64,9 @@ async fn an_action_is_cancelled_when_its_round_is_broken(stage: Stage) {
     is_broken(&soon("the cancelled action", acting).await.unwrap(), "cancelled");
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_wait_that_times_out_breaks_the_barrier_for_all(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "timed", 3).await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_wait_that_times_out_breaks_the_barrier_for_all(store: StoreUnderTest) {
+    let barriers = seen_by(&store, 2, "timed", 3).await;
     let waiting = coming(&barriers[0]);
     becomes(&barriers[0], 1).await;
 
@@ -79,9 +79,9 @@ async fn a_wait_that_times_out_breaks_the_barrier_for_all(stage: Stage) {
     is_broken(&soon("one that comes later", barriers[0].wait()).await, "timed");
 }
 
-#[test(on = STAGES.core())]
-async fn a_dropped_wait_breaks_the_barrier_for_all(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "dropped", 3).await;
+#[test(on = STORES.core())]
+async fn a_dropped_wait_breaks_the_barrier_for_all(store: StoreUnderTest) {
+    let barriers = seen_by(&store, 2, "dropped", 3).await;
     let (stays, goes) = (coming(&barriers[0]), coming(&barriers[1]));
     becomes(&barriers[0], 2).await;
     goes.abort();
@@ -141,13 +141,13 @@ async fn a_participant_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
     is_broken(&soon("the end of its lease", waiting).await.unwrap(), "deaf");
 }
 
-#[test(on = STAGES)]
-async fn a_broken_barrier_stays_so_until_it_is_reset(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "broken", 2).await;
+#[test(on = STORES)]
+async fn a_broken_barrier_stays_so_until_it_is_reset(store: StoreUnderTest) {
+    let barriers = seen_by(&store, 2, "broken", 2).await;
 
     // Only a zero timeout is sure to arrive before it leaves.
     assert!(barriers[0].clone().max_wait(Duration::ZERO).wait().await.is_err());
-    until("a broken barrier", async || barriers[1].is_broken().await.unwrap()).await;
+    wait_for("a broken barrier", async || barriers[1].is_broken().await.unwrap()).await;
     for _ in 0..3 {
         is_broken(&soon("an error", barriers[1].wait()).await, "broken");
     }
@@ -159,9 +159,9 @@ async fn a_broken_barrier_stays_so_until_it_is_reset(stage: Stage) {
     assert_eq!(soon("the first", waiting).await.unwrap().unwrap().round, met.round);
 }
 
-#[test(on = STAGES.core())]
-async fn a_reset_breaks_the_round_and_starts_a_new_one(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "reset", 3).await;
+#[test(on = STORES.core())]
+async fn a_reset_breaks_the_round_and_starts_a_new_one(store: StoreUnderTest) {
+    let barriers = seen_by(&store, 2, "reset", 3).await;
     let waiting = [coming(&barriers[0]), coming(&barriers[1])];
     becomes(&barriers[0], 2).await;
 
@@ -169,7 +169,7 @@ async fn a_reset_breaks_the_round_and_starts_a_new_one(stage: Stage) {
     for waiting in waiting {
         is_broken(&soon("those who waited", waiting).await.unwrap(), "reset");
     }
-    assert_eq!(counts(&stage, "reset").await, [3, 0, 0]);
+    assert_eq!(counts(&store, "reset").await, [3, 0, 0]);
 
     let waiting = [coming(&barriers[0]), coming(&barriers[1])];
     soon("the third", barriers[0].wait()).await.unwrap();
@@ -178,9 +178,9 @@ async fn a_reset_breaks_the_round_and_starts_a_new_one(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn a_reset_of_an_idle_barrier_breaks_nothing(stage: Stage) {
-    let barriers = seen_by(&stage, 2, "idle", 2).await;
+#[test(on = STORES)]
+async fn a_reset_of_an_idle_barrier_breaks_nothing(store: StoreUnderTest) {
+    let barriers = seen_by(&store, 2, "idle", 2).await;
     barriers[0].reset().await.unwrap();
     let waiting = coming(&barriers[0]);
     let first = soon("a round", barriers[1].wait()).await.unwrap();
@@ -193,9 +193,9 @@ async fn a_reset_of_an_idle_barrier_breaks_nothing(stage: Stage) {
     assert!(second.round > first.round);
 }
 
-#[test(on = STAGES)]
-async fn closing_the_keeper_breaks_the_round_at_once(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn closing_the_keeper_breaks_the_round_at_once(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let stays = coming(&second.barrier("closing", 3));
     let barrier = first.barrier("closing", 3);
     let goes = coming(&barrier);

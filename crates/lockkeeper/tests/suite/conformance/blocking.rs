@@ -1,4 +1,4 @@
-//! The blocking API behaves like the async API. A separate runtime sets up the stage.
+//! The blocking API behaves like the async API. A separate runtime sets up the store.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,40 +8,40 @@ use lockkeeper::{Error, Keeper, Mutex, Unlocked};
 use tokio::runtime::Runtime;
 
 use super::capability::Capability;
-use super::{Stage, Stages};
+use super::{StoreSet, StoreUnderTest};
 
-const STAGES: Stages = Stages::BOTH_LAYOUTS;
+const STORES: StoreSet = StoreSet::BOTH_LAYOUTS;
 
 /// Two keepers on one engine, created outside a runtime.
 pub(crate) struct Pair {
     pub(super) first: Keeper,
     pub(super) second: Keeper,
-    pub(super) stage: Stage,
+    pub(super) store: StoreUnderTest,
 }
 
 impl Pair {
-    pub(super) fn on(stage: Stage, runtime: &Runtime) -> Self {
-        let [first, second] = match stage.url() {
+    pub(super) fn on(store: StoreUnderTest, runtime: &Runtime) -> Self {
+        let [first, second] = match store.url() {
             Some(url) => [url; 2].map(|url| Keeper::blocking_connect(url).unwrap()),
-            None if stage.has_sessions() => [(); 2].map(|()| runtime.block_on(stage.keeper())),
+            None if store.has_sessions() => [(); 2].map(|()| runtime.block_on(store.keeper())),
             None => {
                 let first = Keeper::embedded();
                 let second = first.embedded_peer().unwrap();
                 [first, second]
             }
         };
-        Self { first, second, stage }
+        Self { first, second, store }
     }
 
     fn two(&self, name: &str) -> (Mutex, Mutex) {
         (
-            self.first.mutex(name).layout(self.stage.layout()),
-            self.second.mutex(name).layout(self.stage.layout()),
+            self.first.mutex(name).layout(self.store.layout()),
+            self.second.mutex(name).layout(self.store.layout()),
         )
     }
 }
 
-#[test(on = STAGES)]
+#[test(on = STORES)]
 fn locks_and_excludes(pair: &Pair) {
     let (first, second) = pair.two("a");
     let guard = first.blocking_lock().unwrap();
@@ -54,7 +54,7 @@ fn locks_and_excludes(pair: &Pair) {
     drop(first.blocking_lock().unwrap());
 }
 
-#[test(on = STAGES.shared_layer())]
+#[test(on = STORES.shared_layer())]
 fn a_thread_reenters(pair: &Pair) {
     let (first, second) = pair.two("again");
     let outer = first.blocking_lock().unwrap();
@@ -77,7 +77,7 @@ fn a_thread_reenters(pair: &Pair) {
     drop(second.blocking_try_lock().unwrap());
 }
 
-#[test(on = STAGES.shared_layer())]
+#[test(on = STORES.shared_layer())]
 fn threads_lose_no_update(pair: &Pair) {
     let counter = Arc::new(AtomicU64::new(0));
     thread::scope(|scope| {
@@ -100,7 +100,7 @@ fn threads_lose_no_update(pair: &Pair) {
     assert_eq!(counter.load(Ordering::Relaxed), 120, "two holders");
 }
 
-#[test(on = STAGES.shared_layer())]
+#[test(on = STORES.shared_layer())]
 fn a_movable_guard_ends_in_another_thread(pair: &Pair) {
     let (first, second) = pair.two("moved");
     let guard = first.blocking_lock().unwrap().into_async();
@@ -118,7 +118,7 @@ fn a_movable_guard_ends_in_another_thread(pair: &Pair) {
     drop(first.blocking_lock().unwrap());
 }
 
-#[test(on = STAGES)]
+#[test(on = STORES)]
 fn closing_frees(pair: &Pair) {
     let (first, second) = pair.two("closed");
     let guard = first.blocking_lock().unwrap();
@@ -129,7 +129,7 @@ fn closing_frees(pair: &Pair) {
     assert!(matches!(first.blocking_lock(), Err(Error::Closed)));
 }
 
-#[test(on = STAGES.needing(&[Capability::OtherObjects]).shared_layer())]
+#[test(on = STORES.needing(&[Capability::OtherObjects]).shared_layer())]
 fn other_objects_are_used_by_block_on(pair: &Pair) {
     let keeper = pair.first.clone();
     let permits = keeper.semaphore("permits");

@@ -7,10 +7,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::capability::Capability;
 use super::timing::let_others_run;
-use super::{Stage, Stages};
+use super::{StoreSet, StoreUnderTest};
 use crate::fixture::{ms, soon, spawn};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::Election]).and_kubernetes();
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::Election]).and_kubernetes();
 
 /// The default lease, within which a leader learns of a loss.
 const LEASE: Duration = Duration::from_secs(30);
@@ -25,9 +25,9 @@ async fn standing(keeper: &Keeper) -> Candidacy {
     candidacy
 }
 
-#[test(on = STAGES.core())]
-async fn a_standby_takes_over_when_the_leader_resigns(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.core())]
+async fn a_standby_takes_over_when_the_leader_resigns(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let mut leader = first.election("jobs").candidate("one").stand().unwrap();
     let term = elected(&mut leader).await;
     let mut standby = standing(&second).await;
@@ -48,9 +48,9 @@ async fn a_standby_takes_over_when_the_leader_resigns(stage: Stage) {
     soon("a second resignation", leader.resign()).await.unwrap();
 }
 
-#[test(on = STAGES)]
-async fn the_last_clone_resigns_when_it_is_dropped(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn the_last_clone_resigns_when_it_is_dropped(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let mut leader = standing(&first).await;
     let term = elected(&mut leader).await;
     let clone = leader.clone();
@@ -62,9 +62,9 @@ async fn the_last_clone_resigns_when_it_is_dropped(stage: Stage) {
     assert!(elected(&mut standby).await > term, "a token has fallen");
 }
 
-#[test(on = STAGES)]
-async fn a_standby_that_has_withdrawn_is_not_elected(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_standby_that_has_withdrawn_is_not_elected(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let leadership = first.election("jobs").campaign().await.unwrap();
     drop(standing(&second).await);
     let mut resigned = standing(&second).await;
@@ -74,9 +74,9 @@ async fn a_standby_that_has_withdrawn_is_not_elected(stage: Stage) {
     assert_lost!(resigned.changed().await, LossReason::Resigned);
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn closing_the_keeper_ends_its_candidacies(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.shared_layer())]
+async fn closing_the_keeper_ends_its_candidacies(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let mut leader = standing(&keeper).await;
     elected(&mut leader).await;
     let mut standby = standing(&keeper).await;
@@ -89,9 +89,9 @@ async fn closing_the_keeper_ends_its_candidacies(stage: Stage) {
     assert!(matches!(keeper.election("jobs").stand().err(), Some(Error::Closed)));
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_loop_that_ignores_the_end_does_not_spin(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_loop_that_ignores_the_end_does_not_spin(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let mut candidacy = standing(&keeper).await;
     keeper.close().await;
     assert!(matches!(candidacy.next_error().await, Error::Closed));
@@ -101,9 +101,9 @@ async fn a_loop_that_ignores_the_end_does_not_spin(stage: Stage) {
     assert!(matches!(candidacy.clone().changed().await, Err(Error::Closed)));
 }
 
-#[test(on = STAGES.core())]
-async fn a_leader_whose_work_returns_resigns_and_campaigns_again(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.core())]
+async fn a_leader_whose_work_returns_resigns_and_campaigns_again(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let (on_term, mut terms) = tokio::sync::mpsc::unbounded_channel();
     let observer = second.election("jobs");
     let leading = tokio::spawn(first.election("jobs").lead(async move |hold| {
@@ -125,9 +125,9 @@ async fn a_leader_whose_work_returns_resigns_and_campaigns_again(stage: Stage) {
     soon("the end of the loop", leading).await.unwrap().unwrap();
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_deposed_leader_campaigns_again(stage: Stage) {
-    let (keeper, operator) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn a_deposed_leader_campaigns_again(store: StoreUnderTest) {
+    let (keeper, operator) = (store.keeper().await, store.keeper().await);
     let mut leader = standing(&keeper).await;
     let term = elected(&mut leader).await;
     let hold = leader.hold().unwrap();
@@ -141,9 +141,9 @@ async fn a_deposed_leader_campaigns_again(stage: Stage) {
     assert_eq!(leader.owner(term), None);
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn the_next_term_begins_only_after_the_margin(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn the_next_term_begins_only_after_the_margin(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let mut leader = first
         .election("jobs")
         .max_hold(ms(5_000))
@@ -159,9 +159,9 @@ async fn the_next_term_begins_only_after_the_margin(stage: Stage) {
     assert!((ms(800)..ms(1_000)).contains(&lost.elapsed()), "{:?}", lost.elapsed());
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_resignation_waits_for_the_work_within_the_margin(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn a_resignation_waits_for_the_work_within_the_margin(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     for (is_lost, time_to_stop) in [(false, ms(300)), (false, LEASE), (true, ms(300))] {
         let election = first.election("jobs").max_hold(ms(5_000)).margin(ms(800));
         let mut leader = election.stand().unwrap();
@@ -190,9 +190,9 @@ async fn a_resignation_waits_for_the_work_within_the_margin(stage: Stage) {
     }
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn invalid_options_are_rejected_at_once(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.shared_layer())]
+async fn invalid_options_are_rejected_at_once(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     for election in [
         keeper.election(""),
         keeper.election("jobs").candidate("x".repeat(2_000)),

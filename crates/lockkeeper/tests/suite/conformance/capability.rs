@@ -5,10 +5,10 @@
 
 use lockkeeper::{Error, Layout};
 
-use super::{Stage, Stages};
+use super::{StoreSet, StoreUnderTest};
 use crate::fixture::{hourly, runs};
 
-const STAGES: Stages = Stages::ONE_LAYOUT;
+const STORES: StoreSet = StoreSet::ONE_LAYOUT;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Capability {
@@ -23,11 +23,11 @@ pub(crate) enum Capability {
 }
 
 /// Otherwise a wrong declaration could skip cases unnoticed.
-#[test(on = STAGES.core().and_kubernetes())]
-async fn a_stage_rejects_exactly_what_it_lacks(stage: Stage) {
+#[test(on = STORES.core().and_kubernetes())]
+async fn a_stage_rejects_exactly_what_it_lacks(store: StoreUnderTest) {
     use Capability::{CountingSemaphore, Election, OtherObjects, PlainLayout, RedissonFencedMutex};
 
-    let keeper = stage.keeper().await;
+    let keeper = store.keeper().await;
     let plain = keeper.mutex("plain").layout(Layout::Plain);
 
     for (capability, result) in [
@@ -44,8 +44,8 @@ async fn a_stage_rejects_exactly_what_it_lacks(stage: Stage) {
         (OtherObjects, keeper.latch("latch").try_set_count(1).await.map(drop)),
     ] {
         match result {
-            Ok(()) => assert!(stage.has(capability), "{capability:?} works"),
-            Err(Error::Unsupported { .. }) if !stage.has(capability) => {}
+            Ok(()) => assert!(store.has(capability), "{capability:?} works"),
+            Err(Error::Unsupported { .. }) if !store.has(capability) => {}
             Err(error) => panic!("{capability:?}: {error}"),
         }
     }

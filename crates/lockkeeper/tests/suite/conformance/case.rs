@@ -1,4 +1,4 @@
-//! Runs one conformance case on one `Stage`, which is a store or a model of one.
+//! Runs one conformance case on one `StoreUnderTest`, which is a store or a model of one.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use lockkeeper::Layout;
 use lockkeeper_testkit::lanes;
 use tokio::runtime::Runtime;
 
-use super::Stage;
+use super::StoreUnderTest;
 use super::blocking::Pair;
 use super::capability::Capability;
 use crate::fixture::deployment::Topology;
@@ -22,15 +22,15 @@ pub(crate) struct Setting {
 }
 
 impl Setting {
-    fn prepare(self) -> (Runtime, Stage) {
+    fn prepare(self) -> (Runtime, StoreUnderTest) {
         let kind = if self.in_virtual_time {
             lanes::Runtime::Paused
         } else {
             lanes::Runtime::MultiThread
         };
         let runtime = kind.build();
-        let stage = runtime.block_on(Stage::on(self.topology, self.layout));
-        (runtime, stage)
+        let store = runtime.block_on(StoreUnderTest::on(self.topology, self.layout));
+        (runtime, store)
     }
 }
 
@@ -39,11 +39,11 @@ pub(crate) trait Body<Style> {
     fn run(self, setting: Setting);
 }
 
-impl<F: FnOnce(Stage) -> R, R: Future<Output = ()>> Body<Stage> for F {
+impl<F: FnOnce(StoreUnderTest) -> R, R: Future<Output = ()>> Body<StoreUnderTest> for F {
     fn run(self, setting: Setting) {
-        let (runtime, stage) = setting.prepare();
+        let (runtime, store) = setting.prepare();
         // Boxed, so that tokio's code is compiled once for all cases.
-        let case: LocalBoxFuture<'_, ()> = self(stage).boxed_local();
+        let case: LocalBoxFuture<'_, ()> = self(store).boxed_local();
         runtime.block_on(case);
     }
 }
@@ -51,14 +51,14 @@ impl<F: FnOnce(Stage) -> R, R: Future<Output = ()>> Body<Stage> for F {
 impl<F: FnOnce(&Pair)> Body<Pair> for F {
     fn run(self, mut setting: Setting) {
         setting.in_virtual_time = false;
-        let (runtime, stage) = setting.prepare();
-        self(&Pair::on(stage, &runtime));
+        let (runtime, store) = setting.prepare();
+        self(&Pair::on(store, &runtime));
     }
 }
 
 pub(super) type SharedBody = Arc<dyn Fn(Setting) + Send + Sync>;
 
-/// Runs `body` on a topology, or without one on the embedded engine. Skips it if the stage lacks what it `needs`.
+/// Runs `body` on a topology, or without one on the embedded engine. Skips it if the store lacks what it `needs`.
 pub(crate) fn run(topology: Option<Topology>, layout: Layout, needs: &[&[Capability]], body: &dyn Fn(Setting)) {
     let mut needs = needs.concat();
     if layout == Layout::Plain {

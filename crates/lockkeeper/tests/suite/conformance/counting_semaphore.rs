@@ -10,18 +10,18 @@ use tokio::time::sleep;
 
 use super::capability::Capability;
 use super::timing::times_out;
-use super::{Stage, Stages};
-use crate::fixture::{ALL_ROUNDS, HOUR, SOON, ms, soon, spawn, until};
+use super::{StoreSet, StoreUnderTest};
+use crate::fixture::{ALL_ROUNDS, HOUR, SOON, ms, soon, spawn, wait_for};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::CountingSemaphore]);
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::CountingSemaphore]);
 
 async fn available(semaphore: &CountingSemaphore) -> i64 {
     semaphore.available_permits().await.unwrap()
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn zero_permits_succeed_at_once(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.shared_layer())]
+async fn zero_permits_succeed_at_once(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let semaphore = keeper.counting_semaphore("none");
 
     // Finish the connection set-up before counting round trips.
@@ -45,9 +45,9 @@ async fn zero_permits_succeed_at_once(stage: Stage) {
     assert_eq!(available(&semaphore).await, 0);
 }
 
-#[test(on = STAGES.core())]
-async fn releases_make_permits(stage: Stage) {
-    let semaphore = stage.keeper().await.counting_semaphore("made");
+#[test(on = STORES.core())]
+async fn releases_make_permits(store: StoreUnderTest) {
+    let semaphore = store.keeper().await.counting_semaphore("made");
     assert!(matches!(semaphore.try_acquire().await, Err(Error::Busy { .. })));
 
     semaphore.release(1).await.unwrap();
@@ -62,9 +62,9 @@ async fn releases_make_permits(stage: Stage) {
     assert_eq!(available(&semaphore).await, 1);
 }
 
-#[test(on = STAGES)]
-async fn permits_are_set_once(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn permits_are_set_once(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let semaphore = keeper.counting_semaphore("set");
     assert!(semaphore.try_set_permits(10).await.unwrap());
     assert!(!semaphore.try_set_permits(15).await.unwrap());
@@ -82,9 +82,9 @@ async fn permits_are_set_once(stage: Stage) {
     assert_eq!(available(&semaphore).await, 1);
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn permits_expire_with_their_ttl(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.in_virtual_time())]
+async fn permits_expire_with_their_ttl(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let semaphore = keeper.counting_semaphore("set");
     let ttl = ms(400);
     assert!(semaphore.try_set_permits_for(1, ttl).await.unwrap());
@@ -95,9 +95,9 @@ async fn permits_expire_with_their_ttl(stage: Stage) {
     assert_eq!(keeper.inspect("set").await.unwrap().kind, None);
 }
 
-#[test(on = STAGES)]
-async fn adding_may_go_below_zero(stage: Stage) {
-    let semaphore = stage.keeper().await.counting_semaphore("added");
+#[test(on = STORES)]
+async fn adding_may_go_below_zero(store: StoreUnderTest) {
+    let semaphore = store.keeper().await.counting_semaphore("added");
     semaphore.add_permits(-5).await.unwrap();
     assert_eq!(available(&semaphore).await, -5);
     assert!(matches!(semaphore.try_acquire().await, Err(Error::Busy { .. })));
@@ -111,9 +111,9 @@ async fn adding_may_go_below_zero(stage: Stage) {
     assert_eq!(available(&semaphore).await, 9);
 }
 
-#[test(on = STAGES)]
-async fn several_releases_satisfy_a_waiter_for_several_permits(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn several_releases_satisfy_a_waiter_for_several_permits(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     for other in [first.counting_semaphore("many"), second.counting_semaphore("many")] {
         let here = first.counting_semaphore("many");
         here.add_permits(2).await.unwrap();
@@ -128,9 +128,9 @@ async fn several_releases_satisfy_a_waiter_for_several_permits(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn adding_permits_satisfies_a_waiter_for_several(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn adding_permits_satisfies_a_waiter_for_several(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let here = first.counting_semaphore("addition");
     here.try_set_permits(2).await.unwrap();
     here.acquire().await.unwrap();
@@ -144,9 +144,9 @@ async fn adding_permits_satisfies_a_waiter_for_several(stage: Stage) {
     assert_eq!(available(&here).await, 0);
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_timed_wait_ends_with_the_permits_or_on_time(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn a_timed_wait_ends_with_the_permits_or_on_time(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let here = first.counting_semaphore("timed");
     here.try_set_permits(2).await.unwrap();
 
@@ -167,9 +167,9 @@ async fn a_timed_wait_ends_with_the_permits_or_on_time(stage: Stage) {
     soon("a long wait", waiting).await.unwrap().unwrap();
 }
 
-#[test(on = STAGES)]
-async fn draining_takes_what_is_available(stage: Stage) {
-    let semaphore = stage.keeper().await.counting_semaphore("drained");
+#[test(on = STORES)]
+async fn draining_takes_what_is_available(store: StoreUnderTest) {
+    let semaphore = store.keeper().await.counting_semaphore("drained");
     assert_eq!(semaphore.drain_permits().await.unwrap(), 0);
     semaphore.try_set_permits(10).await.unwrap();
     semaphore.acquire_many(3).await.unwrap();
@@ -178,9 +178,9 @@ async fn draining_takes_what_is_available(stage: Stage) {
     assert_eq!(semaphore.drain_permits().await.unwrap(), 0);
 }
 
-#[test(on = STAGES)]
-async fn a_release_may_ask_that_the_semaphore_is_there(stage: Stage) {
-    let semaphore = stage.keeper().await.counting_semaphore("there");
+#[test(on = STORES)]
+async fn a_release_may_ask_that_the_semaphore_is_there(store: StoreUnderTest) {
+    let semaphore = store.keeper().await.counting_semaphore("there");
     assert!(!semaphore.release_if_exists(2).await.unwrap());
     assert_eq!(available(&semaphore).await, 0);
     assert!(semaphore.try_set_permits(1).await.unwrap(), "nothing was made");
@@ -188,9 +188,9 @@ async fn a_release_may_ask_that_the_semaphore_is_there(stage: Stage) {
     assert_eq!(available(&semaphore).await, 3);
 }
 
-#[test(on = STAGES)]
-async fn one_permit_loses_no_update(stage: Stage) {
-    let keepers = [stage.keeper().await, stage.keeper().await];
+#[test(on = STORES)]
+async fn one_permit_loses_no_update(store: StoreUnderTest) {
+    let keepers = [store.keeper().await, store.keeper().await];
     keepers[0]
         .counting_semaphore("counter")
         .try_set_permits(1)
@@ -224,10 +224,10 @@ async fn one_permit_loses_no_update(stage: Stage) {
     assert_eq!(available(&keepers[1].counting_semaphore("counter")).await, 1);
 }
 
-#[test(on = STAGES)]
-async fn the_largest_numbers_do_not_overflow(stage: Stage) {
+#[test(on = STORES)]
+async fn the_largest_numbers_do_not_overflow(store: StoreUnderTest) {
     const MOST: u32 = i32::MAX.cast_unsigned();
-    let keepers = [stage.keeper().await, stage.keeper().await];
+    let keepers = [store.keeper().await, store.keeper().await];
     keepers[0]
         .counting_semaphore("large")
         .try_set_permits(MOST)
@@ -260,9 +260,9 @@ async fn the_largest_numbers_do_not_overflow(stage: Stage) {
 }
 
 /// Acquired permits have no owner. Dropping the handle or closing the keeper does not release them.
-#[test(on = STAGES)]
-async fn taken_permits_stay_taken(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn taken_permits_stay_taken(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let there = second.counting_semaphore("taken");
     there.try_set_permits(3).await.unwrap();
     first.counting_semaphore("taken").acquire_many(2).await.unwrap();
@@ -272,9 +272,9 @@ async fn taken_permits_stay_taken(stage: Stage) {
 }
 
 /// From hexcowboy/rslock#30.
-#[test(on = STAGES)]
-async fn dropped_waits_take_nothing(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn dropped_waits_take_nothing(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let here = first.counting_semaphore("dropped");
     here.try_set_permits(1).await.unwrap();
 
@@ -295,7 +295,7 @@ async fn dropped_waits_take_nothing(stage: Stage) {
         if taken {
             here.release(1).await.unwrap();
         }
-        until("the permit", async || {
+        wait_for("the permit", async || {
             let found = available(&here).await;
             if found == 1 { Ok(()) } else { Err(found) }
         })
@@ -304,9 +304,9 @@ async fn dropped_waits_take_nothing(stage: Stage) {
 }
 
 /// From redisson/redisson#4023.
-#[test(on = STAGES)]
-async fn a_name_of_another_kind_is_rejected(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn a_name_of_another_kind_is_rejected(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let guard = keeper.mutex("other").lock().await.unwrap();
     let semaphore = keeper.counting_semaphore("other");
 
@@ -330,9 +330,9 @@ async fn a_name_of_another_kind_is_rejected(stage: Stage) {
     guard.unlock().await.expect("the lock is as it was");
 }
 
-#[test(on = STAGES)]
-async fn inspection_reports_what_is_available(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn inspection_reports_what_is_available(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let semaphore = keeper.counting_semaphore("told");
     semaphore.try_set_permits(5).await.unwrap();
     semaphore.acquire_many(2).await.unwrap();

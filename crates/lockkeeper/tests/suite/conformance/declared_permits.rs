@@ -7,14 +7,14 @@ use lockkeeper_testkit::assert_invalid;
 
 use super::capability::Capability;
 use super::timing::{blocked, times_out};
-use super::{Stage, Stages};
+use super::{StoreSet, StoreUnderTest};
 use crate::fixture::soon;
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
-#[test(on = STAGES)]
-async fn an_acquire_creates_and_restores_the_total(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn an_acquire_creates_and_restores_the_total(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let stored = keeper.semaphore("declared");
     let declared = stored.clone().permits(5);
     let total_after_use = async || {
@@ -44,10 +44,10 @@ async fn a_new_handle_costs_no_extra_request() {
     }
 }
 
-#[test(on = STAGES)]
-async fn a_lower_total_takes_no_permit_from_its_holder(stage: Stage) {
-    let old = stage.keeper().await.semaphore("shrinks").permits(5);
-    let new = stage.keeper().await.semaphore("shrinks").permits(2);
+#[test(on = STORES)]
+async fn a_lower_total_takes_no_permit_from_its_holder(store: StoreUnderTest) {
+    let old = store.keeper().await.semaphore("shrinks").permits(5);
+    let new = store.keeper().await.semaphore("shrinks").permits(2);
     let (one, two) = (old.acquire().await.unwrap(), old.acquire_many(2).await.unwrap());
 
     for (permit, available) in [(one, -1), (two, 0)] {
@@ -62,9 +62,9 @@ async fn a_lower_total_takes_no_permit_from_its_holder(stage: Stage) {
     assert_eq!(new.available_permits().await.unwrap(), 0);
 }
 
-#[test(on = STAGES)]
-async fn a_higher_total_wakes_the_waiters(stage: Stage) {
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_higher_total_wakes_the_waiters(store: StoreUnderTest) {
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
     let _first = keeper.semaphore("grows").permits(1).acquire().await.unwrap();
     let undeclared = other.semaphore("grows");
     let waiter = blocked(&other, async move { undeclared.acquire().await }).await;
@@ -72,10 +72,10 @@ async fn a_higher_total_wakes_the_waiters(stage: Stage) {
     drop(soon("the waiter", waiter).await.unwrap().unwrap());
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn waiters_with_different_totals_do_not_wake_each_other(stage: Stage) {
-    let one = stage.keeper().await;
-    let other = stage.keeper().await;
+#[test(on = STORES.in_virtual_time())]
+async fn waiters_with_different_totals_do_not_wake_each_other(store: StoreUnderTest) {
+    let one = store.keeper().await;
+    let other = store.keeper().await;
     let wait = Duration::from_millis(200);
     let _held = one.semaphore("disputed").permits(3).acquire_many(2).await.unwrap();
     let high = one.semaphore("disputed").permits(3).max_wait(wait);
@@ -85,9 +85,9 @@ async fn waiters_with_different_totals_do_not_wake_each_other(stage: Stage) {
     assert!(one.round_trips() - before < 20);
 }
 
-#[test(on = STAGES)]
-async fn an_impossible_declaration_changes_nothing(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn an_impossible_declaration_changes_nothing(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     for (total, wanted) in [(0, 1), (2, 3), (u32::MAX, 1)] {
         let semaphore = keeper.semaphore("impossible").permits(total);
         let rejected = soon("the rejection", semaphore.acquire_many(wanted)).await;

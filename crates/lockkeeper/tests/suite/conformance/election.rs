@@ -9,14 +9,14 @@ use tokio::time::Instant;
 
 use super::capability::Capability;
 use super::timing::{assert_just_expired, blocked, cancel, let_others_run, times_out};
-use super::{GONE, Stage, Stages};
+use super::{GONE, StoreSet, StoreUnderTest};
 use crate::fixture::{SOON, hourly, ms, runs, soon, spawn};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::Election]).and_kubernetes();
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::Election]).and_kubernetes();
 
-#[test(on = STAGES.core())]
-async fn one_candidate_leads_and_the_next_follows(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.core())]
+async fn one_candidate_leads_and_the_next_follows(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let leadership = first.election("jobs").candidate("one").campaign().await.unwrap();
     assert_eq!(leadership.state(), HoldState::Held);
     for keeper in [&first, &second] {
@@ -32,24 +32,24 @@ async fn one_candidate_leads_and_the_next_follows(stage: Stage) {
     assert_eq!((leader.candidate.as_str(), leader.term), ("two", Some(next.token())));
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_campaign_ends_on_time(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn a_campaign_ends_on_time(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let _leadership = first.election("jobs").campaign().await.unwrap();
     for keeper in [first, second] {
         times_out(ms(50), keeper.election("jobs").max_wait(ms(50)).campaign()).await;
     }
 }
 
-#[test(on = STAGES)]
-async fn candidates_take_turns_and_terms_rise(stage: Stage) {
+#[test(on = STORES)]
+async fn candidates_take_turns_and_terms_rise(store: StoreUnderTest) {
     const CANDIDATES: usize = 4;
     const TERMS: usize = 5;
     let leading = Arc::new(AtomicUsize::new(0));
     let terms = Arc::new(std::sync::Mutex::new(Vec::new()));
 
     let mut campaigns = Vec::new();
-    for keeper in [stage.keeper().await, stage.keeper().await] {
+    for keeper in [store.keeper().await, store.keeper().await] {
         for _ in 0..CANDIDATES / 2 {
             let election = keeper.election("turns");
             let leading = Arc::clone(&leading);
@@ -75,9 +75,9 @@ async fn candidates_take_turns_and_terms_rise(stage: Stage) {
     assert!(terms.is_sorted_by(|one, next| one < next), "tokens {terms:?}");
 }
 
-#[test(on = STAGES)]
-async fn any_client_can_read_the_leader(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn any_client_can_read_the_leader(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     assert_eq!(second.election("known").leader().await.unwrap(), None);
 
     let lease = Lease::fixed(Duration::from_secs(60));
@@ -89,7 +89,7 @@ async fn any_client_can_read_the_leader(stage: Stage) {
         (leader.candidate.as_str(), leader.term),
         ("node-7", Some(leadership.token()))
     );
-    stage.check_ttl(leader.time_left, lease.duration() / 2..=lease.duration());
+    store.check_ttl(leader.time_left, lease.duration() / 2..=lease.duration());
 
     let found = second.inspect("known").await.unwrap();
     assert_eq!(
@@ -104,9 +104,9 @@ async fn any_client_can_read_the_leader(stage: Stage) {
     assert_eq!(second.election("known").leader().await.unwrap(), None);
 }
 
-#[test(on = STAGES.core())]
-async fn an_observation_reports_each_change(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.core())]
+async fn an_observation_reports_each_change(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let mut observation = second.election("observed").observe();
     assert_eq!(soon("the present", observation.changed()).await.unwrap(), None);
 
@@ -148,9 +148,9 @@ async fn an_observation_reports_each_change(stage: Stage) {
     assert_eq!(leader.term, Some(after.token()));
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn an_observation_sees_a_leader_that_died(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn an_observation_sees_a_leader_that_died(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let lease = ms(3_000);
     let before = Instant::now();
     let election = first.election("died").lease(Lease::fixed(lease));
@@ -180,9 +180,9 @@ async fn an_observation_sees_a_leader_that_died(stage: Stage) {
     assert_eq!(leader.await.term, Some(next.token()));
 }
 
-#[test(on = STAGES)]
-async fn a_cancelled_campaign_leaves_nothing(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_cancelled_campaign_leaves_nothing(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let leadership = first.election("cancelled").campaign().await.unwrap();
     for keeper in [&first, &second] {
         let election = keeper.election("cancelled");
@@ -196,9 +196,9 @@ async fn a_cancelled_campaign_leaves_nothing(stage: Stage) {
     assert_eq!(first.election("cancelled").leader().await.unwrap(), None);
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_leader_learns_that_it_was_deposed(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn a_leader_learns_that_it_was_deposed(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let lease = Lease::renewed(ms(3_000));
     let leadership = first.election("deposed").lease(lease).campaign().await.unwrap();
 
@@ -211,9 +211,9 @@ async fn a_leader_learns_that_it_was_deposed(stage: Stage) {
     assert_eq!(next.state(), HoldState::Held);
 }
 
-#[test(on = STAGES)]
-async fn a_deposed_leader_leaves_its_successor_alone(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_deposed_leader_leaves_its_successor_alone(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let leadership = first.election("deposed").campaign().await.unwrap();
     assert!(second.force_unlock("deposed").await.unwrap());
     assert!(!second.force_unlock("deposed").await.unwrap());
@@ -223,9 +223,9 @@ async fn a_deposed_leader_leaves_its_successor_alone(stage: Stage) {
     assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]))]
-async fn an_election_and_a_lock_reject_each_other(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]))]
+async fn an_election_and_a_lock_reject_each_other(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let wrong = |outcome: Result<(), Error>, wanted: &str, found: &str| match outcome {
         Err(Error::WrongKind {
             wanted: asked,
@@ -236,7 +236,7 @@ async fn an_election_and_a_lock_reject_each_other(stage: Stage) {
     };
 
     let leadership = keeper.election("both").campaign().await.unwrap();
-    let of_redis = stage.only_redis([
+    let of_redis = store.only_redis([
         (keeper.mutex("both").layout(lockkeeper::Layout::Plain), "mutex"),
         (keeper.redisson_fenced_mutex("both"), "Redisson fenced mutex"),
     ]);
@@ -253,7 +253,7 @@ async fn an_election_and_a_lock_reject_each_other(stage: Stage) {
 
     let guard = keeper.mutex("both").lock().await.unwrap();
     let election = keeper.election("both");
-    let found = if stage.has_sessions() { "mutex" } else { "hash" };
+    let found = if store.has_sessions() { "mutex" } else { "hash" };
     wrong(election.try_campaign().await.map(drop), "election", found);
     wrong(soon("no wait", election.campaign()).await.map(drop), "election", found);
     wrong(election.leader().await.map(drop), "election", "mutex");
@@ -261,9 +261,9 @@ async fn an_election_and_a_lock_reject_each_other(stage: Stage) {
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES)]
-async fn candidate_values_are_arbitrary_within_limits(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn candidate_values_are_arbitrary_within_limits(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let longest = "x".repeat(1024);
     for text in ["", "mode", "term", "zwölf\r\n\u{1b}[2J", "\0", &longest] {
         let election = keeper.election("texts").candidate(text);
@@ -299,9 +299,9 @@ async fn candidate_values_are_arbitrary_within_limits(stage: Stage) {
     );
 }
 
-#[test(on = STAGES)]
-async fn a_closing_keeper_ends_its_terms_and_observations(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_closing_keeper_ends_its_terms_and_observations(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let leadership = first.election("closed").campaign().await.unwrap();
     let mut observation = first.election("closed").observe();
     assert!(observation.changed().await.unwrap().is_some());

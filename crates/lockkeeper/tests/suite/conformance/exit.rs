@@ -8,10 +8,10 @@ use lockkeeper_testkit::Process;
 use lockkeeper_testkit::lanes::{self, Runtime};
 
 use super::capability::Capability;
-use super::{Stage, Stages};
-use crate::fixture::{SOON, ms, spawn, succeeding, until};
+use super::{StoreSet, StoreUnderTest};
+use crate::fixture::{SOON, ms, spawn, succeeding, wait_for};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 const URL: &str = "LOCKKEEPER_TEST_URL";
 const SHAPE: &str = "LOCKKEEPER_TEST_SHAPE";
@@ -72,10 +72,10 @@ async fn let_return(mut program: Process) {
     assert!(program.wait(SOON).await.unwrap().success());
 }
 
-#[test(on = STAGES.timed())]
-async fn returning_from_main_frees_the_lock(stage: Stage) {
-    let Some(url) = stage.url() else { return };
-    let keeper = stage.keeper().await;
+#[test(on = STORES.timed())]
+async fn returning_from_main_frees_the_lock(store: StoreUnderTest) {
+    let Some(url) = store.url() else { return };
+    let keeper = store.keeper().await;
     let mut still_held = Vec::new();
     for shape in [
         "guard first",
@@ -88,7 +88,7 @@ async fn returning_from_main_frees_the_lock(stage: Stage) {
     ] {
         let program = start(url, shape);
         let is_held = async || keeper.inspect(shape).await.unwrap().is_held();
-        until("the hold", is_held).await;
+        wait_for("the hold", is_held).await;
         let_return(program).await;
         if is_held().await {
             still_held.push(shape);
@@ -98,22 +98,22 @@ async fn returning_from_main_frees_the_lock(stage: Stage) {
     assert_eq!(still_held, [""; 0]);
 }
 
-#[test(on = STAGES.timed())]
-async fn returning_from_main_keeps_a_lock_that_is_left_to_expire(stage: Stage) {
-    let Some(url) = stage.url() else { return };
-    let mutex = stage.keeper().await.mutex("left to expire");
+#[test(on = STORES.timed())]
+async fn returning_from_main_keeps_a_lock_that_is_left_to_expire(store: StoreUnderTest) {
+    let Some(url) = store.url() else { return };
+    let mutex = store.keeper().await.mutex("left to expire");
     let_return(start(url, "left to expire")).await;
     assert!(mutex.is_locked().await.unwrap());
 }
 
-#[test(on = STAGES.timed())]
-async fn returning_from_main_leaves_the_queue(stage: Stage) {
+#[test(on = STORES.timed())]
+async fn returning_from_main_leaves_the_queue(store: StoreUnderTest) {
     // Redis skips a waiter whose connection has closed.
-    let Some(url) = stage.url().filter(|_| stage.has_sessions()) else {
+    let Some(url) = store.url().filter(|_| store.has_sessions()) else {
         return;
     };
 
-    let keeper = stage.keeper().await;
+    let keeper = store.keeper().await;
     for shape in ["waiter", "waiter, one thread", "candidate"] {
         let _guard = match shape {
             "candidate" => keeper.election(shape).campaign().await.unwrap(),
@@ -121,19 +121,19 @@ async fn returning_from_main_leaves_the_queue(stage: Stage) {
         };
         let program = start(url, shape);
         let waiters = async || keeper.inspect(shape).await.unwrap().waiting.len();
-        until("the waiter", async || waiters().await == 1).await;
+        wait_for("the waiter", async || waiters().await == 1).await;
 
         let_return(program).await;
         assert_eq!(waiters().await, 0, "{shape}");
     }
 }
 
-#[test(on = STAGES.timed())]
-async fn returning_from_main_leaves_a_barrier(stage: Stage) {
-    let Some(url) = stage.url() else { return };
+#[test(on = STORES.timed())]
+async fn returning_from_main_leaves_a_barrier(store: StoreUnderTest) {
+    let Some(url) = store.url() else { return };
     let program = start(url, "participant");
-    let barrier = stage.keeper().await.barrier("participant", 2);
-    until("the participant", async || matches!(barrier.waiting().await, Ok(1))).await;
+    let barrier = store.keeper().await.barrier("participant", 2);
+    wait_for("the participant", async || matches!(barrier.waiting().await, Ok(1))).await;
     let_return(program).await;
     assert_eq!(barrier.waiting().await.unwrap(), 0);
 }

@@ -4,10 +4,10 @@ use lockkeeper::{Error, HoldState, InvalidInput, Lease, LossReason, Scope, Unloc
 
 use super::blocking::Pair;
 use super::capability::Capability;
-use super::{Stage, Stages};
+use super::{StoreSet, StoreUnderTest};
 use crate::fixture::ms;
 
-const STAGES: Stages = Stages::BOTH_LAYOUTS;
+const STORES: StoreSet = StoreSet::BOTH_LAYOUTS;
 
 const FIXED: Lease = Lease::fixed(ms(60_000));
 
@@ -15,11 +15,11 @@ fn is_invalid(error: &Error, expected: InvalidInput) -> bool {
     matches!(error, Error::Invalid { what, .. } if *what == expected)
 }
 
-#[test(on = STAGES.core())]
-async fn the_lock_is_busy_for_all_and_outlasts_close_unless_it_has_a_session(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let own = stage.mutex(&keeper, "form").lease(FIXED);
-    let other = stage.mutex(&stage.keeper().await, "form");
+#[test(on = STORES.core())]
+async fn the_lock_is_busy_for_all_and_outlasts_close_unless_it_has_a_session(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let own = store.mutex(&keeper, "form").lease(FIXED);
+    let other = store.mutex(&store.keeper().await, "form");
     let scope = Scope::new();
     let guard = scope.lock(&own).await.unwrap();
     let view = guard.view();
@@ -30,13 +30,13 @@ async fn the_lock_is_busy_for_all_and_outlasts_close_unless_it_has_a_session(sta
     assert!(other.try_lock().await.unwrap_err().is_busy());
 
     assert_eq!(keeper.close().await.freed, [""; 0]);
-    assert_eq!(other.is_locked().await.unwrap(), !stage.has_sessions());
+    assert_eq!(other.is_locked().await.unwrap(), !store.has_sessions());
     assert_eq!((keeper.stats().held, keeper.stats().lost), (0, 0));
 }
 
-#[test(on = STAGES)]
+#[test(on = STORES)]
 fn one_of_a_threads_repeated_calls_gets_the_lock(pair: &Pair) {
-    let form = pair.stage.mutex(&pair.first, "form").lease(FIXED);
+    let form = pair.store.mutex(&pair.first, "form").lease(FIXED);
     let outer = form.blocking_lock().unwrap();
     let inner = form.blocking_lock().unwrap().leave_to_expire().unwrap_err().guard;
     assert_eq!(inner.unlock().unwrap(), Unlocked::StillHeld);
@@ -47,9 +47,9 @@ fn one_of_a_threads_repeated_calls_gets_the_lock(pair: &Pair) {
     }
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn a_renewed_or_shared_guard_comes_back_unchanged(stage: Stage) {
-    let renewed = stage.mutex(&stage.keeper().await, "form");
+#[test(on = STORES.shared_layer())]
+async fn a_renewed_or_shared_guard_comes_back_unchanged(store: StoreUnderTest) {
+    let renewed = store.mutex(&store.keeper().await, "form");
     let scope = Scope::new();
     let failed = scope.lock(&renewed).await.unwrap().leave_to_expire().unwrap_err();
     assert!(is_invalid(&failed.error, InvalidInput::Lease), "{failed:?}");
@@ -66,9 +66,9 @@ async fn a_renewed_or_shared_guard_comes_back_unchanged(stage: Stage) {
     assert!(fixed.is_locked().await.unwrap());
 }
 
-#[test(on = Stages::ONE_LAYOUT.needing(&[Capability::Election]).shared_layer())]
-async fn a_leaders_guard_comes_back(stage: Stage) {
-    let election = stage.keeper().await.election("leader").lease(FIXED);
+#[test(on = StoreSet::ONE_LAYOUT.needing(&[Capability::Election]).shared_layer())]
+async fn a_leaders_guard_comes_back(store: StoreUnderTest) {
+    let election = store.keeper().await.election("leader").lease(FIXED);
     let failed = election.campaign().await.unwrap().leave_to_expire().unwrap_err();
     assert!(is_invalid(&failed.error, InvalidInput::Call), "{failed:?}");
     assert_eq!(failed.guard.unlock().await.unwrap(), Unlocked::Freed);

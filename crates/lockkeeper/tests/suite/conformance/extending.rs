@@ -6,45 +6,45 @@ use lockkeeper::{Keeper, Lease, Unlocked};
 
 use super::capability::Capability;
 use super::multi_keepers::every_kind;
-use super::{Stage, Stages};
+use super::{StoreSet, StoreUnderTest};
 
-const STAGES: Stages = Stages::BOTH_LAYOUTS;
+const STORES: StoreSet = StoreSet::BOTH_LAYOUTS;
 
 const LEASE: Duration = Duration::from_secs(30);
 /// So long that more than [`LEASE`] is left after any case.
 const LONGER: Duration = Duration::from_secs(100);
 
-async fn is_extended(stage: &Stage, keeper: &Keeper, name: &str, remaining: Duration) {
-    stage.check_extended(remaining, LEASE);
+async fn is_extended(store: &StoreUnderTest, keeper: &Keeper, name: &str, remaining: Duration) {
+    store.check_extended(remaining, LEASE);
     let found = keeper.inspect(name).await.unwrap();
-    stage.check_ttl(found.holders[0].time_left, LEASE..=LONGER);
+    store.check_ttl(found.holders[0].time_left, LEASE..=LONGER);
 }
 
-#[test(on = STAGES.core())]
-async fn a_mutex_is_extended_and_never_shortened(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let mutex = stage.mutex(&keeper, "mutex").lease(Lease::fixed(LEASE));
+#[test(on = STORES.core())]
+async fn a_mutex_is_extended_and_never_shortened(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let mutex = store.mutex(&keeper, "mutex").lease(Lease::fixed(LEASE));
     let guard = mutex.lock().await.unwrap();
     for length in [LONGER, LEASE / 2] {
         guard.extend(length).await.unwrap();
-        is_extended(&stage, &keeper, "mutex", guard.remaining()).await;
+        is_extended(&store, &keeper, "mutex", guard.remaining()).await;
     }
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]).core())]
-async fn the_other_kinds_are_extended(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]).core())]
+async fn the_other_kinds_are_extended(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let all = every_kind(&keeper).lease(Lease::fixed(LEASE));
     let guard = all.lock().await.unwrap();
     guard.extend(LONGER).await.unwrap();
     for name in guard.names() {
-        is_extended(&stage, &keeper, name, guard.remaining()).await;
+        is_extended(&store, &keeper, name, guard.remaining()).await;
     }
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 
     let election = keeper.election("election").lease(Lease::fixed(LEASE));
     let leadership = election.campaign().await.unwrap();
     leadership.extend(LONGER).await.unwrap();
-    is_extended(&stage, &keeper, "election", leadership.remaining()).await;
+    is_extended(&store, &keeper, "election", leadership.remaining()).await;
 }

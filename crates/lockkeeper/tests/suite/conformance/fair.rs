@@ -8,13 +8,13 @@ use tokio::time::Instant;
 
 use super::capability::Capability;
 use super::timing::{assert_just_expired, times_out};
-use super::{Stage, Stages};
-use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, until};
+use super::{StoreSet, StoreUnderTest};
+use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, wait_for};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 async fn queued(keeper: &Keeper, name: &str, count: usize) -> Inspection {
-    until(&format!("{count} queued"), async || {
+    wait_for(&format!("{count} queued"), async || {
         let found = keeper.inspect(name).await.unwrap();
         if found.waiting.len() == count {
             Ok(())
@@ -31,9 +31,9 @@ fn locking(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, Error>>
     spawn(async move { mutex.lock().await })
 }
 
-#[test(on = STAGES)]
-async fn a_fair_lock_excludes_and_frees(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_fair_lock_excludes_and_frees(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let guard = first.fair_mutex("order:1").lock().await.unwrap();
     assert!(matches!(
         second.fair_mutex("order:1").try_lock().await,
@@ -51,9 +51,9 @@ async fn a_fair_lock_excludes_and_frees(stage: Stage) {
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES.core())]
-async fn callers_of_all_processes_are_served_in_arrival_order(stage: Stage) {
-    let keepers = [stage.keeper().await, stage.keeper().await, stage.keeper().await];
+#[test(on = STORES.core())]
+async fn callers_of_all_processes_are_served_in_arrival_order(store: StoreUnderTest) {
+    let keepers = [store.keeper().await, store.keeper().await, store.keeper().await];
     let guard = keepers[0].fair_mutex("served").lock().await.unwrap();
 
     let served = Arc::new(Mutex::new(Vec::new()));
@@ -67,7 +67,7 @@ async fn callers_of_all_processes_are_served_in_arrival_order(stage: Stage) {
             guard.unlock().await.unwrap();
         }));
         let found = queued(&keepers[0], "served", number + 1).await;
-        assert_eq!(found.kind, Some(stage.fair_kind()));
+        assert_eq!(found.kind, Some(store.fair_kind()));
     }
 
     guard.unlock().await.unwrap();
@@ -78,9 +78,9 @@ async fn callers_of_all_processes_are_served_in_arrival_order(stage: Stage) {
     queued(&keepers[0], "served", 0).await;
 }
 
-#[test(on = STAGES)]
-async fn a_try_overtakes_nobody(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_try_overtakes_nobody(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let guard = first.fair_mutex("try").lock().await.unwrap();
     let waiting = locking(&second, "try");
     queued(&first, "try", 1).await;
@@ -108,9 +108,9 @@ async fn a_try_overtakes_nobody(stage: Stage) {
     .await;
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_wait_that_ends_leaves_the_queue(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn a_wait_that_ends_leaves_the_queue(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let guard = first.fair_mutex("timed").lock().await.unwrap();
     times_out(ms(200), second.fair_mutex("timed").max_wait(ms(200)).lock()).await;
     queued(&first, "timed", 0).await;
@@ -120,9 +120,9 @@ async fn a_wait_that_ends_leaves_the_queue(stage: Stage) {
     drop(soon("the one behind", behind).await.unwrap().unwrap());
 }
 
-#[test(on = STAGES)]
-async fn a_dropped_wait_leaves_the_queue(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_dropped_wait_leaves_the_queue(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let guard = first.fair_mutex("dropped").lock().await.unwrap();
     let head = locking(&second, "dropped");
     queued(&first, "dropped", 1).await;
@@ -145,9 +145,9 @@ async fn a_dropped_wait_leaves_the_queue(stage: Stage) {
 }
 
 /// From redisson/redisson#3730.
-#[test(on = STAGES.in_virtual_time())]
-async fn a_holder_whose_lease_ends_needs_no_message(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn a_holder_whose_lease_ends_needs_no_message(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let lease = ms(400);
     let started = Instant::now();
     let guard = first
@@ -167,9 +167,9 @@ async fn a_holder_whose_lease_ends_needs_no_message(stage: Stage) {
     );
 }
 
-#[test(on = STAGES)]
-async fn a_zero_wait_is_one_attempt_and_does_not_enqueue(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_zero_wait_is_one_attempt_and_does_not_enqueue(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let mutex = second.fair_mutex("zero").max_wait(Duration::ZERO);
     let guard = mutex.lock().await.unwrap();
     assert!(matches!(
@@ -181,10 +181,10 @@ async fn a_zero_wait_is_one_attempt_and_does_not_enqueue(stage: Stage) {
 }
 
 /// The lock is held for longer than the grace period, so the waiter must keep extending its queue entry.
-#[test(on = STAGES.in_virtual_time())]
-async fn queue_entries_last_as_long_as_the_wait(stage: Stage) {
+#[test(on = STORES.in_virtual_time())]
+async fn queue_entries_last_as_long_as_the_wait(store: StoreUnderTest) {
     let grace = Duration::from_secs(2);
-    let keeper = || stage.keeper_from(Keeper::builder().fair_grace(grace));
+    let keeper = || store.keeper_from(Keeper::builder().fair_grace(grace));
     let (first, second) = (keeper().await, keeper().await);
     let lease = Lease::renewed(ms(600));
     let guard = first.fair_mutex("long").lease(lease).lock().await.unwrap();
@@ -196,7 +196,7 @@ async fn queue_entries_last_as_long_as_the_wait(stage: Stage) {
 
     // Sleep past the first expiry of the head's entry.
     let first_end = grace + lease.duration();
-    stage.check_ttl(begun.waiting[0].time_left, ..=first_end);
+    store.check_ttl(begun.waiting[0].time_left, ..=first_end);
     tokio::time::sleep(first_end + Duration::from_millis(300)).await;
     let found = first.inspect("long").await.unwrap();
     assert_eq!(found.waiting.len(), 2, "{found:?}");
@@ -211,9 +211,9 @@ async fn queue_entries_last_as_long_as_the_wait(stage: Stage) {
 
 /// An entry expires at most one grace period per queue position after the lock does, however many waiters leave.
 /// From redisson/redisson#1104.
-#[test(on = STAGES.in_virtual_time())]
-async fn short_waits_do_not_postpone_other_entries(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn short_waits_do_not_postpone_other_entries(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let _guard = first.fair_mutex("drift").lock().await.unwrap();
     let _waiting = locking(&second, "drift");
     queued(&first, "drift", 1).await;
@@ -237,15 +237,15 @@ async fn short_waits_do_not_postpone_other_entries(stage: Stage) {
     let lease = Duration::from_secs(30);
     let grace = Duration::from_secs(5);
     for (position, waiter) in (1..).zip(&found.waiting) {
-        stage.check_ttl(waiter.time_left, ..=lease + grace * position);
+        store.check_ttl(waiter.time_left, ..=lease + grace * position);
     }
     last.abort();
 }
 
 /// Every caller lets its short lease expire instead of unlocking.
-#[test(on = STAGES.in_virtual_time())]
-async fn waiters_are_served_in_order_when_leases_expire(stage: Stage) {
-    let keepers = [stage.keeper().await, stage.keeper().await];
+#[test(on = STORES.in_virtual_time())]
+async fn waiters_are_served_in_order_when_leases_expire(store: StoreUnderTest) {
+    let keepers = [store.keeper().await, store.keeper().await];
     let served = Arc::new(Mutex::new(Vec::new()));
 
     let mut guards = Vec::new();
@@ -259,7 +259,7 @@ async fn waiters_are_served_in_order_when_leases_expire(stage: Stage) {
             // Kept until it is lost.
             guard.lost().await;
         }));
-        until("a queue entry or the lock", async || {
+        wait_for("a queue entry or the lock", async || {
             // Read first, so that a waiter who is served meanwhile does not count twice.
             let had_turns = served.lock().unwrap().len();
             let found = keepers[0].inspect("lapse").await.unwrap();
@@ -275,9 +275,9 @@ async fn waiters_are_served_in_order_when_leases_expire(stage: Stage) {
     assert_eq!(*served.lock().unwrap(), (0..6).collect::<Vec<_>>());
 }
 
-#[test(on = STAGES)]
-async fn a_counter_under_a_fair_lock_loses_no_update(stage: Stage) {
-    let keepers = [stage.keeper().await, stage.keeper().await, stage.keeper().await];
+#[test(on = STORES)]
+async fn a_counter_under_a_fair_lock_loses_no_update(store: StoreUnderTest) {
+    let keepers = [store.keeper().await, store.keeper().await, store.keeper().await];
     let counter = Arc::new(Mutex::new((0_u32, false)));
 
     let mut tasks = tokio::task::JoinSet::new();
@@ -306,9 +306,9 @@ async fn a_counter_under_a_fair_lock_loses_no_update(stage: Stage) {
     queued(&keepers[0], "counter", 0).await;
 }
 
-#[test(on = STAGES)]
-async fn a_forced_unlock_wakes_the_next(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_forced_unlock_wakes_the_next(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let _guard = first.fair_mutex("forced").lock().await.unwrap();
     let waiting = locking(&second, "forced");
     queued(&first, "forced", 1).await;
@@ -320,9 +320,9 @@ async fn a_forced_unlock_wakes_the_next(stage: Stage) {
     assert!(!first.force_unlock("forced").await.unwrap());
 }
 
-#[test(on = STAGES)]
-async fn closing_the_keeper_frees_the_lock_and_leaves_the_queue(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn closing_the_keeper_frees_the_lock_and_leaves_the_queue(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let _held = first.fair_mutex("held").lock().await.unwrap();
     let held = second.fair_mutex("waited").lock().await.unwrap();
     let waiting = locking(&first, "waited");
@@ -339,8 +339,8 @@ async fn closing_the_keeper_frees_the_lock_and_leaves_the_queue(stage: Stage) {
     held.unlock().await.unwrap();
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn a_fair_lock_has_no_plain_layout(stage: Stage) {
-    let mutex = stage.keeper().await.fair_mutex("a").layout(Layout::Plain);
+#[test(on = STORES.shared_layer())]
+async fn a_fair_lock_has_no_plain_layout(store: StoreUnderTest) {
+    let mutex = store.keeper().await.fair_mutex("a").layout(Layout::Plain);
     assert_invalid(mutex.lock().await, "layout: a fair mutex");
 }

@@ -2,14 +2,14 @@ use lockkeeper::{Error, Layout, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
 use super::capability::Capability;
-use super::{Stage, Stages};
+use super::{StoreSet, StoreUnderTest};
 use crate::fixture::{soon, spawn};
 
-const STAGES: Stages = Stages::ONE_LAYOUT;
+const STORES: StoreSet = StoreSet::ONE_LAYOUT;
 
-#[test(on = STAGES.needing(&[Capability::RedissonFencedMutex]).core())]
-async fn fenced_locks_exclude_and_their_tokens_rise(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.needing(&[Capability::RedissonFencedMutex]).core())]
+async fn fenced_locks_exclude_and_their_tokens_rise(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let mut last = None;
     for round in 0..10 {
         let keeper = if round % 2 == 0 { &first } else { &second };
@@ -26,9 +26,9 @@ async fn fenced_locks_exclude_and_their_tokens_rise(stage: Stage) {
     }
 }
 
-#[test(on = STAGES.needing(&[Capability::RedissonFencedMutex]))]
-async fn a_plain_mutex_and_a_fenced_one_of_a_name_share_the_lock_and_the_order_of_tokens(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.needing(&[Capability::RedissonFencedMutex]))]
+async fn a_plain_mutex_and_a_fenced_one_of_a_name_share_the_lock_and_the_order_of_tokens(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let mut last = None;
     for round in 0..10 {
         let (mutex, other) = (first.mutex("both"), second.redisson_fenced_mutex("both"));
@@ -41,15 +41,15 @@ async fn a_plain_mutex_and_a_fenced_one_of_a_name_share_the_lock_and_the_order_o
     }
 }
 
-#[test(on = STAGES.needing(&[Capability::RedissonFencedMutex]).shared_layer())]
-async fn the_plain_layout_has_no_fenced_mutex(stage: Stage) {
-    let mutex = stage.keeper().await.redisson_fenced_mutex("a").layout(Layout::Plain);
+#[test(on = STORES.needing(&[Capability::RedissonFencedMutex]).shared_layer())]
+async fn the_plain_layout_has_no_fenced_mutex(store: StoreUnderTest) {
+    let mutex = store.keeper().await.redisson_fenced_mutex("a").layout(Layout::Plain);
     assert_invalid(mutex.try_lock().await, "layout: a Redisson fenced mutex");
 }
 
-#[test(on = STAGES)]
-async fn a_spin_mutex_excludes_and_waits_by_asking(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_spin_mutex_excludes_and_waits_by_asking(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let guard = first.spin_mutex("spin").lock().await.unwrap();
     assert!(matches!(
         second.spin_mutex("spin").try_lock().await,

@@ -4,14 +4,14 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason};
 use lockkeeper_testkit::assert_invalid;
 
 use super::capability::Capability;
-use super::{Stage, Stages};
-use crate::fixture::{ms, soon, spawn, until};
+use super::{StoreSet, StoreUnderTest};
+use crate::fixture::{ms, soon, spawn, wait_for};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
-#[test(on = STAGES.core())]
-async fn one_permit_is_released_by_its_id(stage: Stage) {
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.core())]
+async fn one_permit_is_released_by_its_id(store: StoreUnderTest) {
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
     let semaphore = keeper.semaphore("one");
     semaphore.set_permits(2).await.unwrap();
     let (stuck, kept) = (semaphore.acquire().await.unwrap(), semaphore.acquire().await.unwrap());
@@ -32,9 +32,9 @@ async fn one_permit_is_released_by_its_id(stage: Stage) {
     assert_eq!(semaphore.available_permits().await.unwrap(), 2);
 }
 
-#[test(on = STAGES)]
-async fn all_permits_are_released(stage: Stage) {
-    let (keeper, operator) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn all_permits_are_released(store: StoreUnderTest) {
+    let (keeper, operator) = (store.keeper().await, store.keeper().await);
     let semaphore = keeper.semaphore("all");
     semaphore.set_permits(130).await.unwrap();
     let many = semaphore.acquire_many(123).await.unwrap();
@@ -47,16 +47,16 @@ async fn all_permits_are_released(stage: Stage) {
     drop((many, one));
     let again = semaphore.acquire_many(130).await.unwrap();
     // Releases by the former holders must not add permits.
-    until("their clean-up", async || {
+    wait_for("their clean-up", async || {
         matches!(semaphore.available_permits().await, Ok(0)) && matches!(semaphore.acquired_permits().await, Ok(130))
     })
     .await;
     again.unlock().await.unwrap();
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn the_holders_of_released_permits_learn_of_it(stage: Stage) {
-    let (keeper, operator) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn the_holders_of_released_permits_learn_of_it(store: StoreUnderTest) {
+    let (keeper, operator) = (store.keeper().await, store.keeper().await);
     let semaphore = keeper.semaphore("told").lease(Lease::renewed(ms(1_000)));
     semaphore.set_permits(130).await.unwrap();
     let many = semaphore.acquire_many(123).await.unwrap();
@@ -73,9 +73,9 @@ async fn the_holders_of_released_permits_learn_of_it(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn an_unknown_holder_changes_nothing(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn an_unknown_holder_changes_nothing(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let semaphore = keeper.semaphore("none");
     semaphore.set_permits(1).await.unwrap();
     let guard = keeper.mutex("a mutex").lock().await.unwrap();
@@ -111,16 +111,16 @@ async fn spares_the_next<G>(operator: &Keeper, name: &str, acquire: impl AsyncFn
     drop((first, next));
 }
 
-#[test(on = Stages::ONE_LAYOUT.needing(&[Capability::Election]).core().and_kubernetes())]
-async fn a_late_release_spares_the_next_leader(stage: Stage) {
-    let campaign = async || stage.keeper().await.election("leader").campaign().await;
-    spares_the_next(&stage.keeper().await, "leader", campaign).await;
+#[test(on = StoreSet::ONE_LAYOUT.needing(&[Capability::Election]).core().and_kubernetes())]
+async fn a_late_release_spares_the_next_leader(store: StoreUnderTest) {
+    let campaign = async || store.keeper().await.election("leader").campaign().await;
+    spares_the_next(&store.keeper().await, "leader", campaign).await;
 }
 
-#[test(on = STAGES.core())]
-async fn a_late_release_spares_the_next_holder(stage: Stage) {
-    let operator = stage.keeper().await;
-    let new = async || stage.keeper().await;
+#[test(on = STORES.core())]
+async fn a_late_release_spares_the_next_holder(store: StoreUnderTest) {
+    let operator = store.keeper().await;
+    let new = async || store.keeper().await;
     spares_the_next(&operator, "mutex", async || new().await.mutex("mutex").lock().await).await;
     spares_the_next(&operator, "fair", async || new().await.fair_mutex("fair").lock().await).await;
     spares_the_next(&operator, "write", async || new().await.rwlock("write").write().await).await;

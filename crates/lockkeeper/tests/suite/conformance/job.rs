@@ -8,15 +8,15 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::capability::Capability;
-use super::{GONE, Stage, Stages};
-use crate::fixture::{HOUR, hour, hourly, ms, runs, soon, spawn, succeeding, until};
+use super::{GONE, StoreSet, StoreUnderTest};
+use crate::fixture::{HOUR, hour, hourly, ms, runs, soon, spawn, succeeding, wait_for};
 
-const STAGES: Stages = Stages::BOTH_LAYOUTS.needing(&[Capability::OtherObjects]);
+const STORES: StoreSet = StoreSet::BOTH_LAYOUTS.needing(&[Capability::OtherObjects]);
 
 /// The job "job" as two processes see it.
-async fn two_replicas(stage: &Stage) -> (Keeper, Job, Job) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let [one, other] = [&first, &second].map(|keeper| hourly(keeper, "job").layout(stage.layout()));
+async fn two_replicas(store: &StoreUnderTest) -> (Keeper, Job, Job) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
+    let [one, other] = [&first, &second].map(|keeper| hourly(keeper, "job").layout(store.layout()));
     (first, one.lease(Lease::renewed(HOUR)), other)
 }
 
@@ -66,13 +66,13 @@ impl Run {
 }
 
 /// Calls the job in a task, and returns when it waits for the lock.
-async fn waiting(stage: &Stage, keeper: &Keeper, job: &Job) -> JoinHandle<Result<bool, Error>> {
+async fn waiting(store: &StoreUnderTest, keeper: &Keeper, job: &Job) -> JoinHandle<Result<bool, Error>> {
     let job = job.clone();
     let call = spawn(async move { runs(&job).await });
 
     // Not every deployment has a record of its waiters.
-    if stage.has_sessions() {
-        until("the waiter", async || {
+    if store.has_sessions() {
+        wait_for("the waiter", async || {
             !keeper.inspect("job").await.unwrap().waiting.is_empty()
         })
         .await;
@@ -80,9 +80,9 @@ async fn waiting(stage: &Stage, keeper: &Keeper, job: &Job) -> JoinHandle<Result
     call
 }
 
-#[test(on = STAGES.core())]
-async fn a_job_runs_once_in_each_period(stage: Stage) {
-    let (keeper, one, other) = two_replicas(&stage).await;
+#[test(on = STORES.core())]
+async fn a_job_runs_once_in_each_period(store: StoreUnderTest) {
+    let (keeper, one, other) = two_replicas(&store).await;
     for (job, due, is_first) in [
         (&one, hour(1), true),
         (&one, hour(1), false),
@@ -103,7 +103,7 @@ async fn a_job_runs_once_in_each_period(stage: Stage) {
     assert_eq!((found.kind, found.mark), (Some(ObjectKind::Job), Some(hour(2))));
     assert!(!found.is_held() && !found.is_foreign());
     drop(
-        stage
+        store
             .mutex(&keeper, "job")
             .try_lock()
             .await
@@ -111,12 +111,12 @@ async fn a_job_runs_once_in_each_period(stage: Stage) {
     );
 }
 
-#[test(on = STAGES)]
-async fn a_waiting_replica_runs_the_job_unless_the_run_succeeds(stage: Stage) {
-    let (keeper, one, other) = two_replicas(&stage).await;
+#[test(on = STORES)]
+async fn a_waiting_replica_runs_the_job_unless_the_run_succeeds(store: StoreUnderTest) {
+    let (keeper, one, other) = two_replicas(&store).await;
     for (number, end) in (0..).zip([End::Succeeds, End::Fails, End::Panics, End::IsCancelled]) {
         let run = Run::start(&one.clone().due(hour(number))).await;
-        let waiter = waiting(&stage, &keeper, &other.clone().due(hour(number))).await;
+        let waiter = waiting(&store, &keeper, &other.clone().due(hour(number))).await;
         assert_eq!(matches!(run.end(end).await, Some(Ok(Some(())))), end == End::Succeeds);
         assert_eq!(
             soon("the waiter", waiter).await.unwrap().unwrap(),
@@ -126,9 +126,9 @@ async fn a_waiting_replica_runs_the_job_unless_the_run_succeeds(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn a_run_excludes_mutexes_and_the_runs_of_other_periods(stage: Stage) {
-    let (keeper, one, other) = two_replicas(&stage).await;
+#[test(on = STORES)]
+async fn a_run_excludes_mutexes_and_the_runs_of_other_periods(store: StoreUnderTest) {
+    let (keeper, one, other) = two_replicas(&store).await;
     assert!(runs(&one).await.unwrap());
     let run = Run::start(&one.due(hour(1))).await;
 
@@ -138,7 +138,7 @@ async fn a_run_excludes_mutexes_and_the_runs_of_other_periods(stage: Stage) {
         (Some(ObjectKind::Mutex), 1, Some(hour(0)))
     );
 
-    let locked = stage.mutex(&keeper, "job").try_lock().await;
+    let locked = store.mutex(&keeper, "job").try_lock().await;
     assert!(matches!(locked, Err(Error::Busy { .. })), "{locked:?}");
     for due in [hour(1), hour(2)] {
         let result = runs(&other.clone().due(due).max_wait(Duration::ZERO)).await;
@@ -149,9 +149,9 @@ async fn a_run_excludes_mutexes_and_the_runs_of_other_periods(stage: Stage) {
     assert!(matches!(run.end(End::Succeeds).await, Some(Ok(Some(())))));
 }
 
-#[test(on = STAGES)]
-async fn at_most_once_counts_every_run_that_has_started(stage: Stage) {
-    let (_, one, other) = two_replicas(&stage).await;
+#[test(on = STORES)]
+async fn at_most_once_counts_every_run_that_has_started(store: StoreUnderTest) {
+    let (_, one, other) = two_replicas(&store).await;
     for (number, end) in (0..).zip([End::Succeeds, End::Fails, End::IsCancelled]) {
         let [one, other] = [&one, &other].map(|job| job.clone().at_most_once().due(hour(number)));
         let run = Run::start(&one).await;
@@ -161,18 +161,18 @@ async fn at_most_once_counts_every_run_that_has_started(stage: Stage) {
     }
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_run_that_loses_its_lock_is_left_to_the_next_replica(stage: Stage) {
-    let (_, one, other) = two_replicas(&stage).await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_run_that_loses_its_lock_is_left_to_the_next_replica(store: StoreUnderTest) {
+    let (_, one, other) = two_replicas(&store).await;
     let overlong = one.lease(Lease::fixed(Duration::from_secs(5)));
     let result = overlong.run(|_| succeeding(tokio::time::sleep(HOUR))).await;
     assert!(result.as_ref().is_err_and(Error::is_lost), "{result:?}");
     assert!(runs(&other).await.unwrap());
 }
 
-#[test(on = STAGES)]
-async fn one_of_many_callers_runs_the_job(stage: Stage) {
-    let (_, one, other) = two_replicas(&stage).await;
+#[test(on = STORES)]
+async fn one_of_many_callers_runs_the_job(store: StoreUnderTest) {
+    let (_, one, other) = two_replicas(&store).await;
     for number in 0..5 {
         let calls = [&one, &other].repeat(6).into_iter().map(|job| {
             let job = job.clone().due(hour(number));
@@ -188,9 +188,9 @@ async fn one_of_many_callers_runs_the_job(stage: Stage) {
     }
 }
 
-#[test(on = STAGES.core())]
-async fn a_forced_unlock_ends_the_hold_and_never_clears_the_mark(stage: Stage) {
-    let (keeper, one, other) = two_replicas(&stage).await;
+#[test(on = STORES.core())]
+async fn a_forced_unlock_ends_the_hold_and_never_clears_the_mark(store: StoreUnderTest) {
+    let (keeper, one, other) = two_replicas(&store).await;
     assert!(runs(&one).await.unwrap());
     let run = Run::start(&one.due(hour(1))).await;
 
@@ -208,14 +208,14 @@ async fn a_forced_unlock_ends_the_hold_and_never_clears_the_mark(stage: Stage) {
     assert!(runs(&other).await.unwrap());
 }
 
-#[test(on = STAGES.core())]
-async fn a_scan_finds_a_job_by_its_mark_after_its_keeper_has_closed(stage: Stage) {
-    let (keeper, observer) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.core())]
+async fn a_scan_finds_a_job_by_its_mark_after_its_keeper_has_closed(store: StoreUnderTest) {
+    let (keeper, observer) = (store.keeper().await, store.keeper().await);
 
     // Some deployments have a prefix of five bytes.
     let longest = format!("job:{}", "x".repeat(503));
     for name in ["job:a", "job:{tag}:b", &longest, "other"] {
-        assert!(runs(&hourly(&keeper, name).layout(stage.layout())).await.unwrap());
+        assert!(runs(&hourly(&keeper, name).layout(store.layout())).await.unwrap());
     }
     keeper.close().await;
 
@@ -229,12 +229,12 @@ async fn a_scan_finds_a_job_by_its_mark_after_its_keeper_has_closed(stage: Stage
     assert_eq!(found, ["job:a", &longest, "job:{tag}:b"]);
 }
 
-#[test(on = STAGES)]
-async fn the_extreme_periods_and_times_work_and_others_are_invalid(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn the_extreme_periods_and_times_work_and_others_are_invalid(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let second = Duration::from_secs(1);
     let longest = HOUR * 24 * 400;
-    let job = |period, due| keeper.job("job").once_per(period).due(due).layout(stage.layout());
+    let job = |period, due| keeper.job("job").once_per(period).due(due).layout(store.layout());
 
     for (period, due) in [
         (second, UNIX_EPOCH),
@@ -272,9 +272,9 @@ async fn the_extreme_periods_and_times_work_and_others_are_invalid(stage: Stage)
     }
 }
 
-#[test(on = STAGES.core())]
-async fn clearing_the_mark_ends_no_hold(stage: Stage) {
-    let (keeper, one, _) = two_replicas(&stage).await;
+#[test(on = STORES.core())]
+async fn clearing_the_mark_ends_no_hold(store: StoreUnderTest) {
+    let (keeper, one, _) = two_replicas(&store).await;
     assert!(runs(&one).await.unwrap());
     let run = Run::start(&one.due(hour(1))).await;
     assert!(keeper.clear_mark("job").await.unwrap());
@@ -283,13 +283,13 @@ async fn clearing_the_mark_ends_no_hold(stage: Stage) {
 }
 
 /// This schedule matches once in 28 years, which gives its mark the longest TTL that a store must accept.
-#[test(on = STAGES.core())]
-async fn the_rarest_cron_schedule_keeps_its_mark(stage: Stage) {
-    let job = stage
+#[test(on = STORES.core())]
+async fn the_rarest_cron_schedule_keeps_its_mark(store: StoreUnderTest) {
+    let job = store
         .keeper()
         .await
         .job("job")
         .cron("0 0 * 2 MON#5", "UTC")
-        .layout(stage.layout());
+        .layout(store.layout());
     assert_eq!((runs(&job).await.unwrap(), runs(&job).await.unwrap()), (true, false));
 }

@@ -8,10 +8,10 @@ use tokio::task::JoinHandle;
 
 use super::capability::Capability;
 use super::timing::times_out;
-use super::{Stage, Stages};
-use crate::fixture::{SOON, ms, soon, spawn, until};
+use super::{StoreSet, StoreUnderTest};
+use crate::fixture::{SOON, ms, soon, spawn, wait_for};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 /// Starts a wait, which is polled once before this returns.
 fn waiting(latch: &CountDownLatch) -> JoinHandle<Result<LatchEnd, Error>> {
@@ -31,24 +31,24 @@ async fn set(latch: &CountDownLatch, count: u32) {
 }
 
 /// Waits until each waiter has checked twice. It then sleeps until a signal or a re-check.
-async fn all_wait(stage: &Stage, keeper: &Keeper, name: &str, before: u64, waits: u64) {
-    if stage.has_sessions() {
+async fn all_wait(store: &StoreUnderTest, keeper: &Keeper, name: &str, before: u64, waits: u64) {
+    if store.has_sessions() {
         // The waiters of a process share their requests here, and one check is enough. This call runs after it.
         keeper.latch(name).count().await.unwrap();
         let has_entry = async || keeper.inspect(name).await.unwrap().waiting.len() == 1;
-        return until("the waiters' entry", has_entry).await;
+        return wait_for("the waiters' entry", has_entry).await;
     }
 
-    until("sleeping waiters", async || {
+    wait_for("sleeping waiters", async || {
         let checks = keeper.round_trips() - before;
         if checks >= 2 * waits { Ok(()) } else { Err(checks) }
     })
     .await;
 }
 
-#[test(on = STAGES)]
-async fn it_counts_down_to_zero_and_no_further(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn it_counts_down_to_zero_and_no_further(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let latch = keeper.latch("steps");
 
     // A latch that was never set is open, and counting it down changes nothing.
@@ -72,9 +72,9 @@ async fn it_counts_down_to_zero_and_no_further(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn the_count_is_set_once_and_a_removed_latch_is_none(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn the_count_is_set_once_and_a_removed_latch_is_none(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let (latch, other) = (first.latch("once"), second.latch("once"));
     assert!(!latch.try_set_count(0).await.unwrap(), "zero is open already");
     assert!(!latch.remove().await.unwrap());
@@ -90,9 +90,9 @@ async fn the_count_is_set_once_and_a_removed_latch_is_none(stage: Stage) {
 }
 
 /// Five async waiters and two blocking ones, in one process. From redisson/redisson#5349.
-#[test(on = STAGES.needing(&[Capability::RealTime]))]
-async fn every_local_waiter_continues_with_the_last_count_down(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.needing(&[Capability::RealTime]))]
+async fn every_local_waiter_continues_with_the_last_count_down(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let (latch, other) = (first.latch("all"), second.latch("all"));
     set(&latch, 5).await;
 
@@ -104,7 +104,7 @@ async fn every_local_waiter_continues_with_the_last_count_down(stage: Stage) {
             tokio::task::spawn_blocking(move || keeper.block_on(latch.wait()))
         })
         .collect();
-    all_wait(&stage, &first, "all", before, 7).await;
+    all_wait(&store, &first, "all", before, 7).await;
 
     for left in (0..5).rev() {
         assert!(waits.iter().chain(&threads).all(|wait| !wait.is_finished()), "{left}");
@@ -115,10 +115,10 @@ async fn every_local_waiter_continues_with_the_last_count_down(stage: Stage) {
     }
 }
 
-#[test(on = STAGES.core())]
-async fn as_many_count_downs_as_waiters_open_it_for_all(stage: Stage) {
+#[test(on = STORES.core())]
+async fn as_many_count_downs_as_waiters_open_it_for_all(store: StoreUnderTest) {
     const MANY: u32 = 40;
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let latch = first.latch("many");
     latch.try_set_count(MANY).await.unwrap();
 
@@ -145,9 +145,9 @@ async fn as_many_count_downs_as_waiters_open_it_for_all(stage: Stage) {
     assert_eq!(latch.count().await.unwrap(), 0);
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_timed_wait_ends_with_the_latch_or_on_time(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn a_timed_wait_ends_with_the_latch_or_on_time(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let latch = first.latch("timed");
     set(&latch, 1).await;
     times_out(ms(200), latch.clone().max_wait(ms(200)).wait()).await;
@@ -157,15 +157,15 @@ async fn a_timed_wait_ends_with_the_latch_or_on_time(stage: Stage) {
         let latch = latch.clone();
         async move { latch.max_wait(SOON).wait().await }
     });
-    all_wait(&stage, &first, "timed", before, 1).await;
+    all_wait(&store, &first, "timed", before, 1).await;
     second.latch("timed").count_down().await.unwrap();
     assert_eq!(soon("a long wait", long).await.unwrap().unwrap(), LatchEnd::Open);
 }
 
 /// From redisson/redisson#4033.
-#[test(on = STAGES.in_virtual_time())]
-async fn a_zero_wait_is_one_check(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_zero_wait_is_one_check(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let latch = keeper.latch("zero");
     assert_eq!(
         latch.clone().max_wait(Duration::ZERO).wait().await.unwrap(),
@@ -179,14 +179,14 @@ async fn a_zero_wait_is_one_check(stage: Stage) {
     assert_eq!(keeper.round_trips() - before, 1);
 }
 
-#[test(on = STAGES)]
-async fn a_removed_latch_ends_waits_with_a_result_of_its_own(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_removed_latch_ends_waits_with_a_result_of_its_own(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let latch = first.latch("removed");
     set(&latch, 3).await;
     let before = first.round_trips();
     let waits: Vec<_> = (0..3).map(|_| waiting(&latch)).collect();
-    all_wait(&stage, &first, "removed", before, 3).await;
+    all_wait(&store, &first, "removed", before, 3).await;
 
     assert!(second.latch("removed").remove().await.unwrap());
     for wait in waits {
@@ -198,9 +198,9 @@ async fn a_removed_latch_ends_waits_with_a_result_of_its_own(stage: Stage) {
 }
 
 /// The wait ends with its own latch, even if a new latch has the same name when the waiter checks.
-#[test(on = STAGES)]
-async fn a_wait_outlives_a_latch_that_is_set_again(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_wait_outlives_a_latch_that_is_set_again(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let (latch, other) = (first.latch("again"), second.latch("again"));
 
     // Opens the connection and loads the script. Those requests would otherwise count as checks of the waiter.
@@ -210,7 +210,7 @@ async fn a_wait_outlives_a_latch_that_is_set_again(stage: Stage) {
         set(&other, 1).await;
         let before = first.round_trips();
         let wait = waiting(&latch);
-        all_wait(&stage, &first, "again", before, 1).await;
+        all_wait(&store, &first, "again", before, 1).await;
 
         if ended == LatchEnd::Open {
             assert_eq!(other.count_down().await.unwrap(), 0);
@@ -224,9 +224,9 @@ async fn a_wait_outlives_a_latch_that_is_set_again(stage: Stage) {
 }
 
 /// From redisson/redisson#4023.
-#[test(on = STAGES)]
-async fn a_name_of_another_kind_is_rejected(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn a_name_of_another_kind_is_rejected(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let guard = keeper.mutex("other").lock().await.unwrap();
     let latch = keeper.latch("other");
 
@@ -239,7 +239,7 @@ async fn a_name_of_another_kind_is_rejected(stage: Stage) {
         latch.clone().max_wait(Duration::ZERO).wait().await.map(drop),
     ] {
         assert!(
-            matches!(&rejected, Err(Error::WrongKind { wanted: ObjectKind::Latch, found, .. }) if *found == stage.kind_of_mutex()),
+            matches!(&rejected, Err(Error::WrongKind { wanted: ObjectKind::Latch, found, .. }) if *found == store.kind_of_mutex()),
             "{rejected:?}"
         );
     }
@@ -251,9 +251,9 @@ async fn a_name_of_another_kind_is_rejected(stage: Stage) {
     assert_eq!(latch.count().await.unwrap(), 1);
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn a_name_that_cannot_be_used_is_reported_by_the_first_call(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.shared_layer())]
+async fn a_name_that_cannot_be_used_is_reported_by_the_first_call(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let latch = keeper.latch("a{b");
     assert!(matches!(
         latch.count().await,
@@ -271,23 +271,23 @@ async fn a_name_that_cannot_be_used_is_reported_by_the_first_call(stage: Stage) 
     ));
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn closing_ends_waits(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.shared_layer())]
+async fn closing_ends_waits(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let latch = keeper.latch("closing");
     set(&latch, 1).await;
     let before = keeper.round_trips();
     let wait = waiting(&latch);
-    all_wait(&stage, &keeper, "closing", before, 1).await;
+    all_wait(&store, &keeper, "closing", before, 1).await;
 
     keeper.close().await;
     assert!(matches!(soon("the waiter", wait).await.unwrap(), Err(Error::Closed)));
     assert!(matches!(latch.count_down().await, Err(Error::Closed)));
 }
 
-#[test(on = STAGES)]
-async fn inspection_reports_the_count(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn inspection_reports_the_count(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     keeper.latch("told").try_set_count(4).await.unwrap();
     keeper.latch("told").count_down().await.unwrap();
     let found = keeper.inspect("told").await.unwrap();

@@ -3,18 +3,18 @@
 use lockkeeper::{Error, Keeper, Layout};
 
 use super::capability::Capability::{OtherObjects, PlainLayout};
-use super::{Stage, Stages};
+use super::{StoreSet, StoreUnderTest};
 use crate::fixture::{hourly, succeeding};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[PlainLayout]);
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[PlainLayout]);
 
 async fn layout_of(keeper: &Keeper, name: &str) -> Layout {
     keeper.inspect(name).await.unwrap().layout.unwrap()
 }
 
-#[test(on = STAGES)]
-async fn a_keepers_layout_applies_unless_the_handle_has_one(stage: Stage) {
-    let keeper = stage.keeper_from(Keeper::builder().layout(Layout::Plain)).await;
+#[test(on = STORES)]
+async fn a_keepers_layout_applies_unless_the_handle_has_one(store: StoreUnderTest) {
+    let keeper = store.keeper_from(Keeper::builder().layout(Layout::Plain)).await;
     let _guards = (
         keeper.mutex("one").lock().await.unwrap(),
         keeper.spin_mutex("spin").lock().await.unwrap(),
@@ -29,9 +29,9 @@ async fn a_keepers_layout_applies_unless_the_handle_has_one(stage: Stage) {
     assert_eq!(layout_of(&keeper, "own").await, Layout::Redisson);
 }
 
-#[test(on = STAGES.needing(&[OtherObjects]))]
-async fn a_keepers_layout_applies_to_jobs_but_not_to_fair_mutexes(stage: Stage) {
-    let keeper = stage.keeper_from(Keeper::builder().layout(Layout::Plain)).await;
+#[test(on = STORES.needing(&[OtherObjects]))]
+async fn a_keepers_layout_applies_to_jobs_but_not_to_fair_mutexes(store: StoreUnderTest) {
+    let keeper = store.keeper_from(Keeper::builder().layout(Layout::Plain)).await;
     let job = hourly(&keeper, "job");
     let in_run = job.run(|_| succeeding(layout_of(&keeper, "job"))).await;
     let _guard = keeper.fair_mutex("fair").lock().await.unwrap();
@@ -39,9 +39,9 @@ async fn a_keepers_layout_applies_to_jobs_but_not_to_fair_mutexes(stage: Stage) 
     assert_eq!(layout_of(&keeper, "fair").await, Layout::Redisson);
 }
 
-#[test(on = STAGES)]
-async fn the_error_beside_a_plain_lock_names_that_layout(stage: Stage) {
-    let (old, new) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn the_error_beside_a_plain_lock_names_that_layout(store: StoreUnderTest) {
+    let (old, new) = (store.keeper().await, store.keeper().await);
     let _guard = old.mutex("a").layout(Layout::Plain).lock().await.unwrap();
     let error = new.mutex("a").try_lock().await.unwrap_err();
     assert!(error.to_string().contains("Layout::Plain"), "{error}");

@@ -5,14 +5,14 @@ use std::time::Duration;
 use lockkeeper::{Error, Lease};
 
 use super::capability::Capability;
-use super::{Stage, Stages};
+use super::{StoreSet, StoreUnderTest};
 
 const SHORTER: Duration = Duration::from_secs(200);
 const LONGER: Duration = Duration::from_secs(900);
 
-#[test(on = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]))]
-async fn each_hold_has_its_own_lease_and_all_count_together(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]))]
+async fn each_hold_has_its_own_lease_and_all_count_together(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let leases = [Lease::renewed(SHORTER), Lease::renewed(LONGER)];
     let [short, long] = leases.map(|lease| keeper.semaphore("permits").permits(2).lease(lease));
     let (first, second) = (short.acquire().await.unwrap(), long.acquire().await.unwrap());

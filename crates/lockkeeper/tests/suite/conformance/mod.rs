@@ -1,5 +1,5 @@
 //! The conformance tests: behaviour that all engines and layouts share. Each case is written once and runs on every
-//! `Stage`, which is a real store or a model of one.
+//! `StoreUnderTest`, which is a real store or a model of one.
 //!
 //! On the models the cases run in virtual time, so they measure and wait by tokio's clock. A case that also runs on
 //! real servers must not depend on timing. It waits for states that it can observe, and none of its leases expires by
@@ -50,8 +50,8 @@ mod waiting;
 
 use lockkeeper::LossReason;
 
-pub(crate) use self::table::Stages;
-use crate::fixture::Stage;
+pub(crate) use self::table::StoreSet;
+use crate::fixture::StoreUnderTest;
 
 /// The reason for the loss of a hold that was removed on the server.
 const GONE: LossReason = LossReason::GoneOnServer;

@@ -7,10 +7,10 @@ use lockkeeper_testkit::assert_invalid;
 use tokio::task::JoinSet;
 
 use super::timing::{cancel, times_out};
-use super::{Stage, Stages};
-use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, until};
+use super::{StoreSet, StoreUnderTest};
+use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, wait_for};
 
-const STAGES: Stages = Stages::ONE_LAYOUT;
+const STORES: StoreSet = StoreSet::ONE_LAYOUT;
 
 pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -19,7 +19,7 @@ pub(super) async fn is_free(keeper: &Keeper, name: &str) -> bool {
 }
 
 pub(super) async fn becomes_free(keeper: &Keeper, name: &str) {
-    until(&format!("{name} to be free"), async || is_free(keeper, name).await).await;
+    wait_for(&format!("{name} to be free"), async || is_free(keeper, name).await).await;
 }
 
 /// Starts a waiter for the multi mutex, and returns once it has tried its names and begun to wait.
@@ -30,13 +30,13 @@ pub(super) async fn waiting(
     let mutex = keeper.multi_lock(names);
     let before = keeper.round_trips();
     let waiting = spawn(async move { mutex.lock().await });
-    until("the attempts", async || keeper.round_trips() >= before + 2).await;
+    wait_for("the attempts", async || keeper.round_trips() >= before + 2).await;
     waiting
 }
 
-#[test(on = STAGES.core())]
-async fn all_names_are_locked_and_freed(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.core())]
+async fn all_names_are_locked_and_freed(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let several = first.multi_lock(NAMES).lease(Lease::fixed(Duration::from_secs(60)));
     let guard = soon("all of them", several.lock()).await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);
@@ -46,7 +46,7 @@ async fn all_names_are_locked_and_freed(stage: Stage) {
         let found = second.inspect(name).await.unwrap();
         assert_eq!((found.kind, found.holders.len()), (Some(ObjectKind::Mutex), 1));
         assert_eq!(found.holders[0].owner, owner);
-        assert_eq!(found.token, stage.stored_token(guard.token_of(name).unwrap()));
+        assert_eq!(found.token, store.stored_token(guard.token_of(name).unwrap()));
         for keeper in [&first, &second] {
             let busy = keeper.mutex(name).try_lock().await;
             assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
@@ -64,9 +64,9 @@ async fn all_names_are_locked_and_freed(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn of_many_callers_one_gets_all_and_the_others_nothing(stage: Stage) {
-    let keepers = [stage.keeper().await, stage.keeper().await];
+#[test(on = STORES)]
+async fn of_many_callers_one_gets_all_and_the_others_nothing(store: StoreUnderTest) {
+    let keepers = [store.keeper().await, store.keeper().await];
 
     let mut callers = JoinSet::new();
     for caller in 0..10 {
@@ -80,7 +80,7 @@ async fn of_many_callers_one_gets_all_and_the_others_nothing(stage: Stage) {
     let (taken, busy): (Vec<_>, Vec<_>) = outcomes.into_iter().partition(Result::is_ok);
     match taken.len() {
         1 => {}
-        0 if stage.may_split() => {}
+        0 if store.may_split() => {}
         several => panic!("two holders or none: {several} have all"),
     }
     assert!(
@@ -89,15 +89,15 @@ async fn of_many_callers_one_gets_all_and_the_others_nothing(stage: Stage) {
     );
 }
 
-#[test(on = STAGES)]
-async fn a_busy_name_keeps_the_others_free_and_is_reported(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_busy_name_keeps_the_others_free_and_is_reported(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     for busy in NAMES {
         let guard = first.mutex(busy).lock().await.unwrap();
         match second.multi_lock(NAMES).try_lock().await {
             Err(Error::Busy { name, time_left, .. }) => {
                 assert_eq!(name, busy);
-                stage.check_ttl(time_left, Duration::from_secs(20)..);
+                store.check_ttl(time_left, Duration::from_secs(20)..);
             }
             other => panic!("{other:?}"),
         }
@@ -109,12 +109,12 @@ async fn a_busy_name_keeps_the_others_free_and_is_reported(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn a_waiter_is_woken_by_whichever_name_frees_last(stage: Stage) {
-    let first = stage.keeper().await;
+#[test(on = STORES)]
+async fn a_waiter_is_woken_by_whichever_name_frees_last(store: StoreUnderTest) {
+    let first = store.keeper().await;
     for order in [["a", "b", "c"], ["c", "b", "a"], ["b", "c", "a"]] {
         // The keeper of the last round may still be subscribed, and would then send only one attempt.
-        let second = stage.keeper().await;
+        let second = store.keeper().await;
         let mut held = Vec::new();
         for name in order {
             held.push(first.mutex(name).lock().await.unwrap());
@@ -132,9 +132,9 @@ async fn a_waiter_is_woken_by_whichever_name_frees_last(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn a_single_lock_waits_for_the_set_that_has_it(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_single_lock_waits_for_the_set_that_has_it(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let guard = first.multi_lock(NAMES).lock().await.unwrap();
     let mut waiters = JoinSet::new();
     for name in NAMES {
@@ -149,9 +149,9 @@ async fn a_single_lock_waits_for_the_set_that_has_it(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn callers_of_one_set_take_turns(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn callers_of_one_set_take_turns(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let inside = Arc::new(AtomicU64::new(0));
 
     let mut callers = JoinSet::new();
@@ -176,9 +176,9 @@ async fn callers_of_one_set_take_turns(stage: Stage) {
     tokio::time::timeout(ALL_ROUNDS, callers.join_all()).await.unwrap();
 }
 
-#[test(on = STAGES.load())]
-async fn overlapping_sets_all_finish_and_lose_no_update(stage: Stage) {
-    overlap([stage.keeper().await, stage.keeper().await, stage.keeper().await]).await;
+#[test(on = STORES.load())]
+async fn overlapping_sets_all_finish_and_lose_no_update(store: StoreUnderTest) {
+    overlap([store.keeper().await, store.keeper().await, store.keeper().await]).await;
 }
 
 /// Runs many callers that lock overlapping sets of names, until all finish their rounds.
@@ -244,9 +244,9 @@ pub(crate) async fn overlap(keepers: [Keeper; 3]) {
     }
 }
 
-#[test(on = STAGES)]
-async fn tokens_of_each_name_rise_across_holders(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn tokens_of_each_name_rise_across_holders(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let mut last: [Option<Token>; 3] = [None; 3];
     for round in 0..9 {
         if round % 3 == 0 {
@@ -275,9 +275,9 @@ async fn tokens_of_each_name_rise_across_holders(stage: Stage) {
 }
 
 /// From redisson/redisson#4033.
-#[test(on = STAGES)]
-async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_zero_wait_is_one_full_attempt(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let mutex = first.multi_lock(NAMES).max_wait(Duration::ZERO);
     let guard = mutex.lock().await.expect("all are free");
     let busy = second.multi_lock(NAMES).max_wait(Duration::ZERO).lock().await;
@@ -285,9 +285,9 @@ async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
     guard.unlock().await.unwrap();
 }
 
-#[test(on = STAGES)]
-async fn a_dropped_wait_holds_nothing(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_dropped_wait_holds_nothing(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let guard = first.mutex("b").lock().await.unwrap();
     cancel(waiting(&second, &NAMES).await).await;
 
@@ -299,9 +299,9 @@ async fn a_dropped_wait_holds_nothing(stage: Stage) {
     guard.unlock().await.unwrap();
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_wait_that_ends_holds_nothing(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn a_wait_that_ends_holds_nothing(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let guard = first.mutex("b").lock().await.unwrap();
     let reported = times_out(ms(200), second.multi_lock(NAMES).max_wait(ms(200)).lock()).await;
     assert_eq!(reported, "b");
@@ -311,10 +311,10 @@ async fn a_wait_that_ends_holds_nothing(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn a_name_of_another_kind_is_reported_by_its_name(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
-    let (_other, kind): (Box<dyn Send>, _) = if stage.has_sessions() {
+#[test(on = STORES)]
+async fn a_name_of_another_kind_is_reported_by_its_name(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
+    let (_other, kind): (Box<dyn Send>, _) = if store.has_sessions() {
         (Box::new(first.rwlock("b").read().await.unwrap()), ObjectKind::RwLock)
     } else {
         let plain = first.mutex("b").layout(lockkeeper::Layout::Plain);
@@ -340,9 +340,9 @@ async fn a_name_of_another_kind_is_reported_by_its_name(stage: Stage) {
     assert!(second.inspect("b").await.unwrap().is_held());
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn run_gives_the_tokens_and_frees(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.shared_layer())]
+async fn run_gives_the_tokens_and_frees(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let mutex = keeper.multi_lock(["x", "y"]);
     let tokens = mutex.run(async |hold| Ok::<_, Error>(["x", "y", "z"].map(|name| hold.token_of(name))));
     let [x, y, z] = tokens.await.unwrap();
@@ -350,9 +350,9 @@ async fn run_gives_the_tokens_and_frees(stage: Stage) {
     assert!(is_free(&keeper, "x").await && is_free(&keeper, "y").await);
 }
 
-#[test(on = STAGES)]
-async fn names_are_checked_before_anything_is_sent(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn names_are_checked_before_anything_is_sent(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let before = keeper.round_trips();
     let none: [&str; 0] = [];
     let many: Vec<String> = (0..1_001).map(|number| number.to_string()).collect();

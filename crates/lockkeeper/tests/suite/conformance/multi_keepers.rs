@@ -13,15 +13,15 @@ use tokio::time::{sleep, timeout};
 use super::capability::Capability;
 use super::multi::{NAMES, becomes_free, is_free};
 use super::timing::{let_others_run, times_out};
-use super::{GONE, Stage, Stages};
-use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, succeeding, until};
+use super::{GONE, StoreSet, StoreUnderTest};
+use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, succeeding, wait_for};
 
-const STAGES: Stages = Stages::ONE_LAYOUT;
+const STORES: StoreSet = StoreSet::ONE_LAYOUT;
 
 /// One keeper for each of [`NAMES`], and one more.
-async fn keepers(stage: &Stage) -> ([Keeper; 3], Keeper) {
-    let own = [stage.keeper().await, stage.keeper().await, stage.keeper().await];
-    (own, stage.keeper().await)
+async fn keepers(store: &StoreUnderTest) -> ([Keeper; 3], Keeper) {
+    let own = [store.keeper().await, store.keeper().await, store.keeper().await];
+    (own, store.keeper().await)
 }
 
 fn spread(keepers: &[Keeper]) -> MultiLock {
@@ -42,9 +42,9 @@ async fn is_awaited(keeper: &Keeper, name: &str) -> bool {
     !keeper.inspect(name).await.unwrap().waiting.is_empty()
 }
 
-#[test(on = STAGES.needing(&[Capability::OtherObjects]).core())]
-async fn members_of_every_kind_are_held_together(stage: Stage) {
-    let ([first, second, third], other) = keepers(&stage).await;
+#[test(on = STORES.needing(&[Capability::OtherObjects]).core())]
+async fn members_of_every_kind_are_held_together(store: StoreUnderTest) {
+    let ([first, second, third], other) = keepers(&store).await;
     let all = MultiLock::new()
         .write(first.rwlock("write"))
         .mutex(first.mutex("mutex"))
@@ -59,7 +59,7 @@ async fn members_of_every_kind_are_held_together(stage: Stage) {
         assert_eq!(guard.token_of(name).is_none(), ["read", "permit"].contains(&name));
     }
     let found = other.inspect("mutex").await.unwrap();
-    assert_eq!(found.token, stage.stored_token(guard.token_of("mutex").unwrap()));
+    assert_eq!(found.token, store.stored_token(guard.token_of("mutex").unwrap()));
 
     let tokens: Vec<_> = guard
         .names()
@@ -71,9 +71,9 @@ async fn members_of_every_kind_are_held_together(stage: Stage) {
     assert!(tokens.iter().all(|(name, token)| again.token_of(name) > Some(*token)));
 }
 
-#[test(on = STAGES)]
-async fn a_busy_member_leaves_the_others_free(stage: Stage) {
-    let (keepers, other) = keepers(&stage).await;
+#[test(on = STORES)]
+async fn a_busy_member_leaves_the_others_free(store: StoreUnderTest) {
+    let (keepers, other) = keepers(&store).await;
     let all = spread(&keepers);
     for (busy, keeper) in NAMES.into_iter().zip(&keepers) {
         let blocker = other.mutex(busy);
@@ -91,7 +91,7 @@ async fn a_busy_member_leaves_the_others_free(stage: Stage) {
         let waiting = all.clone();
         let before = keeper.round_trips();
         let waiting = spawn(async move { waiting.lock().await });
-        until("an attempt", async || keeper.round_trips() > before).await;
+        wait_for("an attempt", async || keeper.round_trips() > before).await;
         for name in others {
             let alone = soon("a name that the waiter had", other.mutex(name).lock()).await;
             alone.unwrap().unlock().await.unwrap();
@@ -103,18 +103,18 @@ async fn a_busy_member_leaves_the_others_free(stage: Stage) {
     }
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_wait_for_any_member_ends_on_time(stage: Stage) {
-    let (keepers, other) = keepers(&stage).await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_wait_for_any_member_ends_on_time(store: StoreUnderTest) {
+    let (keepers, other) = keepers(&store).await;
     for busy in NAMES {
         let _blocker = soon("the blocker", other.mutex(busy).lock()).await.unwrap();
         times_out(ms(200), spread(&keepers).max_wait(ms(200)).lock()).await;
     }
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn the_loss_of_one_member_cancels_carried_work(stage: Stage) {
-    let (keepers, other) = keepers(&stage).await;
+#[test(on = STORES.in_virtual_time())]
+async fn the_loss_of_one_member_cancels_carried_work(store: StoreUnderTest) {
+    let (keepers, other) = keepers(&store).await;
     let all = spread(&keepers).lease(Lease::renewed(ms(1_500)));
 
     let (started, has_started) = oneshot::channel();
@@ -136,9 +136,9 @@ async fn the_loss_of_one_member_cancels_carried_work(stage: Stage) {
     }
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn the_earliest_deadline_counts_and_all_are_extended(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn the_earliest_deadline_counts_and_all_are_extended(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let fixed = |seconds| Lease::fixed(Duration::from_secs(seconds));
     let both = MultiLock::new()
         .mutex(first.mutex("a").lease(fixed(12)))
@@ -154,9 +154,9 @@ async fn the_earliest_deadline_counts_and_all_are_extended(stage: Stage) {
     assert!(guard.remaining() > Duration::from_secs(12));
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_call_that_is_dropped_at_any_point_leaves_nothing(stage: Stage) {
-    let (keepers, other) = keepers(&stage).await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_call_that_is_dropped_at_any_point_leaves_nothing(store: StoreUnderTest) {
+    let (keepers, other) = keepers(&store).await;
     let all = spread(&keepers);
     let blocker = other.mutex("c").lock().await.unwrap();
 
@@ -171,30 +171,30 @@ async fn a_call_that_is_dropped_at_any_point_leaves_nothing(stage: Stage) {
         drop(call);
         becomes_free(&other, "a").await;
         becomes_free(&other, "b").await;
-        until("the waiter to leave", async || !is_awaited(&other, "c").await).await;
+        wait_for("the waiter to leave", async || !is_awaited(&other, "c").await).await;
     }
 
     blocker.unlock().await.unwrap();
     drop(soon("all of them", all.lock()).await.unwrap());
 }
 
-#[test(on = STAGES.load())]
-async fn crowds_in_opposite_orders_all_finish(stage: Stage) {
+#[test(on = STORES.load())]
+async fn crowds_in_opposite_orders_all_finish(store: StoreUnderTest) {
     let inside = Arc::new(tokio::sync::Mutex::new(()));
     let mut callers = Vec::new();
     for caller in 0..6 {
         let mut names = ["a", "b"];
         names.rotate_left(caller % 2);
         let [first, second] = [
-            stage.keeper().await.mutex(names[0]),
-            stage.keeper().await.mutex(names[1]),
+            store.keeper().await.mutex(names[0]),
+            store.keeper().await.mutex(names[1]),
         ];
         let both = MultiLock::new().mutex(first).mutex(second);
         let inside = Arc::clone(&inside);
         callers.extend([(both.clone(), Arc::clone(&inside)), (both, inside)]);
     }
 
-    let other = stage.keeper().await;
+    let other = store.keeper().await;
     let rounds = callers.into_iter().map(|(both, inside)| {
         let other = other.clone();
         spawn(async move {
@@ -213,14 +213,14 @@ async fn crowds_in_opposite_orders_all_finish(stage: Stage) {
 }
 
 /// A fair mutex with a queue is busy for every attempt that does not wait.
-#[test(on = STAGES.needing(&[Capability::OtherObjects]).in_virtual_time())]
-async fn a_set_gets_members_that_are_never_free(stage: Stage) {
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.needing(&[Capability::OtherObjects]).in_virtual_time())]
+async fn a_set_gets_members_that_are_never_free(store: StoreUnderTest) {
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
     let load = ["a", "a", "a", "b", "b", "b"].map(|name| {
         let mutex = other.fair_mutex(name);
         spawn(async move { while mutex.run(|_| succeeding(sleep(ms(40)))).await.is_ok() {} })
     });
-    until("two queues", async || {
+    wait_for("two queues", async || {
         is_awaited(&keeper, "a").await && is_awaited(&keeper, "b").await
     })
     .await;
@@ -234,9 +234,9 @@ async fn a_set_gets_members_that_are_never_free(stage: Stage) {
     soon("the end of the load", join_all(load)).await;
 }
 
-#[test(on = STAGES)]
-async fn names_and_tokens_keep_the_order_in_which_they_were_added(stage: Stage) {
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn names_and_tokens_keep_the_order_in_which_they_were_added(store: StoreUnderTest) {
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
     let all = keeper
         .multi_lock(["d", "b"])
         .mutex(other.mutex("c"))
@@ -247,23 +247,23 @@ async fn names_and_tokens_keep_the_order_in_which_they_were_added(stage: Stage) 
     for (name, token) in guard.tokens() {
         assert_eq!(
             other.inspect(name).await.unwrap().token,
-            stage.stored_token(token.unwrap())
+            store.stored_token(token.unwrap())
         );
     }
 }
 
-#[test(on = STAGES)]
-async fn one_lock_through_two_keepers_is_an_error(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn one_lock_through_two_keepers_is_an_error(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let twice = first.multi_lock(["a", "b"]).mutex(second.mutex("b"));
     assert_invalid(soon("an error", twice.lock()).await, "the same lock \"b\"");
     assert_invalid(twice.try_lock().await, "the same lock \"b\"");
     becomes_free(&first, "b").await;
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn members_are_checked_before_anything_is_sent(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.shared_layer())]
+async fn members_are_checked_before_anything_is_sent(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let before = keeper.round_trips();
     let one = || MultiLock::new().mutex(keeper.mutex("a"));
     let thousand = keeper.multi_lock((0..1_000).map(|number| number.to_string()));

@@ -5,14 +5,14 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, Lease, LossReason, Unlocked};
 
 use super::multi::{NAMES, becomes_free, is_free, waiting};
-use super::{GONE, Stage, Stages};
+use super::{GONE, StoreSet, StoreUnderTest};
 use crate::fixture::{ms, soon};
 
-const STAGES: Stages = Stages::ONE_LAYOUT;
+const STORES: StoreSet = StoreSet::ONE_LAYOUT;
 
-#[test(on = STAGES)]
-async fn a_dropped_guard_frees_all(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_dropped_guard_frees_all(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     drop(first.multi_lock(NAMES).lock().await.unwrap());
     let guard = soon("the dropped locks", second.multi_lock(NAMES).lock())
         .await
@@ -20,9 +20,9 @@ async fn a_dropped_guard_frees_all(stage: Stage) {
     guard.unlock().await.unwrap();
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let lease = ms(1_000);
     let renewed = first
         .multi_lock(["a", "b"])
@@ -52,24 +52,24 @@ async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(stage: Stage) {
     assert_lost!(fixed.unlock().await, LossReason::DeadlinePassed);
 }
 
-#[test(on = STAGES)]
-async fn extending_lengthens_all(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn extending_lengthens_all(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let mutex = keeper.multi_lock(NAMES).lease(Lease::fixed(Duration::from_secs(30)));
     let guard = mutex.lock().await.unwrap();
 
     guard.extend(Duration::from_secs(90)).await.unwrap();
-    stage.check_extended(guard.remaining(), Duration::from_secs(60));
+    store.check_extended(guard.remaining(), Duration::from_secs(60));
     for name in NAMES {
         let found = keeper.inspect(name).await.unwrap();
-        stage.check_ttl(found.holders[0].time_left, Duration::from_secs(60)..);
+        store.check_ttl(found.holders[0].time_left, Duration::from_secs(60)..);
     }
     guard.unlock().await.unwrap();
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn one_name_lost_is_the_loss_of_all(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn one_name_lost_is_the_loss_of_all(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let lease = Lease::renewed(ms(900));
     let guard = first.multi_lock(NAMES).lease(lease).lock().await.unwrap();
 
@@ -81,9 +81,9 @@ async fn one_name_lost_is_the_loss_of_all(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn a_release_reports_missing_names_and_frees_the_others(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_release_reports_missing_names_and_frees_the_others(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     for missing in NAMES {
         let guard = first.multi_lock(NAMES).lock().await.unwrap();
         assert!(second.force_unlock(missing).await.unwrap());
@@ -101,9 +101,9 @@ async fn a_release_reports_missing_names_and_frees_the_others(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn closing_frees_all(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn closing_frees_all(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let guard = first.multi_lock(NAMES).lock().await.unwrap();
     let waiter = waiting(&first, &["c", "d"]).await;
 

@@ -7,14 +7,14 @@ use lockkeeper_testkit::assert_invalid;
 use tokio::time::Instant;
 
 use super::timing::{assert_just_expired, times_out};
-use super::{GONE, Stage, Stages};
+use super::{GONE, StoreSet, StoreUnderTest};
 use crate::fixture::{SOON, ms, soon, succeeding};
 
-const STAGES: Stages = Stages::BOTH_LAYOUTS;
+const STORES: StoreSet = StoreSet::BOTH_LAYOUTS;
 
-#[test(on = STAGES.core())]
-async fn locks_excludes_and_frees(stage: Stage) {
-    let (first, second) = stage.two("order:1001").await;
+#[test(on = STORES.core())]
+async fn locks_excludes_and_frees(store: StoreUnderTest) {
+    let (first, second) = store.two("order:1001").await;
     let guard = soon("the lock", first.lock()).await.unwrap();
     assert_eq!(guard.name(), "order:1001");
     assert_eq!(guard.state(), HoldState::Held);
@@ -28,20 +28,20 @@ async fn locks_excludes_and_frees(stage: Stage) {
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_new_hold_has_its_whole_lease(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_new_hold_has_its_whole_lease(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let lease = Duration::from_secs(30);
-    let guard = stage.mutex(&keeper, "new").lock().await.unwrap();
+    let guard = store.mutex(&keeper, "new").lock().await.unwrap();
     // Less the drift allowance and the margin.
     assert_eq!(guard.remaining(), lease - ms(302 + 1_000));
     let found = keeper.inspect("new").await.unwrap();
-    stage.check_ttl(found.holders[0].time_left, lease..=lease);
+    store.check_ttl(found.holders[0].time_left, lease..=lease);
 }
 
-#[test(on = STAGES.core())]
-async fn tokens_rise_across_processes(stage: Stage) {
-    let (first, second) = stage.two("{orders}:tokens").await;
+#[test(on = STORES.core())]
+async fn tokens_rise_across_processes(store: StoreUnderTest) {
+    let (first, second) = store.two("{orders}:tokens").await;
     let mut last = None;
     for round in 0..20 {
         let mutex = if round % 3 == 0 { &second } else { &first };
@@ -52,31 +52,31 @@ async fn tokens_rise_across_processes(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn a_dropped_guard_frees_the_lock(stage: Stage) {
-    let (first, second) = stage.two("dropped").await;
+#[test(on = STORES)]
+async fn a_dropped_guard_frees_the_lock(store: StoreUnderTest) {
+    let (first, second) = store.two("dropped").await;
     drop(first.lock().await.unwrap());
     let guard = soon("the dropped lock", second.lock()).await.unwrap();
     drop(guard);
     drop(soon("the lock dropped by the other", first.lock()).await.unwrap());
 }
 
-#[test(on = STAGES)]
-async fn a_try_after_a_drop_succeeds(stage: Stage) {
-    let (first, _) = stage.two("drop-and-try").await;
+#[test(on = STORES)]
+async fn a_try_after_a_drop_succeeds(store: StoreUnderTest) {
+    let (first, _) = store.two("drop-and-try").await;
     for _ in 0..50 {
         drop(first.try_lock().await.expect("ordered behind the release"));
     }
 }
 
-#[test(on = STAGES.core())]
-async fn a_counter_under_the_lock_loses_no_update(stage: Stage) {
-    let keepers = [stage.keeper().await, stage.keeper().await];
+#[test(on = STORES.core())]
+async fn a_counter_under_the_lock_loses_no_update(store: StoreUnderTest) {
+    let keepers = [store.keeper().await, store.keeper().await];
     let counter = Arc::new(AtomicU64::new(0));
 
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0..16 {
-        let mutex = stage.mutex(&keepers[task % 2], "counter");
+        let mutex = store.mutex(&keepers[task % 2], "counter");
         let counter = Arc::clone(&counter);
         tasks.spawn(async move {
             for _ in 0..25 {
@@ -106,9 +106,9 @@ async fn a_counter_under_the_lock_loses_no_update(stage: Stage) {
     assert_eq!(counter.load(Ordering::Relaxed), 16 * 25, "two holders");
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_fixed_lease_ends_and_the_holder_knows(stage: Stage) {
-    let (first, second) = stage.two("fixed").await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_fixed_lease_ends_and_the_holder_knows(store: StoreUnderTest) {
+    let (first, second) = store.two("fixed").await;
     let started = Instant::now();
     let guard = first.lease(Lease::fixed(ms(300))).lock().await.unwrap();
     let lost = guard.lost();
@@ -129,9 +129,9 @@ async fn a_fixed_lease_ends_and_the_holder_knows(stage: Stage) {
     assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_renewed_lease_outlives_its_length(stage: Stage) {
-    let (first, second) = stage.two("renewed").await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_renewed_lease_outlives_its_length(store: StoreUnderTest) {
+    let (first, second) = store.two("renewed").await;
     let lease = Lease::renewed(ms(900));
     let guard = first.lease(lease).lock().await.unwrap();
     times_out(ms(2_000), second.max_wait(ms(2_000)).lock()).await;
@@ -139,9 +139,9 @@ async fn a_renewed_lease_outlives_its_length(stage: Stage) {
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn extending_keeps_a_fixed_lease(stage: Stage) {
-    let (first, second) = stage.two("extended").await;
+#[test(on = STORES.in_virtual_time())]
+async fn extending_keeps_a_fixed_lease(store: StoreUnderTest) {
+    let (first, second) = store.two("extended").await;
     let lease = ms(400);
     let guard = first.lease(Lease::fixed(lease)).lock().await.unwrap();
 
@@ -161,10 +161,10 @@ async fn extending_keeps_a_fixed_lease(stage: Stage) {
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES.core())]
-async fn a_forced_unlock_frees_and_is_reported(stage: Stage) {
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
-    let (first, second) = (stage.mutex(&keeper, "forced"), stage.mutex(&other, "forced"));
+#[test(on = STORES.core())]
+async fn a_forced_unlock_frees_and_is_reported(store: StoreUnderTest) {
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    let (first, second) = (store.mutex(&keeper, "forced"), store.mutex(&other, "forced"));
     assert!(!other.force_unlock("forced").await.unwrap());
 
     let guard = first.lock().await.unwrap();
@@ -187,9 +187,9 @@ async fn a_forced_unlock_frees_and_is_reported(stage: Stage) {
         .unwrap();
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn max_hold_ends_a_renewed_lease(stage: Stage) {
-    let (first, second) = stage.two("hung").await;
+#[test(on = STORES.in_virtual_time())]
+async fn max_hold_ends_a_renewed_lease(store: StoreUnderTest) {
+    let (first, second) = store.two("hung").await;
     let hung = first.lease(Lease::renewed(ms(300))).max_hold(ms(700));
     let started = Instant::now();
     let guard = hung.lock().await.unwrap();
@@ -199,45 +199,45 @@ async fn max_hold_ends_a_renewed_lease(stage: Stage) {
 }
 
 /// Each grant would be over when it arrives, so the call would acquire again without end.
-#[test(on = STAGES.in_virtual_time())]
-async fn a_max_hold_that_leaves_no_time_is_invalid(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_max_hold_that_leaves_no_time_is_invalid(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     for max_hold in [Duration::ZERO, ms(9)] {
-        let mutex = stage.mutex(&keeper, "brief").max_hold(max_hold);
+        let mutex = store.mutex(&keeper, "brief").max_hold(max_hold);
         assert_invalid(mutex.try_lock().await, "use at least 10ms");
         assert_invalid(soon("the error", mutex.lock()).await, "a maximum hold time of");
     }
 }
 
-#[test(on = STAGES.core())]
-async fn inspection_reports_the_holder(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let other = stage.keeper().await;
+#[test(on = STORES.core())]
+async fn inspection_reports_the_holder(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let free = other.inspect("seen").await.unwrap();
     assert!(!free.is_held() && free.kind.is_none());
 
-    let guard = stage.mutex(&keeper, "seen").lock().await.unwrap();
+    let guard = store.mutex(&keeper, "seen").lock().await.unwrap();
     let held = other.inspect("seen").await.unwrap();
     assert_eq!(held.kind, Some(ObjectKind::Mutex));
-    assert_eq!(held.layout, stage.stored_layout());
-    assert_eq!(held.token, stage.stored_token(guard.token()));
+    assert_eq!(held.layout, store.stored_layout());
+    assert_eq!(held.token, store.stored_token(guard.token()));
     let [holder] = held.holders.as_slice() else {
         panic!("{held:?}")
     };
     assert_eq!((holder.owner.as_str(), holder.holds), (guard.owner(), 1));
     assert!(!format!("{held:?}").contains(guard.owner()), "the owner id is a secret");
-    stage.check_ttl(holder.time_left, SOON..=Duration::from_secs(30));
+    store.check_ttl(holder.time_left, SOON..=Duration::from_secs(30));
 
     guard.unlock().await.unwrap();
     assert!(!other.inspect("seen").await.unwrap().is_held());
 }
 
-#[test(on = STAGES.core())]
-async fn closing_frees_what_is_held(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let other = stage.keeper().await;
-    let guard = stage.mutex(&keeper, "closed").lock().await.unwrap();
-    let waiting = stage.mutex(&keeper, "closed");
+#[test(on = STORES.core())]
+async fn closing_frees_what_is_held(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
+    let guard = store.mutex(&keeper, "closed").lock().await.unwrap();
+    let waiting = store.mutex(&keeper, "closed");
     let mut waiting = Box::pin(waiting.lock());
     assert!(std::future::poll_fn(|cx| std::task::Poll::Ready(waiting.as_mut().poll(cx).is_pending())).await);
 
@@ -248,26 +248,26 @@ async fn closing_frees_what_is_held(stage: Stage) {
     assert!(matches!(soon("the wait to end", waiting).await, Err(Error::Closed)));
 
     drop(
-        soon("the lock of a closed keeper", stage.mutex(&other, "closed").try_lock())
+        soon("the lock of a closed keeper", store.mutex(&other, "closed").try_lock())
             .await
             .unwrap(),
     );
     assert!(matches!(
-        stage.mutex(&keeper, "closed").lock().await,
+        store.mutex(&keeper, "closed").lock().await,
         Err(Error::Closed)
     ));
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn run_returns_the_value_and_releases(stage: Stage) {
-    let (first, second) = stage.two("run").await;
+#[test(on = STORES.shared_layer())]
+async fn run_returns_the_value_and_releases(store: StoreUnderTest) {
+    let (first, second) = store.two("run").await;
     let token = first.run(async |hold| Ok::<_, Error>(hold.token())).await.unwrap();
     assert!(second.try_lock().await.unwrap().token() > token);
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn run_cancels_the_work_when_the_hold_is_lost(stage: Stage) {
-    let (first, _) = stage.two("run-lost").await;
+#[test(on = STORES.in_virtual_time())]
+async fn run_cancels_the_work_when_the_hold_is_lost(store: StoreUnderTest) {
+    let (first, _) = store.two("run-lost").await;
     let ran = first
         .lease(Lease::fixed(ms(200)))
         .run(|_| succeeding(std::future::pending::<()>()))
@@ -275,11 +275,11 @@ async fn run_cancels_the_work_when_the_hold_is_lost(stage: Stage) {
     assert_lost!(ran, LossReason::DeadlinePassed);
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn bad_arguments_are_rejected_before_anything_is_sent(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.shared_layer())]
+async fn bad_arguments_are_rejected_before_anything_is_sent(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let before = keeper.round_trips();
-    let mutex = stage.mutex(&keeper, "x");
+    let mutex = store.mutex(&keeper, "x");
 
     for lease in [
         Duration::ZERO,
@@ -302,7 +302,7 @@ async fn bad_arguments_are_rejected_before_anything_is_sent(stage: Stage) {
     }
 
     for name in ["", "a{b", "}x", &"n".repeat(513)] {
-        let rejected = stage.mutex(&keeper, name).try_lock().await;
+        let rejected = store.mutex(&keeper, name).try_lock().await;
         assert!(
             matches!(
                 rejected,
@@ -314,7 +314,7 @@ async fn bad_arguments_are_rejected_before_anything_is_sent(stage: Stage) {
             "{name}: {rejected:?}"
         );
     }
-    assert_invalid(stage.mutex(&keeper, "").lock().await, "name: it is empty");
+    assert_invalid(store.mutex(&keeper, "").lock().await, "name: it is empty");
 
     assert_eq!(keeper.round_trips(), before);
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use lockkeeper::{Error, Keeper, Layout, ObjectKind, Unlocked};
 
 use super::capability::Capability;
-use super::{Stage, Stages};
+use super::{StoreSet, StoreUnderTest};
 use crate::fixture::SOON;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -18,14 +18,14 @@ enum Number {
 }
 use Number::{Counting, Latch, Semaphore};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 const ALL: [Number; 3] = [Semaphore, Counting, Latch];
 
-fn offered<const N: usize>(stage: &Stage, kinds: [Number; N]) -> impl Iterator<Item = Number> {
+fn offered<const N: usize>(store: &StoreUnderTest, kinds: [Number; N]) -> impl Iterator<Item = Number> {
     kinds
         .into_iter()
-        .filter(|kind| *kind != Counting || !stage.has_sessions())
+        .filter(|kind| *kind != Counting || !store.has_sessions())
 }
 
 impl Number {
@@ -122,13 +122,13 @@ impl Number {
     }
 }
 
-#[test(on = STAGES)]
-async fn calls_of_another_kind_are_rejected_and_change_nothing(stage: Stage) {
-    let keeper = stage.keeper().await;
-    for there in offered(&stage, ALL) {
+#[test(on = STORES)]
+async fn calls_of_another_kind_are_rejected_and_change_nothing(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    for there in offered(&store, ALL) {
         let name = &there.kind().to_string();
         assert!(there.make(&keeper, name).await);
-        for other in offered(&stage, ALL).filter(|other| *other != there) {
+        for other in offered(&store, ALL).filter(|other| *other != there) {
             other.is_rejected(&keeper, name, there).await;
         }
         assert_eq!(there.count(&keeper, name).await.unwrap(), 3, "{there:?}");
@@ -137,14 +137,14 @@ async fn calls_of_another_kind_are_rejected_and_change_nothing(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn held_permits_are_no_other_number(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn held_permits_are_no_other_number(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let semaphore = keeper.semaphore("held");
     semaphore.set_permits(2).await.unwrap();
     let permit = semaphore.acquire_many(2).await.unwrap();
 
-    for other in offered(&stage, [Counting, Latch]) {
+    for other in offered(&store, [Counting, Latch]) {
         other.is_rejected(&keeper, "held", Semaphore).await;
     }
     assert_eq!(
@@ -157,11 +157,11 @@ async fn held_permits_are_no_other_number(stage: Stage) {
     assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES)]
-async fn a_name_is_free_for_another_kind_once_it_is_given_up(stage: Stage) {
-    let keeper = stage.keeper().await;
-    for before in offered(&stage, ALL) {
-        for after in offered(&stage, ALL) {
+#[test(on = STORES)]
+async fn a_name_is_free_for_another_kind_once_it_is_given_up(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    for before in offered(&store, ALL) {
+        for after in offered(&store, ALL) {
             let name = "turns";
             assert!(before.make(&keeper, name).await, "{before:?}");
             assert!(before.remove(&keeper, name).await, "{before:?}");
@@ -173,7 +173,7 @@ async fn a_name_is_free_for_another_kind_once_it_is_given_up(stage: Stage) {
 
     // Opening a latch frees its name too.
     let latch = keeper.latch("opens");
-    for after in offered(&stage, [Semaphore, Counting]) {
+    for after in offered(&store, [Semaphore, Counting]) {
         latch.try_set_count(1).await.unwrap();
         assert_eq!(latch.count_down().await.unwrap(), 0);
         assert!(after.make(&keeper, "opens").await);
@@ -182,9 +182,9 @@ async fn a_name_is_free_for_another_kind_once_it_is_given_up(stage: Stage) {
     }
 }
 
-#[test(on = STAGES.needing(&[Capability::PlainLayout]))]
-async fn a_plain_mutex_is_no_number(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.needing(&[Capability::PlainLayout]))]
+async fn a_plain_mutex_is_no_number(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     for there in ALL {
         let name = &there.kind().to_string();
         assert!(there.make(&keeper, name).await);

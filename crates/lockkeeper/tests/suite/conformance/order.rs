@@ -5,9 +5,9 @@ use std::pin::Pin;
 use lockkeeper::{Error, Keeper};
 
 use super::capability::Capability;
-use super::{Stage, Stages};
+use super::{StoreSet, StoreUnderTest};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 type Taken<'a> = Pin<Box<dyn Future<Output = Result<Box<dyn Send>, Error>> + Send + 'a>>;
 
@@ -44,21 +44,21 @@ async fn take_turns(keeper: &Keeper, ways: &[Way]) {
     }
 }
 
-#[test(on = STAGES)]
-async fn an_attempt_after_a_drop_succeeds_across_kinds(stage: Stage) {
+#[test(on = STORES)]
+async fn an_attempt_after_a_drop_succeeds_across_kinds(store: StoreUnderTest) {
     let mut ways = Vec::from(ways! {
         "mutex": |keeper| keeper.mutex("a").try_lock().await?;
         "fair mutex": |keeper| keeper.fair_mutex("a").try_lock().await?;
         "fenced mutex": |keeper| keeper.redisson_fenced_mutex("a").try_lock().await?;
         "several names": |keeper| keeper.multi_lock(["a", "b"]).try_lock().await?;
     });
-    ways.retain(|way| way.name != "fenced mutex" || !stage.has_sessions());
-    take_turns(&stage.keeper().await, &ways).await;
+    ways.retain(|way| way.name != "fenced mutex" || !store.has_sessions());
+    take_turns(&store.keeper().await, &ways).await;
 }
 
-#[test(on = STAGES)]
-async fn readers_writers_permits_and_leaders_are_ordered_behind_a_drop(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn readers_writers_permits_and_leaders_are_ordered_behind_a_drop(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let sides = ways! {
         "reader": |keeper| keeper.rwlock("table").try_read().await?;
         "writer": |keeper| keeper.rwlock("table").try_write().await?;

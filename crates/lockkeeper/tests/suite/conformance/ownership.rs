@@ -4,14 +4,14 @@ use lockkeeper::{Error, HoldState, Lease, LossReason, Scope, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
 use super::timing::blocked;
-use super::{Stage, Stages};
+use super::{StoreSet, StoreUnderTest};
 use crate::fixture::{ms, soon, spawn};
 
-const STAGES: Stages = Stages::BOTH_LAYOUTS;
+const STORES: StoreSet = StoreSet::BOTH_LAYOUTS;
 
-#[test(on = STAGES)]
-async fn is_locked_sees_the_holder_of_any_process(stage: Stage) {
-    let (own, other) = stage.two("seen").await;
+#[test(on = STORES)]
+async fn is_locked_sees_the_holder_of_any_process(store: StoreUnderTest) {
+    let (own, other) = store.two("seen").await;
     assert!(!other.is_locked().await.unwrap());
     let guard = own.lock().await.unwrap();
     assert_eq!(
@@ -23,10 +23,10 @@ async fn is_locked_sees_the_holder_of_any_process(stage: Stage) {
 }
 
 /// Two tasks of one thread are separate callers, and any task may release a guard.
-#[test(on = STAGES.shared_layer())]
-async fn ownership_belongs_to_the_guard(stage: Stage) {
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
-    let (first, second) = (stage.mutex(&keeper, "owned"), stage.mutex(&other, "owned"));
+#[test(on = STORES.shared_layer())]
+async fn ownership_belongs_to_the_guard(store: StoreUnderTest) {
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    let (first, second) = (store.mutex(&keeper, "owned"), store.mutex(&other, "owned"));
     let guard = first.lock().await.unwrap();
     let waiting = blocked(&keeper, async move { first.lock().await }).await;
     spawn(guard.unlock()).await.unwrap().unwrap();
@@ -35,11 +35,11 @@ async fn ownership_belongs_to_the_guard(stage: Stage) {
     drop(soon("the lock dropped by a plain thread", second.lock()).await.unwrap());
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn a_scope_reenters_what_it_holds(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let mutex = stage.mutex(&keeper, "scoped");
-    let other = stage.mutex(&keeper, "scoped");
+#[test(on = STORES.shared_layer())]
+async fn a_scope_reenters_what_it_holds(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let mutex = store.mutex(&keeper, "scoped");
+    let other = store.mutex(&keeper, "scoped");
     let scope = Scope::new();
     let outer = scope.lock(&mutex).await.unwrap();
 
@@ -62,10 +62,10 @@ async fn a_scope_reenters_what_it_holds(stage: Stage) {
     drop(soon("the lock after its scope", mutex.try_lock()).await.unwrap());
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn a_guard_outlives_its_scope(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let mutex = stage.mutex(&keeper, "moved");
+#[test(on = STORES.shared_layer())]
+async fn a_guard_outlives_its_scope(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let mutex = store.mutex(&keeper, "moved");
     let guard = Scope::new().lock(&mutex).await.unwrap();
     assert!(matches!(Scope::new().try_lock(&mutex).await, Err(Error::Busy { .. })));
     assert_eq!(guard.state(), HoldState::Held);
@@ -73,10 +73,10 @@ async fn a_guard_outlives_its_scope(stage: Stage) {
     drop(soon("the lock given up elsewhere", mutex.try_lock()).await.unwrap());
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn an_inner_lease_beyond_the_outer_is_rejected(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let short = stage
+#[test(on = STORES.shared_layer())]
+async fn an_inner_lease_beyond_the_outer_is_rejected(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let short = store
         .mutex(&keeper, "inner")
         .lease(Lease::fixed(Duration::from_secs(50)));
     let long = short.clone().lease(Lease::fixed(Duration::from_secs(60)));
@@ -90,10 +90,10 @@ async fn an_inner_lease_beyond_the_outer_is_rejected(stage: Stage) {
     }
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_lost_hold_is_never_entered_again(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let mutex = stage.mutex(&keeper, "gone").lease(Lease::fixed(ms(200)));
+#[test(on = STORES.in_virtual_time())]
+async fn a_lost_hold_is_never_entered_again(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let mutex = store.mutex(&keeper, "gone").lease(Lease::fixed(ms(200)));
     let scope = Scope::new();
     let outer = scope.lock(&mutex).await.unwrap();
     soon("the end of the lease", outer.lost()).await;

@@ -9,11 +9,11 @@ use super::barrier::{becomes, coming};
 use super::capability::Capability;
 use super::multi_keepers::every_kind;
 use super::semaphore::{counts, counts_become};
-use super::{Stage, Stages};
+use super::{StoreSet, StoreUnderTest};
 use crate::fixture::{SOON, ms, soon};
 
-const STAGES: Stages = Stages::BOTH_LAYOUTS;
-const OTHER_OBJECTS: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STORES: StoreSet = StoreSet::BOTH_LAYOUTS;
+const OTHER_OBJECTS: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 /// The length of what must expire.
 const SHORT: Duration = ms(1_500);
@@ -22,9 +22,9 @@ const RENEWED: Duration = ms(2_400);
 /// A time after which only a renewal can have kept a hold.
 const BEYOND: Duration = ms(3_000);
 
-#[test(on = STAGES.timed())]
-async fn a_fixed_lease_expires(stage: Stage) {
-    let (first, second) = stage.two("fixed").await;
+#[test(on = STORES.timed())]
+async fn a_fixed_lease_expires(store: StoreUnderTest) {
+    let (first, second) = store.two("fixed").await;
     let began = Instant::now();
     let guard = first.lease(Lease::fixed(SHORT)).lock().await.unwrap();
 
@@ -36,9 +36,9 @@ async fn a_fixed_lease_expires(stage: Stage) {
     assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES.timed())]
-async fn a_lock_that_is_left_to_expire_lasts_for_its_lease(stage: Stage) {
-    let (first, second) = stage.two("left").await;
+#[test(on = STORES.timed())]
+async fn a_lock_that_is_left_to_expire_lasts_for_its_lease(store: StoreUnderTest) {
+    let (first, second) = store.two("left").await;
     let began = Instant::now();
     let guard = first.lease(Lease::fixed(SHORT)).lock().await.unwrap();
     guard.leave_to_expire().map_err(Error::from).unwrap();
@@ -46,9 +46,9 @@ async fn a_lock_that_is_left_to_expire_lasts_for_its_lease(stage: Stage) {
     assert!(began.elapsed() >= SHORT, "released early");
 }
 
-#[test(on = STAGES.timed())]
-async fn a_renewed_lease_outlasts_a_wait(stage: Stage) {
-    let (first, second) = stage.two("renewed").await;
+#[test(on = STORES.timed())]
+async fn a_renewed_lease_outlasts_a_wait(store: StoreUnderTest) {
+    let (first, second) = store.two("renewed").await;
     let guard = first.lease(Lease::renewed(RENEWED)).lock().await.unwrap();
     let timed_out = second.clone().max_wait(BEYOND).lock().await;
 
@@ -62,9 +62,9 @@ async fn a_renewed_lease_outlasts_a_wait(stage: Stage) {
 }
 
 #[test(on = OTHER_OBJECTS.timed())]
-async fn the_other_kinds_expire(stage: Stage) {
-    let first = stage.keeper().await;
-    let second = stage.keeper().await;
+async fn the_other_kinds_expire(store: StoreUnderTest) {
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let began = Instant::now();
     let brief = second.semaphore("brief");
     assert!(brief.try_set_permits_for(2, SHORT).await.unwrap());
@@ -85,8 +85,8 @@ async fn the_other_kinds_expire(stage: Stage) {
 }
 
 #[test(on = OTHER_OBJECTS.timed())]
-async fn the_other_kinds_are_renewed_until_they_are_removed(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+async fn the_other_kinds_are_renewed_until_they_are_removed(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let all = every_kind(&first).lease(Lease::renewed(RENEWED));
     let guard = all.lock().await.unwrap();
     let barrier = first.barrier("barrier", 2).lease(Lease::renewed(RENEWED));

@@ -5,23 +5,23 @@ use tokio::time::Instant;
 
 use super::capability::Capability;
 use super::timing::{assert_just_expired, times_out};
-use super::{GONE, Stage, Stages};
-use crate::fixture::{ALL_ROUNDS, SOON, ms, soon, spawn, until};
+use super::{GONE, StoreSet, StoreUnderTest};
+use crate::fixture::{ALL_ROUNDS, SOON, ms, soon, spawn, wait_for};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 /// The same lock seen by two processes.
-pub(super) async fn two(stage: &Stage, name: &str) -> (RwLock, RwLock) {
-    (stage.keeper().await.rwlock(name), stage.keeper().await.rwlock(name))
+pub(super) async fn two(store: &StoreUnderTest, name: &str) -> (RwLock, RwLock) {
+    (store.keeper().await.rwlock(name), store.keeper().await.rwlock(name))
 }
 
 pub(super) fn is_busy<T>(result: &Result<T, Error>) -> bool {
     matches!(result, Err(Error::Busy { .. }))
 }
 
-#[test(on = STAGES.core())]
-async fn readers_are_together_and_writers_alone(stage: Stage) {
-    let (first, second) = two(&stage, "prices").await;
+#[test(on = STORES.core())]
+async fn readers_are_together_and_writers_alone(store: StoreUnderTest) {
+    let (first, second) = two(&store, "prices").await;
     let readers = [
         first.read().await.unwrap(),
         first.read().await.unwrap(),
@@ -44,18 +44,18 @@ async fn readers_are_together_and_writers_alone(stage: Stage) {
     first.try_read().await.unwrap().unlock().await.unwrap();
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_reader_behind_a_writer_gives_up_on_time(stage: Stage) {
-    let (first, second) = two(&stage, "prices").await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_reader_behind_a_writer_gives_up_on_time(store: StoreUnderTest) {
+    let (first, second) = two(&store, "prices").await;
     let _writer = second.write().await.unwrap();
     for lock in [first, second] {
         times_out(ms(100), lock.max_wait(ms(100)).read()).await;
     }
 }
 
-#[test(on = STAGES)]
-async fn all_waiting_readers_enter_together(stage: Stage) {
-    let (first, second) = two(&stage, "gate").await;
+#[test(on = STORES)]
+async fn all_waiting_readers_enter_together(store: StoreUnderTest) {
+    let (first, second) = two(&store, "gate").await;
     let writer = first.write().await.unwrap();
 
     let everybody = std::sync::Arc::new(tokio::sync::Barrier::new(20));
@@ -79,9 +79,9 @@ async fn all_waiting_readers_enter_together(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn a_writer_waits_for_the_last_reader(stage: Stage) {
-    let (first, second) = two(&stage, "last").await;
+#[test(on = STORES)]
+async fn a_writer_waits_for_the_last_reader(store: StoreUnderTest) {
+    let (first, second) = two(&store, "last").await;
     let (one, another) = (first.read().await.unwrap(), second.read().await.unwrap());
     let writing = spawn({
         let second = second.clone();
@@ -98,9 +98,9 @@ async fn a_writer_waits_for_the_last_reader(stage: Stage) {
 }
 
 /// A dead reader's short lease does not shorten another reader's lease. From redisson/redisson#2144.
-#[test(on = STAGES.in_virtual_time())]
-async fn each_reader_has_a_lease_of_its_own(stage: Stage) {
-    let (first, second) = two(&stage, "leases").await;
+#[test(on = STORES.in_virtual_time())]
+async fn each_reader_has_a_lease_of_its_own(store: StoreUnderTest) {
+    let (first, second) = two(&store, "leases").await;
     let started = Instant::now();
     // Fixed leases that are never released simulate dead holders.
     let _long = first.clone().lease(Lease::fixed(ms(1500))).read().await.unwrap();
@@ -114,9 +114,9 @@ async fn each_reader_has_a_lease_of_its_own(stage: Stage) {
 
 /// When a reader with a long lease releases, the hash's TTL falls to the remaining dead reader's lease.
 /// From redisson/redisson#2144.
-#[test(on = STAGES.in_virtual_time())]
-async fn a_dead_reader_costs_its_own_lease(stage: Stage) {
-    let (first, second) = two(&stage, "dead").await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_dead_reader_costs_its_own_lease(store: StoreUnderTest) {
+    let (first, second) = two(&store, "dead").await;
     let started = Instant::now();
     let _dead = first.clone().lease(Lease::fixed(ms(600))).read().await.unwrap();
     let alive = second.read().await.unwrap();
@@ -130,9 +130,9 @@ async fn a_dead_reader_costs_its_own_lease(stage: Stage) {
     writer.unlock().await.unwrap();
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_dead_writer_costs_its_lease(stage: Stage) {
-    let (first, second) = two(&stage, "dead").await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_dead_writer_costs_its_lease(store: StoreUnderTest) {
+    let (first, second) = two(&store, "dead").await;
     let started = Instant::now();
     let _dead = first.clone().lease(Lease::fixed(ms(500))).write().await.unwrap();
     let readers = [spawn(read(first)), spawn(read(second))];
@@ -147,13 +147,13 @@ pub(super) async fn read(lock: RwLock) -> lockkeeper::RwLockReadGuard {
     lock.read().await.unwrap()
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn every_hold_is_renewed(stage: Stage) {
-    let (first, second) = two(&stage, "renewed").await;
+#[test(on = STORES.in_virtual_time())]
+async fn every_hold_is_renewed(store: StoreUnderTest) {
+    let (first, second) = two(&store, "renewed").await;
     let lease = Lease::renewed(ms(900));
     let mut readers = Vec::new();
     for _ in 0..5 {
-        let keeper = stage.keeper().await;
+        let keeper = store.keeper().await;
         for number in 0..10 {
             let lock = keeper.rwlock(format!("renewed:{number}")).lease(lease);
             readers.push(lock.read().await.unwrap());
@@ -176,16 +176,16 @@ async fn every_hold_is_renewed(stage: Stage) {
 
 /// Waits until `writers` writers are registered as waiting.
 pub(super) async fn waits(keeper: &Keeper, name: &str, writers: usize) {
-    until("writers that wait", async || {
+    wait_for("writers that wait", async || {
         let waiting = keeper.inspect(name).await.unwrap().waiting.len();
         if waiting == writers { Ok(()) } else { Err(waiting) }
     })
     .await;
 }
 
-#[test(on = STAGES.core())]
-async fn tokens_rise_from_writer_to_writer(stage: Stage) {
-    let (first, second) = two(&stage, "tokens").await;
+#[test(on = STORES.core())]
+async fn tokens_rise_from_writer_to_writer(store: StoreUnderTest) {
+    let (first, second) = two(&store, "tokens").await;
     let mut last = None;
     for round in 0..9 {
         let lock = if round % 2 == 0 { &first } else { &second };
@@ -202,13 +202,13 @@ async fn tokens_rise_from_writer_to_writer(stage: Stage) {
     }
 
     // Nothing is stored for a free name.
-    assert_eq!(stage.keeper().await.inspect("tokens").await.unwrap().token, None);
+    assert_eq!(store.keeper().await.inspect("tokens").await.unwrap().token, None);
 }
 
 /// A mutex and a read-write lock reject each other's key and leave it unchanged. From redisson/redisson#4023.
-#[test(on = STAGES)]
-async fn other_kinds_are_rejected_and_kept(stage: Stage) {
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn other_kinds_are_rejected_and_kept(store: StoreUnderTest) {
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
     let guard = keeper.mutex("one").lock().await.unwrap();
     let lock = other.rwlock("one");
 
@@ -230,7 +230,7 @@ async fn other_kinds_are_rejected_and_kept(stage: Stage) {
     let reader = lock.read().await.unwrap();
     let twin = keeper.mutex("one");
     let writer = other.rwlock("two").write().await.unwrap();
-    let fenced = stage.only_redis([keeper.redisson_fenced_mutex("one")]);
+    let fenced = store.only_redis([keeper.redisson_fenced_mutex("one")]);
     for mutex in fenced.chain([twin, keeper.mutex("two"), keeper.fair_mutex("two")]) {
         assert!(matches!(mutex.try_lock().await, Err(Error::WrongKind { .. })));
     }
@@ -238,10 +238,10 @@ async fn other_kinds_are_rejected_and_kept(stage: Stage) {
     assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES)]
-async fn readers_and_writers_are_freed_by_force(stage: Stage) {
-    let (first, second) = two(&stage, "force").await;
-    let operator = stage.keeper().await;
+#[test(on = STORES)]
+async fn readers_and_writers_are_freed_by_force(store: StoreUnderTest) {
+    let (first, second) = two(&store, "force").await;
+    let operator = store.keeper().await;
     assert!(!operator.force_unlock("force").await.unwrap());
 
     let first = first.lease(Lease::fixed(Duration::from_secs(60)));
@@ -272,9 +272,9 @@ async fn readers_and_writers_are_freed_by_force(stage: Stage) {
     }
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn an_extended_read_hold_keeps_writers_out_for_longer(stage: Stage) {
-    let (first, second) = two(&stage, "extended").await;
+#[test(on = STORES.in_virtual_time())]
+async fn an_extended_read_hold_keeps_writers_out_for_longer(store: StoreUnderTest) {
+    let (first, second) = two(&store, "extended").await;
     let short = first.clone().lease(Lease::fixed(ms(300)));
     let (one, another) = (short.read().await.unwrap(), short.read().await.unwrap());
 
@@ -286,10 +286,10 @@ async fn an_extended_read_hold_keeps_writers_out_for_longer(stage: Stage) {
     second.try_write().await.unwrap().unlock().await.unwrap();
 }
 
-#[test(on = STAGES)]
-async fn inspection_reports_readers_writers_and_waiters(stage: Stage) {
-    let (first, second) = two(&stage, "shown").await;
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn inspection_reports_readers_writers_and_waiters(store: StoreUnderTest) {
+    let (first, second) = two(&store, "shown").await;
+    let keeper = store.keeper().await;
     let long = first.clone().lease(Lease::fixed(Duration::from_secs(100)));
     let short = second.clone().lease(Lease::fixed(Duration::from_secs(50)));
     let readers = [long.read().await.unwrap(), short.read().await.unwrap()];
@@ -300,7 +300,7 @@ async fn inspection_reports_readers_writers_and_waiters(stage: Stage) {
         let holder = found.holders.iter().find(|holder| holder.owner == reader.owner());
         let holder = holder.expect("each reader");
         assert!(!holder.writes && holder.holds == 1);
-        stage.check_ttl(
+        store.check_ttl(
             holder.time_left,
             Duration::from_secs(seconds - 20)..=Duration::from_secs(seconds),
         );
@@ -317,15 +317,15 @@ async fn inspection_reports_readers_writers_and_waiters(stage: Stage) {
     assert!(found.waiting.is_empty());
     assert_eq!(found.holders.len(), 1);
     assert!(found.holders[0].writes && found.holders[0].owner == writer.owner());
-    assert_eq!(found.token, (!stage.has_sessions()).then(|| writer.token()));
+    assert_eq!(found.token, (!store.has_sessions()).then(|| writer.token()));
 
     writer.unlock().await.unwrap();
     assert!(!keeper.inspect("shown").await.unwrap().is_held());
 }
 
-#[test(on = STAGES)]
-async fn dropping_guards_frees(stage: Stage) {
-    let (first, second) = two(&stage, "dropped").await;
+#[test(on = STORES)]
+async fn dropping_guards_frees(store: StoreUnderTest) {
+    let (first, second) = two(&store, "dropped").await;
     for _ in 0..3 {
         drop((first.read().await.unwrap(), second.read().await.unwrap()));
         let writer = soon("the writer", second.write()).await.unwrap();
@@ -343,12 +343,12 @@ async fn dropping_guards_frees(stage: Stage) {
         .unwrap();
 }
 
-#[test(on = STAGES.load())]
-async fn many_processes_read_and_write_at_random(stage: Stage) {
+#[test(on = STORES.load())]
+async fn many_processes_read_and_write_at_random(store: StoreUnderTest) {
     let mut tasks = Vec::new();
     let written = std::sync::Arc::new(std::sync::Mutex::new((0_u32, 0_u32)));
     for _ in 0..16 {
-        let lock = stage.keeper().await.rwlock("random");
+        let lock = store.keeper().await.rwlock("random");
         let written = std::sync::Arc::clone(&written);
         tasks.push(spawn(async move {
             for _ in 0..12 {
@@ -374,5 +374,5 @@ async fn many_processes_read_and_write_at_random(stage: Stage) {
             .expect("everybody gets in")
             .unwrap();
     }
-    drop(stage.keeper().await.rwlock("random").try_write().await.unwrap());
+    drop(store.keeper().await.rwlock("random").try_write().await.unwrap());
 }

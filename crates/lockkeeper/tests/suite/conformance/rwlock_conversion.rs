@@ -7,20 +7,20 @@ use tokio::time::Instant;
 
 use super::capability::Capability;
 use super::rwlock::{is_busy, read, two, waits};
-use super::{GONE, Stage, Stages};
+use super::{GONE, StoreSet, StoreUnderTest};
 use crate::fixture::{ms, soon, spawn};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
-#[test(on = STAGES)]
-async fn a_writer_becomes_a_reader_and_nobody_writes_in_between(stage: Stage) {
-    let (first, second) = two(&stage, "down").await;
+#[test(on = STORES)]
+async fn a_writer_becomes_a_reader_and_nobody_writes_in_between(store: StoreUnderTest) {
+    let (first, second) = two(&store, "down").await;
     let writer = first.write().await.unwrap();
     let writing = spawn({
         let second = second.clone();
         async move { second.write().await }
     });
-    waits(&stage.keeper().await, "down", 1).await;
+    waits(&store.keeper().await, "down", 1).await;
 
     let reader = writer.downgrade().await.unwrap();
     assert_eq!(reader.state(), HoldState::Held);
@@ -41,9 +41,9 @@ async fn a_writer_becomes_a_reader_and_nobody_writes_in_between(stage: Stage) {
 }
 
 /// A downgraded hold is renewed as a read hold. From redisson/redisson#4217.
-#[test(on = STAGES.in_virtual_time())]
-async fn a_reader_that_was_a_writer_is_renewed(stage: Stage) {
-    let (first, second) = two(&stage, "down").await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_reader_that_was_a_writer_is_renewed(store: StoreUnderTest) {
+    let (first, second) = two(&store, "down").await;
     let lease = ms(400);
     let writer = first.lease(Lease::renewed(lease)).write().await.unwrap();
     let reader = writer.downgrade().await.unwrap();
@@ -60,9 +60,9 @@ async fn a_reader_that_was_a_writer_is_renewed(stage: Stage) {
 }
 
 /// A sole reader need not wait for itself. From redisson/redisson#4796.
-#[test(on = STAGES.in_virtual_time())]
-async fn the_only_reader_becomes_the_writer(stage: Stage) {
-    let (first, second) = two(&stage, "up").await;
+#[test(on = STORES.in_virtual_time())]
+async fn the_only_reader_becomes_the_writer(store: StoreUnderTest) {
+    let (first, second) = two(&store, "up").await;
     let lease = ms(400);
     let reader = first.lease(Lease::renewed(lease)).read().await.unwrap();
     let view = reader.view();
@@ -85,9 +85,9 @@ async fn the_only_reader_becomes_the_writer(stage: Stage) {
 }
 
 /// From redisson/redisson#4796.
-#[test(on = STAGES)]
-async fn two_readers_cannot_both_become_writers(stage: Stage) {
-    let (first, second) = two(&stage, "up").await;
+#[test(on = STORES)]
+async fn two_readers_cannot_both_become_writers(store: StoreUnderTest) {
+    let (first, second) = two(&store, "up").await;
 
     let one = first.read().await.unwrap();
     let another = second.read().await.unwrap();
@@ -113,9 +113,9 @@ async fn two_readers_cannot_both_become_writers(stage: Stage) {
     assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_reader_is_still_renewed_after_a_failed_upgrade(stage: Stage) {
-    let (first, second) = two(&stage, "up").await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_reader_is_still_renewed_after_a_failed_upgrade(store: StoreUnderTest) {
+    let (first, second) = two(&store, "up").await;
     let reader = first.lease(Lease::renewed(ms(400))).read().await.unwrap();
     let other = second.read().await.unwrap();
     let (reader, _) = reader.try_upgrade().await.unwrap_err().into_parts();
@@ -127,10 +127,10 @@ async fn a_reader_is_still_renewed_after_a_failed_upgrade(stage: Stage) {
     assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES)]
-async fn a_lost_hold_is_not_converted(stage: Stage) {
-    let (first, second) = two(&stage, "lost").await;
-    let operator = stage.keeper().await;
+#[test(on = STORES)]
+async fn a_lost_hold_is_not_converted(store: StoreUnderTest) {
+    let (first, second) = two(&store, "lost").await;
+    let operator = store.keeper().await;
     let lease = Lease::fixed(Duration::from_secs(60));
     let reader = first.clone().lease(lease).read().await.unwrap();
     assert!(operator.force_unlock("lost").await.unwrap());
@@ -147,9 +147,9 @@ async fn a_lost_hold_is_not_converted(stage: Stage) {
     assert_eq!(other.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_converted_hold_keeps_its_max_hold(stage: Stage) {
-    let (first, _) = two(&stage, "longest").await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_converted_hold_keeps_its_max_hold(store: StoreUnderTest) {
+    let (first, _) = two(&store, "longest").await;
     let longest = ms(700);
     let started = Instant::now();
     let reader = first.max_hold(longest).read().await.unwrap();

@@ -10,17 +10,17 @@ use tokio::task::JoinHandle;
 use super::capability::Capability;
 use super::rwlock::{is_busy, waits};
 use super::timing::times_out;
-use super::{Stage, Stages};
-use crate::fixture::{ms, soon, spawn, until};
+use super::{StoreSet, StoreUnderTest};
+use crate::fixture::{ms, soon, spawn, wait_for};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 /// Only the readers that were already waiting, or had a request in flight, may enter before a waiting writer.
-#[test(on = STAGES.in_virtual_time())]
-async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
+#[test(on = STORES.in_virtual_time())]
+async fn fifty_readers_do_not_keep_a_writer_out(store: StoreUnderTest) {
     const READERS: usize = 50;
     const WRITES: usize = 5;
-    let keepers = [stage.keeper().await, stage.keeper().await];
+    let keepers = [store.keeper().await, store.keeper().await];
     let entered = Arc::new(AtomicUsize::new(0));
     let over = Arc::new(AtomicBool::new(false));
     let readers: Vec<_> = (0..READERS)
@@ -40,10 +40,10 @@ async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
         })
         .collect();
 
-    let watcher = stage.keeper().await;
-    until("the crowd", async || entered.load(Ordering::SeqCst) > READERS).await;
+    let watcher = store.keeper().await;
+    wait_for("the crowd", async || entered.load(Ordering::SeqCst) > READERS).await;
 
-    let lock = stage.keeper().await.rwlock("crowd");
+    let lock = store.keeper().await.rwlock("crowd");
     for write in 0..WRITES {
         let writing = spawn({
             let lock = lock.clone();
@@ -53,7 +53,7 @@ async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
                 (entered.load(Ordering::SeqCst), guard)
             }
         });
-        until("a notice, or the writer itself", async || {
+        wait_for("a notice, or the writer itself", async || {
             writing.is_finished()
                 || watcher
                     .inspect("crowd")
@@ -73,7 +73,7 @@ async fn fifty_readers_do_not_keep_a_writer_out(stage: Stage) {
 
         // Readers make progress between the writes.
         let seen = entered.load(Ordering::SeqCst);
-        until("readers again", async || entered.load(Ordering::SeqCst) > seen).await;
+        wait_for("readers again", async || entered.load(Ordering::SeqCst) > seen).await;
     }
 
     over.store(true, Ordering::SeqCst);
@@ -102,20 +102,20 @@ fn spawn_writer(lock: RwLock, over: Arc<AtomicBool>, writes: Arc<AtomicUsize>) -
 }
 
 /// A reader waits only for the writers that have arrived before it.
-#[test(on = STAGES.in_virtual_time())]
-async fn writers_do_not_keep_a_reader_out(stage: Stage) {
+#[test(on = STORES.in_virtual_time())]
+async fn writers_do_not_keep_a_reader_out(store: StoreUnderTest) {
     let mut locks = Vec::new();
     for _ in 0..4 {
-        let lock = stage.keeper().await.rwlock("stream");
+        let lock = store.keeper().await.rwlock("stream");
         locks.extend([lock.clone(), lock]);
     }
 
     let over = Arc::new(AtomicBool::new(false));
     let writes = Arc::new(AtomicUsize::new(0));
     let writing = writers(&locks, &over, &writes);
-    let keeper = stage.keeper().await;
+    let keeper = store.keeper().await;
     let waiting = async || keeper.inspect("stream").await.unwrap().waiting.len();
-    until("three writers that wait", async || waiting().await >= 3).await;
+    wait_for("three writers that wait", async || waiting().await >= 3).await;
 
     let lock = keeper.rwlock("stream");
     for _ in 0..3 {
@@ -141,9 +141,9 @@ async fn writers_do_not_keep_a_reader_out(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn nobody_tries_past_a_writer_that_waits(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn nobody_tries_past_a_writer_that_waits(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let lock = first.rwlock("past");
     let reader = lock.read().await.unwrap();
     let writing = spawn({
@@ -161,9 +161,9 @@ async fn nobody_tries_past_a_writer_that_waits(stage: Stage) {
     drop(lock.try_read().await.unwrap());
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_writer_that_gives_up_lets_readers_in(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn a_writer_that_gives_up_lets_readers_in(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let lock = first.rwlock("given up");
     let _reader = lock.read().await.unwrap();
     let writing = spawn({
@@ -179,9 +179,9 @@ async fn a_writer_that_gives_up_lets_readers_in(stage: Stage) {
     waits(&first, "given up", 0).await;
 }
 
-#[test(on = STAGES)]
-async fn a_dropped_wait_of_a_writer_lets_readers_in(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_dropped_wait_of_a_writer_lets_readers_in(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let lock = first.rwlock("dropped");
     let _reader = lock.read().await.unwrap();
     let writing = spawn({
@@ -197,9 +197,9 @@ async fn a_dropped_wait_of_a_writer_lets_readers_in(stage: Stage) {
 }
 
 /// A reader that polls takes its turn too.
-#[test(on = STAGES.in_virtual_time())]
-async fn a_waiting_reader_enters_after_the_writer(stage: Stage) {
-    let (first, second, third) = (stage.keeper().await, stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn a_waiting_reader_enters_after_the_writer(store: StoreUnderTest) {
+    let (first, second, third) = (store.keeper().await, store.keeper().await, store.keeper().await);
     let writer = first.rwlock("between").write().await.unwrap();
     let order = Arc::new(std::sync::Mutex::new(Vec::new()));
 

@@ -9,15 +9,15 @@ use lockkeeper_testkit::assert_invalid;
 use super::blocking::Pair;
 use super::capability::Capability;
 use super::rwlock::is_busy;
-use super::{Stage, Stages};
-use crate::fixture::{SOON, soon, spawn, until};
+use super::{StoreSet, StoreUnderTest};
+use crate::fixture::{SOON, soon, spawn, wait_for};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 /// A writer may also read. From redisson/redisson#4796.
-#[test(on = STAGES.shared_layer())]
-async fn a_scope_that_writes_may_read_and_write(stage: Stage) {
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.shared_layer())]
+async fn a_scope_that_writes_may_read_and_write(store: StoreUnderTest) {
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
     let lock = keeper.rwlock("inside");
     let scope = Scope::new();
     let outer = scope.write(&lock).await.unwrap();
@@ -40,9 +40,9 @@ async fn a_scope_that_writes_may_read_and_write(stage: Stage) {
 }
 
 /// From redisson/redisson#4796.
-#[test(on = STAGES.shared_layer())]
-async fn writing_in_a_scope_that_reads_reports_a_deadlock(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.shared_layer())]
+async fn writing_in_a_scope_that_reads_reports_a_deadlock(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let lock = keeper.rwlock("itself");
     let scope = Scope::new();
     let reading = scope.read(&lock).await.unwrap();
@@ -56,14 +56,14 @@ async fn writing_in_a_scope_that_reads_reports_a_deadlock(stage: Stage) {
     assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn a_scope_that_reads_is_not_stopped_by_a_writer_that_waits(stage: Stage) {
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.shared_layer())]
+async fn a_scope_that_reads_is_not_stopped_by_a_writer_that_waits(store: StoreUnderTest) {
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
     let lock = keeper.rwlock("deep");
     let scope = Scope::new();
     let outer = scope.read(&lock).await.unwrap();
     let writing = spawn(async move { other.rwlock("deep").write().await });
-    until("the writer", async || {
+    wait_for("the writer", async || {
         !keeper.inspect("deep").await.unwrap().waiting.is_empty()
     })
     .await;
@@ -75,9 +75,9 @@ async fn a_scope_that_reads_is_not_stopped_by_a_writer_that_waits(stage: Stage) 
     drop(soon("the writer", writing).await.unwrap().unwrap());
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn shared_holds_are_not_converted(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.shared_layer())]
+async fn shared_holds_are_not_converted(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let lock = keeper.rwlock("shared");
     let scope = Scope::new();
     let (outer, inner) = (scope.read(&lock).await.unwrap(), scope.read(&lock).await.unwrap());
@@ -99,9 +99,9 @@ async fn shared_holds_are_not_converted(stage: Stage) {
     assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn another_scope_is_a_stranger(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.shared_layer())]
+async fn another_scope_is_a_stranger(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let lock = keeper.rwlock("out");
     let longer = lock.clone().lease(Lease::fixed(Duration::from_secs(90)));
     let scope = Scope::new();
@@ -118,7 +118,7 @@ async fn another_scope_is_a_stranger(stage: Stage) {
     assert_eq!(outer.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES.shared_layer())]
+#[test(on = STORES.shared_layer())]
 fn threads_read_together_and_write_alone(pair: &Pair) {
     let (first, second) = (pair.first.rwlock("threads"), pair.second.rwlock("threads"));
     let reader = first.blocking_read().unwrap();
@@ -134,7 +134,7 @@ fn threads_read_together_and_write_alone(pair: &Pair) {
     assert_eq!(writer.unlock().unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES.shared_layer())]
+#[test(on = STORES.shared_layer())]
 fn a_thread_reenters(pair: &Pair) {
     let (lock, other) = (pair.first.rwlock("again"), pair.second.rwlock("again"));
     let writer = lock.blocking_write().unwrap();
@@ -165,7 +165,7 @@ fn a_thread_reenters(pair: &Pair) {
     assert!(other.blocking_write().is_ok());
 }
 
-#[test(on = STAGES.shared_layer())]
+#[test(on = STORES.shared_layer())]
 fn a_thread_converts(pair: &Pair) {
     let (lock, other) = (pair.first.rwlock("convert"), pair.second.rwlock("convert"));
     let (reader, stranger) = (lock.blocking_read().unwrap(), other.blocking_read().unwrap());
@@ -184,7 +184,7 @@ fn a_thread_converts(pair: &Pair) {
     assert!(other.max_wait(SOON).blocking_write().is_ok());
 }
 
-#[test(on = STAGES.shared_layer())]
+#[test(on = STORES.shared_layer())]
 fn a_thread_waits_and_is_woken(pair: &Pair) {
     let (first, second) = (pair.first.rwlock("woken"), pair.second.rwlock("woken"));
     for _ in 0..3 {

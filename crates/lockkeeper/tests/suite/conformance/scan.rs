@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use lockkeeper::{Error, Inspection, InvalidInput, Keeper, Layout};
 
 use super::capability::Capability;
-use super::{Stage, Stages};
-use crate::fixture::{soon, spawn, until};
+use super::{StoreSet, StoreUnderTest};
+use crate::fixture::{soon, spawn, wait_for};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 /// Collects a whole scan by name. Fails on a duplicate.
 async fn listed(keeper: &Keeper, pattern: &str) -> BTreeMap<String, Inspection> {
@@ -28,9 +28,9 @@ fn kinds(found: &BTreeMap<String, Inspection>) -> Vec<(&str, String)> {
         .collect()
 }
 
-#[test(on = STAGES.core())]
-async fn every_kind_is_found_by_its_layout(stage: Stage) {
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.core())]
+async fn every_kind_is_found_by_its_layout(store: StoreUnderTest) {
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
     let mutex = keeper.mutex("all:mutex").lock().await.unwrap();
     let tagged = keeper.mutex("all:{tag}:mutex").lock().await.unwrap();
     let fair = keeper.fair_mutex("all:fair").lock().await.unwrap();
@@ -51,7 +51,7 @@ async fn every_kind_is_found_by_its_layout(stage: Stage) {
     let waiting = spawn(async move { second.lock().await });
     let barrier = other.barrier("all:barrier", 2);
     let participant = spawn(async move { barrier.wait().await });
-    until("a waiter and a participant", async || {
+    wait_for("a waiter and a participant", async || {
         let fair = keeper.inspect("all:fair").await.unwrap();
         let barrier = keeper.inspect("all:barrier").await.unwrap();
         fair.waiting.len() == 1 && barrier.waiting.len() == 1
@@ -64,7 +64,7 @@ async fn every_kind_is_found_by_its_layout(stage: Stage) {
         [
             ("all:barrier", "barrier".to_owned()),
             ("all:election", "election".to_owned()),
-            ("all:fair", stage.fair_kind().to_string()),
+            ("all:fair", store.fair_kind().to_string()),
             ("all:latch", "latch".to_owned()),
             ("all:mutex", "mutex".to_owned()),
             ("all:permits", "semaphore".to_owned()),
@@ -104,9 +104,9 @@ async fn every_kind_is_found_by_its_layout(stage: Stage) {
     participant.abort();
 }
 
-#[test(on = STAGES.needing(&[Capability::PlainLayout, Capability::RedissonFencedMutex, Capability::CountingSemaphore]))]
-async fn plain_and_fenced_mutexes_and_counting_semaphores_are_found(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.needing(&[Capability::PlainLayout, Capability::RedissonFencedMutex, Capability::CountingSemaphore]))]
+async fn plain_and_fenced_mutexes_and_counting_semaphores_are_found(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let _plain = keeper.mutex("plain").layout(Layout::Plain).lock().await.unwrap();
     let _fenced = keeper.redisson_fenced_mutex("fenced").lock().await.unwrap();
     let counting = keeper.counting_semaphore("counting");
@@ -125,9 +125,9 @@ async fn plain_and_fenced_mutexes_and_counting_semaphores_are_found(stage: Stage
     assert_eq!(found["plain"].layout, Some(Layout::Plain));
 }
 
-#[test(on = STAGES)]
-async fn waiters_are_named_by_their_process(stage: Stage) {
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn waiters_are_named_by_their_process(store: StoreUnderTest) {
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
     assert!(keeper.semaphore("permits").try_set_permits(2).await.unwrap());
     assert!(keeper.latch("latch").try_set_count(1).await.unwrap());
     let _guards = (
@@ -149,11 +149,11 @@ async fn waiters_are_named_by_their_process(stage: Stage) {
     waiting.spawn(async move { drop(barrier.wait().await) });
 
     let mut names = vec!["fair", "write", "barrier"];
-    if stage.has_sessions() {
+    if store.has_sessions() {
         names.extend(["permits", "latch"]);
     }
     for name in names {
-        until(name, async || {
+        wait_for(name, async || {
             let waiters = keeper.inspect(name).await.unwrap().waiting;
             let process = waiters.first().and_then(|waiter| waiter.process.as_ref());
             process.is_some_and(|process| process.pid == std::process::id())
@@ -162,9 +162,9 @@ async fn waiters_are_named_by_their_process(stage: Stage) {
     }
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn a_pattern_that_is_none_is_rejected(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.shared_layer())]
+async fn a_pattern_that_is_none_is_rejected(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     for pattern in [String::new(), "x".repeat(1025)] {
         assert!(matches!(
             keeper.scan(&pattern),
@@ -179,9 +179,9 @@ async fn a_pattern_that_is_none_is_rejected(stage: Stage) {
     assert!(listed(&keeper, "a{b*").await.is_empty());
 }
 
-#[test(on = STAGES.load())]
-async fn all_of_many_names_are_found(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.load())]
+async fn all_of_many_names_are_found(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let mut guards = Vec::new();
     for number in 0..350 {
         guards.push(keeper.mutex(format!("many:{number}")).lock().await.unwrap());

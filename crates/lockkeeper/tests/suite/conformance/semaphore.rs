@@ -10,10 +10,10 @@ use tokio::time::Instant;
 
 use super::capability::Capability;
 use super::timing::{assert_just_expired, blocked};
-use super::{Stage, Stages};
-use crate::fixture::{ALL_ROUNDS, SOON, ms, soon, spawn, until};
+use super::{StoreSet, StoreUnderTest};
+use crate::fixture::{ALL_ROUNDS, SOON, ms, soon, spawn, wait_for};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 /// Returns the available, held and total permits.
 pub(super) async fn counts(semaphore: &Semaphore) -> (i64, u32, i64) {
@@ -31,16 +31,16 @@ pub(super) async fn with_permits(keeper: &Keeper, name: &str, permits: u32) -> S
 }
 
 pub(super) async fn counts_become(semaphore: &Semaphore, wanted: (i64, u32, i64)) {
-    until("the counts", async || {
+    wait_for("the counts", async || {
         let found = counts(semaphore).await;
         if found == wanted { Ok(()) } else { Err(found) }
     })
     .await;
 }
 
-#[test(on = STAGES)]
-async fn several_are_taken_together_or_not_at_all(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn several_are_taken_together_or_not_at_all(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let semaphore = with_permits(&keeper, "several", 10).await;
     let four = semaphore.try_acquire_many(4).await.unwrap();
     let five = semaphore.try_acquire_many(5).await.unwrap();
@@ -57,9 +57,9 @@ async fn several_are_taken_together_or_not_at_all(stage: Stage) {
     counts_become(&semaphore, (10, 0, 10)).await;
 }
 
-#[test(on = STAGES)]
-async fn the_error_says_if_the_permits_were_never_set(stage: Stage) {
-    let semaphore = stage.keeper().await.semaphore("unset");
+#[test(on = STORES)]
+async fn the_error_says_if_the_permits_were_never_set(store: StoreUnderTest) {
+    let semaphore = store.keeper().await.semaphore("unset");
     let error = semaphore.try_acquire().await.unwrap_err();
     assert!(error.to_string().contains("has no permits"), "{error}");
     semaphore.set_permits(1).await.unwrap();
@@ -68,16 +68,16 @@ async fn the_error_says_if_the_permits_were_never_set(stage: Stage) {
     assert!(error.to_string().ends_with("is busy"), "{error}");
 }
 
-#[test(on = STAGES.core())]
-async fn a_release_wakes_a_waiter(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.core())]
+async fn a_release_wakes_a_waiter(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let here = with_permits(&first, "woken", 1).await;
     for keeper in [&first, &second] {
         let other = keeper.semaphore("woken");
         let permit = here.acquire().await.unwrap();
         assert!(matches!(
             other.try_acquire().await,
-            Err(Error::Busy { time_left, .. }) if time_left.is_some() != stage.has_sessions()
+            Err(Error::Busy { time_left, .. }) if time_left.is_some() != store.has_sessions()
         ));
 
         let waiting = blocked(keeper, async move { other.acquire().await }).await;
@@ -92,9 +92,9 @@ async fn a_release_wakes_a_waiter(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn one_release_wakes_every_waiter_that_can_go(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn one_release_wakes_every_waiter_that_can_go(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let here = with_permits(&first, "herd", 6).await;
     let all = here.acquire_many(6).await.unwrap();
 
@@ -112,7 +112,7 @@ async fn one_release_wakes_every_waiter_that_can_go(stage: Stage) {
         .collect();
 
     // Each keeper got a busy reply, and retried after subscribing.
-    until("all to wait", async || {
+    wait_for("all to wait", async || {
         let asked = [&first, &second].map(Keeper::round_trips);
         let sleeps = begun.load(Ordering::SeqCst) == 6 && (0..2).all(|keeper| asked[keeper] >= before[keeper] + 2);
         if sleeps { Ok(()) } else { Err(asked) }
@@ -128,9 +128,9 @@ async fn one_release_wakes_every_waiter_that_can_go(stage: Stage) {
 }
 
 /// Two permits are rarely free at once, unless callers for one permit queue behind the caller for two.
-#[test(on = STAGES)]
-async fn a_waiter_for_many_permits_is_not_overtaken(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn a_waiter_for_many_permits_is_not_overtaken(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let semaphore = with_permits(&keeper, "many", 2).await;
     let enough = Arc::new(AtomicBool::new(false));
     let greedy: Vec<_> = (0..6)
@@ -159,9 +159,9 @@ async fn a_waiter_for_many_permits_is_not_overtaken(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn concurrent_requests_for_several_permits_are_all_granted(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn concurrent_requests_for_several_permits_are_all_granted(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     drop(with_permits(&first, "wants", 2).await);
 
     let wants = [(&first, 2), (&second, 2), (&first, 1), (&second, 2), (&first, 1)];
@@ -183,9 +183,9 @@ async fn concurrent_requests_for_several_permits_are_all_granted(stage: Stage) {
     assert_eq!(counts(&first.semaphore("wants")).await, (2, 0, 2));
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn permits_that_end_are_available_again(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.in_virtual_time())]
+async fn permits_that_end_are_available_again(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let semaphore = with_permits(&keeper, "ending", 8).await;
     let short = semaphore.clone().lease(Lease::fixed(ms(500)));
     let kept = semaphore.acquire_many(3).await.unwrap();
@@ -205,9 +205,9 @@ async fn permits_that_end_are_available_again(stage: Stage) {
     counts_become(&semaphore, (8, 0, 8)).await;
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_waiter_needs_no_message_when_a_permit_ends(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.in_virtual_time())]
+async fn a_waiter_needs_no_message_when_a_permit_ends(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let semaphore = with_permits(&first, "silent end", 1).await;
     let started = Instant::now();
     let ending = semaphore.clone().lease(Lease::fixed(ms(200))).acquire().await.unwrap();
@@ -226,9 +226,9 @@ async fn a_waiter_needs_no_message_when_a_permit_ends(stage: Stage) {
     assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn an_expired_permit_is_reported_and_released_once(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.in_virtual_time())]
+async fn an_expired_permit_is_reported_and_released_once(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let semaphore = with_permits(&keeper, "once", 3).await;
     let ending = semaphore
         .clone()
@@ -248,9 +248,9 @@ async fn an_expired_permit_is_reported_and_released_once(stage: Stage) {
     assert_eq!(counts(&semaphore).await, (3, 0, 3));
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn renewed_permits_outlive_their_lease_and_extended_ones_too(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.in_virtual_time())]
+async fn renewed_permits_outlive_their_lease_and_extended_ones_too(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let semaphore = with_permits(&keeper, "renewed", 3).await;
     let lease = ms(300);
     let renewed = semaphore.clone().lease(Lease::renewed(lease));
@@ -266,10 +266,10 @@ async fn renewed_permits_outlive_their_lease_and_extended_ones_too(stage: Stage)
     assert_eq!(extended.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES)]
-async fn no_more_are_held_than_there_are(stage: Stage) {
+#[test(on = STORES)]
+async fn no_more_are_held_than_there_are(store: StoreUnderTest) {
     const PERMITS: u32 = 4;
-    let keepers = [stage.keeper().await, stage.keeper().await];
+    let keepers = [store.keeper().await, store.keeper().await];
     let semaphore = with_permits(&keepers[0], "limit", PERMITS).await;
 
     let inside = Arc::new(AtomicI64::new(0));
@@ -300,9 +300,9 @@ async fn no_more_are_held_than_there_are(stage: Stage) {
     assert_eq!(counts(&semaphore).await, (4, 0, 4));
 }
 
-#[test(on = STAGES)]
-async fn one_permit_loses_no_update(stage: Stage) {
-    let keepers = [stage.keeper().await, stage.keeper().await];
+#[test(on = STORES)]
+async fn one_permit_loses_no_update(store: StoreUnderTest) {
+    let keepers = [store.keeper().await, store.keeper().await];
     drop(with_permits(&keepers[0], "counter", 1).await);
 
     let counter = Arc::new(AtomicI64::new(0));
@@ -333,9 +333,9 @@ async fn one_permit_loses_no_update(stage: Stage) {
 }
 
 /// From hexcowboy/rslock#30.
-#[test(on = STAGES)]
-async fn a_dropped_wait_leaves_nothing(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn a_dropped_wait_leaves_nothing(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let semaphore = with_permits(&first, "dropped", 1).await;
     let other = second.semaphore("dropped");
 
@@ -354,9 +354,9 @@ async fn a_dropped_wait_leaves_nothing(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn closing_releases_permits(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn closing_releases_permits(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let semaphore = with_permits(&second, "closing", 3).await;
     let permit = first.semaphore("closing").acquire_many(2).await.unwrap();
     let report = first.close().await;

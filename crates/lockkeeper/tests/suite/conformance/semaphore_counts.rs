@@ -9,14 +9,14 @@ use lockkeeper_testkit::assert_invalid;
 use super::capability::Capability;
 use super::semaphore::{counts, with_permits};
 use super::timing::{blocked, times_out};
-use super::{GONE, Stage, Stages};
+use super::{GONE, StoreSet, StoreUnderTest};
 use crate::fixture::{HOUR, ms, soon};
 
-const STAGES: Stages = Stages::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
-#[test(on = STAGES)]
-async fn without_permits_there_are_none(stage: Stage) {
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn without_permits_there_are_none(store: StoreUnderTest) {
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
     let semaphore = keeper.semaphore("unset");
     assert_eq!(counts(&semaphore).await, (0, 0, 0));
     assert!(matches!(
@@ -30,15 +30,15 @@ async fn without_permits_there_are_none(stage: Stage) {
     drop(soon("the first permit", waiting).await.unwrap().unwrap());
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_wait_without_permits_ends_on_time(stage: Stage) {
-    let semaphore = stage.keeper().await.semaphore("unset");
+#[test(on = STORES.in_virtual_time())]
+async fn a_wait_without_permits_ends_on_time(store: StoreUnderTest) {
+    let semaphore = store.keeper().await.semaphore("unset");
     times_out(ms(100), semaphore.max_wait(ms(100)).acquire()).await;
 }
 
-#[test(on = STAGES.core())]
-async fn permits_are_set_once_and_changed_any_time(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.core())]
+async fn permits_are_set_once_and_changed_any_time(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let semaphore = with_permits(&keeper, "set", 10).await;
     assert!(!semaphore.try_set_permits(15).await.unwrap());
 
@@ -66,9 +66,9 @@ async fn permits_are_set_once_and_changed_any_time(stage: Stage) {
     assert_eq!(counts(&fourth).await, (2, 0, 2));
 }
 
-#[test(on = STAGES)]
-async fn lowering_below_the_held_count_makes_availability_negative(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn lowering_below_the_held_count_makes_availability_negative(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let semaphore = with_permits(&keeper, "lowered", 5).await;
     let permit = semaphore.acquire_many(3).await.unwrap();
     assert_eq!(counts(&semaphore).await, (2, 3, 5));
@@ -83,9 +83,9 @@ async fn lowering_below_the_held_count_makes_availability_negative(stage: Stage)
     assert_eq!(counts(&semaphore).await, (4, 0, 4));
 }
 
-#[test(on = STAGES)]
-async fn ids_are_redissons_and_counts_agree(stage: Stage) {
-    let (first, second) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES)]
+async fn ids_are_redissons_and_counts_agree(store: StoreUnderTest) {
+    let (first, second) = (store.keeper().await, store.keeper().await);
     let (here, there) = (with_permits(&first, "ids", 10).await, second.semaphore("ids"));
     let (one, six) = (here.acquire().await.unwrap(), there.acquire_many(6).await.unwrap());
 
@@ -105,9 +105,9 @@ async fn ids_are_redissons_and_counts_agree(stage: Stage) {
     assert_eq!(counts(&there).await, (10, 0, 10));
 }
 
-#[test(on = STAGES.load())]
-async fn invalid_numbers_are_rejected_before_anything_is_sent(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.load())]
+async fn invalid_numbers_are_rejected_before_anything_is_sent(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let semaphore = keeper.semaphore("numbers");
     let before = keeper.round_trips();
 
@@ -143,9 +143,9 @@ async fn invalid_numbers_are_rejected_before_anything_is_sent(stage: Stage) {
     assert_eq!(most.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES)]
-async fn draining_takes_what_is_available(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn draining_takes_what_is_available(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let semaphore = keeper.semaphore("drained");
     assert_eq!(semaphore.drain_permits().await.unwrap(), 0);
 
@@ -167,9 +167,9 @@ async fn draining_takes_what_is_available(stage: Stage) {
     assert_eq!(counts(&semaphore).await, (-2, 0, -2));
 }
 
-#[test(on = STAGES)]
-async fn a_removed_semaphore_costs_its_holders_their_permits(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn a_removed_semaphore_costs_its_holders_their_permits(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let semaphore = with_permits(&keeper, "removed", 3).await;
     let dropped = semaphore.acquire().await.unwrap();
     let held = semaphore.acquire().await.unwrap();
@@ -185,9 +185,9 @@ async fn a_removed_semaphore_costs_its_holders_their_permits(stage: Stage) {
     assert_eq!(counts(&semaphore).await, (2, 0, 2));
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_holder_learns_that_its_semaphore_was_removed(stage: Stage) {
-    let semaphore = with_permits(&stage.keeper().await, "removed", 3).await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_holder_learns_that_its_semaphore_was_removed(store: StoreUnderTest) {
+    let semaphore = with_permits(&store.keeper().await, "removed", 3).await;
     let permit = semaphore
         .clone()
         .lease(Lease::renewed(ms(600)))
@@ -201,9 +201,9 @@ async fn a_holder_learns_that_its_semaphore_was_removed(stage: Stage) {
     assert_eq!(counts(&semaphore).await, (0, 0, 0));
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_semaphore_with_a_ttl_leaves_nothing(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_semaphore_with_a_ttl_leaves_nothing(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let semaphore = keeper.semaphore("brief");
     let ttl = ms(400);
     assert!(semaphore.try_set_permits_for(2, ttl).await.unwrap());
@@ -220,9 +220,9 @@ async fn a_semaphore_with_a_ttl_leaves_nothing(stage: Stage) {
 }
 
 /// From redisson/redisson#4023.
-#[test(on = STAGES)]
-async fn a_name_of_another_kind_is_rejected(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn a_name_of_another_kind_is_rejected(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let guard = keeper.mutex("other").lock().await.unwrap();
     let semaphore = keeper.semaphore("other");
 
@@ -237,7 +237,7 @@ async fn a_name_of_another_kind_is_rejected(stage: Stage) {
         semaphore.remove().await.map(drop),
     ] {
         assert!(
-            matches!(&rejected, Err(Error::WrongKind { wanted: ObjectKind::Semaphore, found, .. }) if *found == stage.kind_of_mutex()),
+            matches!(&rejected, Err(Error::WrongKind { wanted: ObjectKind::Semaphore, found, .. }) if *found == store.kind_of_mutex()),
             "{rejected:?}"
         );
     }
@@ -250,7 +250,7 @@ async fn a_name_of_another_kind_is_rejected(stage: Stage) {
         keeper.counting_semaphore("other").try_acquire().await,
         keeper.counting_semaphore("other").release(1).await,
     ] {
-        let is_unsupported = stage.has_sessions() && matches!(rejected, Err(Error::Unsupported { .. }));
+        let is_unsupported = store.has_sessions() && matches!(rejected, Err(Error::Unsupported { .. }));
         assert!(
             is_unsupported || matches!(rejected, Err(Error::WrongKind { .. })),
             "{rejected:?}"
@@ -261,9 +261,9 @@ async fn a_name_of_another_kind_is_rejected(stage: Stage) {
     assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-#[test(on = STAGES)]
-async fn inspection_reports_permits_and_holders(stage: Stage) {
-    let keeper = stage.keeper().await;
+#[test(on = STORES)]
+async fn inspection_reports_permits_and_holders(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
     let semaphore = with_permits(&keeper, "told", 5).await;
     let found = keeper.inspect("told").await.unwrap();
     assert_eq!((found.kind, found.is_held()), (Some(ObjectKind::Semaphore), false));
@@ -279,7 +279,7 @@ async fn inspection_reports_permits_and_holders(stage: Stage) {
     let holders: BTreeSet<_> = found.holders.iter().map(|holder| holder.owner.as_str()).collect();
     assert_eq!(holders, permit.ids().collect());
     for holder in &found.holders {
-        stage.check_ttl(holder.time_left, Duration::from_secs(20)..=Duration::from_secs(30));
+        store.check_ttl(holder.time_left, Duration::from_secs(20)..=Duration::from_secs(30));
     }
     drop(permit);
 }

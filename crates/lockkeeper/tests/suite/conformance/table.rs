@@ -1,4 +1,4 @@
-//! The table of the conformance cases: on which stages each runs, and in which lane.
+//! The table of the conformance cases: on which stores each runs, and in which lane.
 
 use lockkeeper::Layout;
 use lockkeeper::simulation::Flavour;
@@ -19,9 +19,9 @@ enum Reach {
     Load,
 }
 
-/// The argument of `#[test(on = ..)]`. A case takes a [`Stage`](super::Stage), or a pair of threads if it is not async.
+/// The argument of `#[test(on = ..)]`. A case takes a [`StoreUnderTest`](super::StoreUnderTest), or a pair of threads if it is not async.
 #[derive(Clone, Copy)]
-pub(crate) struct Stages {
+pub(crate) struct StoreSet {
     /// The needs of all cases in a file, and those of one case.
     needs: [&'static [Capability]; 2],
     layouts: &'static [Layout],
@@ -29,7 +29,7 @@ pub(crate) struct Stages {
     on_kubernetes: bool,
 }
 
-impl Stages {
+impl StoreSet {
     /// For objects that have one layout.
     pub(crate) const ONE_LAYOUT: Self = Self {
         needs: [&[], &[]],
@@ -43,7 +43,7 @@ impl Stages {
         ..Self::ONE_LAYOUT
     };
 
-    /// The case is skipped on a stage that lacks one of these.
+    /// The case is skipped on a store that lacks one of these.
     pub(crate) const fn needing(self, needs: &'static [Capability]) -> Self {
         assert!(self.needs[1].is_empty());
         Self {

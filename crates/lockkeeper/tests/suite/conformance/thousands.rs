@@ -6,7 +6,7 @@ use futures_util::{StreamExt, stream};
 use lockkeeper::{Keeper, Lease, MutexGuard};
 use lockkeeper_testkit::{RedisServer, Relay, Store, wait_until};
 
-use crate::fixture::{SessionStore, Site};
+use crate::fixture::{RelayedNamespace, SessionStore};
 
 const LONG_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -70,7 +70,10 @@ async fn closing_keeps_its_timeout_on_redis() {
 
 #[test(multi_thread, long = [Store::Etcd.into(), Store::ZooKeeper.into(), SessionStore::Postgres])]
 async fn closing_keeps_its_timeout_on(store: SessionStore) {
-    let site = Site::on(store).await;
-    let (keeper, other) = (site.relayed(crate::fixture::LASTING).await, site.keeper().await);
-    closes_within_its_timeout(keeper, other, 600, &site.relay).await;
+    let namespace = RelayedNamespace::on(store).await;
+    let (keeper, other) = (
+        namespace.relayed(crate::fixture::LASTING).await,
+        namespace.keeper().await,
+    );
+    closes_within_its_timeout(keeper, other, 600, &namespace.relay).await;
 }

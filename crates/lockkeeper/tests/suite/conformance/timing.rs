@@ -7,7 +7,7 @@ use lockkeeper::{Error, Keeper};
 use tokio::task::{JoinHandle, yield_now};
 use tokio::time::Instant;
 
-use crate::fixture::{ms, soon, spawn, until};
+use crate::fixture::{ms, soon, spawn, wait_for};
 
 /// A waiter retries this long after a key's TTL, because Redis keeps a key through its last millisecond.
 const EXPIRY_DELAY: Duration = ms(1);
@@ -41,7 +41,7 @@ pub(super) async fn blocked<T: Send + 'static>(
 ) -> JoinHandle<T> {
     let before = keeper.stats().waiting;
     let task = spawn(call);
-    until("a caller that waits", async || {
+    wait_for("a caller that waits", async || {
         task.is_finished() || keeper.stats().waiting > before
     })
     .await;

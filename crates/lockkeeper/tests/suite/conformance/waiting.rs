@@ -4,17 +4,17 @@ use lockkeeper::{Error, Layout, Lease, Polling};
 use tokio::time::Instant;
 
 use super::timing::{assert_just_expired, blocked, cancel, let_others_run, times_out};
-use super::{Stage, Stages};
+use super::{StoreSet, StoreUnderTest};
 use crate::fixture::{ms, soon, spawn};
 
-const STAGES: Stages = Stages::BOTH_LAYOUTS;
+const STORES: StoreSet = StoreSet::BOTH_LAYOUTS;
 
-#[test(on = STAGES.core())]
-async fn a_waiter_is_woken_by_the_release(stage: Stage) {
-    let (keeper, other) = (stage.keeper().await, stage.keeper().await);
+#[test(on = STORES.core())]
+async fn a_waiter_is_woken_by_the_release(store: StoreUnderTest) {
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
     for _ in 0..5 {
-        let guard = stage.mutex(&keeper, "woken").lock().await.unwrap();
-        let second = stage.mutex(&other, "woken");
+        let guard = store.mutex(&keeper, "woken").lock().await.unwrap();
+        let second = store.mutex(&other, "woken");
         let waiting = blocked(&other, async move { second.lock().await }).await;
         let_others_run(&other).await;
         guard.unlock().await.unwrap();
@@ -23,12 +23,12 @@ async fn a_waiter_is_woken_by_the_release(stage: Stage) {
     }
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_waiter_follows_a_release_without_delay(stage: Stage) {
-    let (first, second) = stage.two("woken").await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_waiter_follows_a_release_without_delay(store: StoreUnderTest) {
+    let (first, second) = store.two("woken").await;
 
     // The plain layout has no signals. Its waiters retry after 100 ms, plus a tenth of jitter.
-    let latest = ms(if stage.layout() == Layout::Plain { 110 } else { 0 });
+    let latest = ms(if store.layout() == Layout::Plain { 110 } else { 0 });
     for _ in 0..5 {
         let guard = first.lock().await.unwrap();
         let second = second.clone();
@@ -43,19 +43,19 @@ async fn a_waiter_follows_a_release_without_delay(stage: Stage) {
     }
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn a_wait_ends_on_time(stage: Stage) {
-    let (first, second) = stage.two("on-time").await;
+#[test(on = STORES.in_virtual_time())]
+async fn a_wait_ends_on_time(store: StoreUnderTest) {
+    let (first, second) = store.two("on-time").await;
     let _guard = first.lock().await.unwrap();
-    let (_, third) = stage.two("on-time").await;
+    let (_, third) = store.two("on-time").await;
     for other in [first.clone(), second, third] {
         times_out(ms(300), other.max_wait(ms(300)).lock()).await;
     }
 }
 
-#[test(on = STAGES)]
-async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
-    let (first, second) = stage.two("zero").await;
+#[test(on = STORES)]
+async fn a_zero_wait_is_one_full_attempt(store: StoreUnderTest) {
+    let (first, second) = store.two("zero").await;
     let guard = first.max_wait(Duration::ZERO).lock().await.expect("free");
     assert!(matches!(
         second.max_wait(Duration::ZERO).lock().await,
@@ -64,9 +64,9 @@ async fn a_zero_wait_is_one_full_attempt(stage: Stage) {
     drop(guard);
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn wait_and_lease_do_not_limit_each_other(stage: Stage) {
-    let (first, second) = stage.two("separate").await;
+#[test(on = STORES.in_virtual_time())]
+async fn wait_and_lease_do_not_limit_each_other(store: StoreUnderTest) {
+    let (first, second) = store.two("separate").await;
     let started = Instant::now();
     let _guard = first.lease(Lease::fixed(ms(700))).lock().await.unwrap();
     let long_waiter = second.lease(Lease::fixed(ms(200))).max_wait(Duration::from_secs(5));
@@ -76,10 +76,10 @@ async fn wait_and_lease_do_not_limit_each_other(stage: Stage) {
     assert_eq!(got.remaining(), ms(200 - 4 - 20));
 }
 
-#[test(on = STAGES.shared_layer())]
-async fn local_waiters_are_served_in_order(stage: Stage) {
-    let keeper = stage.keeper().await;
-    let mutex = stage.mutex(&keeper, "line");
+#[test(on = STORES.shared_layer())]
+async fn local_waiters_are_served_in_order(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let mutex = store.mutex(&keeper, "line");
     let guard = mutex.lock().await.unwrap();
     let order = std::sync::Arc::new(std::sync::Mutex::new(Vec::new()));
 
@@ -110,14 +110,14 @@ async fn local_waiters_are_served_in_order(stage: Stage) {
     assert_eq!(*order.lock().unwrap(), (0..20).collect::<Vec<_>>());
 }
 
-#[test(on = STAGES)]
-async fn a_dropped_wait_leaves_the_queue(stage: Stage) {
-    let keepers = [stage.keeper().await, stage.keeper().await];
-    let [first, second] = keepers.each_ref().map(|keeper| stage.mutex(keeper, "left"));
+#[test(on = STORES)]
+async fn a_dropped_wait_leaves_the_queue(store: StoreUnderTest) {
+    let keepers = [store.keeper().await, store.keeper().await];
+    let [first, second] = keepers.each_ref().map(|keeper| store.mutex(keeper, "left"));
     let guard = first.lock().await.unwrap();
 
     for keeper in &keepers {
-        let mutex = stage.mutex(keeper, "left");
+        let mutex = store.mutex(keeper, "left");
         let waiting = blocked(keeper, async move { mutex.lock().await }).await;
         let_others_run(keeper).await;
         cancel(waiting).await;
@@ -134,10 +134,10 @@ async fn a_dropped_wait_leaves_the_queue(stage: Stage) {
 }
 
 /// Each future is polled a number of times and dropped; whatever it had begun must be undone.
-#[test(on = STAGES.core())]
-async fn dropping_futures_at_any_point_leaves_nothing(stage: Stage) {
-    let (first, second) = stage.two("cancelled").await;
-    let other = stage.keeper().await;
+#[test(on = STORES.core())]
+async fn dropping_futures_at_any_point_leaves_nothing(store: StoreUnderTest) {
+    let (first, second) = store.two("cancelled").await;
+    let other = store.keeper().await;
     for polls in 0..6 {
         for held in [false, true] {
             let guard = if held { Some(second.lock().await.unwrap()) } else { None };
@@ -171,9 +171,9 @@ async fn dropping_futures_at_any_point_leaves_nothing(stage: Stage) {
     }
 }
 
-#[test(on = STAGES)]
-async fn polling_gives_up_after_its_attempts(stage: Stage) {
-    let (first, second) = stage.two("polled").await;
+#[test(on = STORES)]
+async fn polling_gives_up_after_its_attempts(store: StoreUnderTest) {
+    let (first, second) = store.two("polled").await;
     let _guard = first.lock().await.unwrap();
     let polling = Polling::every(Duration::from_millis(20)).attempts(5);
 
@@ -186,9 +186,9 @@ async fn polling_gives_up_after_its_attempts(stage: Stage) {
     assert!(started.elapsed() >= Duration::from_millis(80));
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn polling_waits_no_longer_than_asked(stage: Stage) {
-    let (first, second) = stage.two("polled-budget").await;
+#[test(on = STORES.in_virtual_time())]
+async fn polling_waits_no_longer_than_asked(store: StoreUnderTest) {
+    let (first, second) = store.two("polled-budget").await;
     let guard = first.lock().await.unwrap();
     let polling = Polling::every(ms(10)).growing(3.0, Duration::from_secs(1));
     times_out(ms(500), second.clone().polling(polling).max_wait(ms(500)).lock()).await;
@@ -196,9 +196,9 @@ async fn polling_waits_no_longer_than_asked(stage: Stage) {
     drop(soon("the polled lock", second.polling(polling).lock()).await.unwrap());
 }
 
-#[test(on = STAGES.in_virtual_time())]
-async fn an_unpolled_grant_goes_to_the_next_waiter(stage: Stage) {
-    let (first, second) = stage.two("unpolled").await;
+#[test(on = STORES.in_virtual_time())]
+async fn an_unpolled_grant_goes_to_the_next_waiter(store: StoreUnderTest) {
+    let (first, second) = store.two("unpolled").await;
     let guard = first.lock().await.unwrap();
     let mut sleeper = Box::pin(first.lock());
     assert!(std::future::poll_fn(|cx| std::task::Poll::Ready(sleeper.as_mut().poll(cx).is_pending())).await);

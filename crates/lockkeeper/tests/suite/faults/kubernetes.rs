@@ -6,7 +6,7 @@ use lockkeeper::{Credentials, Error, HoldState, Keeper, Lease, Refusal, TlsFault
 use lockkeeper_testkit::{KubernetesCluster, Relay, wait_until};
 use serde_json::json;
 
-use crate::fixture::{LONG_TIMEOUT, soon, spawn, until};
+use crate::fixture::{LONG_TIMEOUT, soon, spawn, wait_for};
 
 const ELECT: [&str; 3] = ["get", "create", "update"];
 
@@ -41,7 +41,7 @@ async fn a_role_for_one_name_suffices(may_watch: bool) {
     let leadership = first.election("janitor").campaign().await.unwrap();
     let (election, requests) = (second.election("janitor"), second.stats().round_trips);
     let next = spawn(async move { election.campaign().await });
-    until("a read, a watch and another read", async || {
+    wait_for("a read, a watch and another read", async || {
         second.stats().round_trips >= requests + 3
     })
     .await;
@@ -135,7 +135,7 @@ async fn a_lost_reply_costs_no_term() {
     let leadership = keeper.election("janitor").campaign().await.unwrap();
     relay.hold_replies();
     let lose_reply = async {
-        until("the reply", async || relay.held_bytes() > 0).await;
+        wait_for("the reply", async || relay.held_bytes() > 0).await;
         relay.cut();
         relay.release();
     };

@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::fixture::{SessionStore, Site, spawn};
+use crate::fixture::{RelayedNamespace, SessionStore, spawn};
 
 /// Less than a tenth of the default lease.
 const DELAY: Duration = Duration::from_millis(2_650);
@@ -72,8 +72,8 @@ async fn holds_and_locks_behind(relay: &Relay, url_of: impl FnOnce(SocketAddr) -
 
 #[test(multi_thread, long = SessionStore::ALL)]
 async fn a_slow_store_with_sessions_costs_no_hold(store: SessionStore) {
-    let site = Site::on(store).await;
-    holds_and_locks_behind(&site.relay, |address| site.url_of(&[address])).await;
+    let namespace = RelayedNamespace::on(store).await;
+    holds_and_locks_behind(&namespace.relay, |address| namespace.url_of(&[address])).await;
 }
 
 #[test(multi_thread, long)]

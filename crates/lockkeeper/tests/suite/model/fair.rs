@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lockkeeper::Keeper;
 
-use crate::fixture::bed::{locking, taking_a_turn};
+use crate::fixture::proxied_redis::{locking, taking_a_turn};
 use crate::fixture::soon;
 
 #[test(paused)]

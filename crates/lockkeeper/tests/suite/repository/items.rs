@@ -93,6 +93,9 @@ pub(super) fn items(file: &Path, text: &str) -> Vec<Item> {
     found
 }
 
+/// Parts of the paths of the files that define fixtures.
+const FIXTURES: [&str; 4] = ["fixture", "clocked_engine.rs", "launcher.rs", "tests/mod.rs"];
+
 /// The item that `name` most likely stands for in `user`: one of that name in the nearest folder that has any.
 ///
 /// Beyond the user's own file, a method must be that of a fixture, and anything else must be imported.
@@ -100,7 +103,7 @@ pub(super) fn resolve<'a>(name: &str, is_method: bool, user: &Item, all: &'a [It
     let is_visible = |item: &&Item| {
         let path = item.file.to_string_lossy();
         let is_shared = if is_method {
-            path.contains("fixture") || path.ends_with("stage.rs") || path.ends_with("tests/mod.rs")
+            FIXTURES.iter().any(|fixture| path.contains(fixture))
         } else {
             (item.lines[0].contains("pub") || path.ends_with("mod.rs"))
                 && (user.imports.iter().any(|word| word == name) || user.has_glob_import && path.ends_with("mod.rs"))

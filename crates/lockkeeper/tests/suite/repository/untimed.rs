@@ -42,7 +42,7 @@ fn is_untimed(test: &Item) -> bool {
     let has = |word| test.attribute.split(|one| !is_word(one)).any(|other| other == word);
     has("wire")
         || has("stores")
-        || (has("STAGES") || has("Stages")) && !has("in_virtual_time") && !has("timed") && !has("load")
+        || (has("STORES") || has("StoreSet")) && !has("in_virtual_time") && !has("timed") && !has("load")
 }
 
 /// The duration with which `text` starts, as Rust or as in a URL. It may name a constant.

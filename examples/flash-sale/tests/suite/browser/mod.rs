@@ -2,7 +2,7 @@
 //!
 //! To update the README's screenshots, run `FLASH_SALE_SCREENSHOTS=1 cargo test -p flash-sale browser`.
 
-use crate::stage::{SOON, ask, buy, on_redis, start};
+use crate::fixture::{SOON, ask, buy, on_redis, start};
 use flash_sale::sale::TICKET;
 use flash_sale::service::Service;
 use lockkeeper_testkit::browser::{Browser, Window};

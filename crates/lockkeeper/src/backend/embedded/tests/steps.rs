@@ -3,94 +3,94 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::backend::tests::stage::{EPOCH, Side, Stage, target};
+use crate::backend::tests::clocked_engine::{ClockedEngine, EPOCH, Side, target};
 use crate::engine::{Acquire, Engine, InFlightRequests, Layout, Released};
 
 /// The holder has crashed, so no step has followed its grant.
 #[test]
 fn tokens_rise_when_the_clock_steps_back_into_an_old_block() {
-    let stage = Stage::on(Side::Embedded);
+    let engine = ClockedEngine::on(Side::Embedded);
     let target = target(Layout::Redisson, "a");
-    let (first, size) = stage.granted(&target, &stage.owner(), 1000, 1500);
-    stage.pass(86_400_000);
-    stage.embedded().step_back(Duration::from_millis(86_399_999));
+    let (first, size) = engine.granted(&target, &engine.owner(), 1000, 1500);
+    engine.pass(86_400_000);
+    engine.embedded().step_back(Duration::from_millis(86_399_999));
     assert_eq!(
-        stage.granted(&target, &stage.owner(), 1000, 1).0,
+        engine.granted(&target, &engine.owner(), 1000, 1).0,
         first + u64::from(size)
     );
 }
 
 #[test]
 fn blocks_neither_outrun_the_clock_nor_pile_up() {
-    let stage = Stage::on(Side::Embedded);
+    let engine = ClockedEngine::on(Side::Embedded);
     let hot = target(Layout::Redisson, "hot");
-    let owner = stage.owner();
+    let owner = engine.owner();
 
     for round in 0..1000 {
         for target in [&hot, &hot, &hot, &target(Layout::Redisson, &round.to_string())] {
-            let (first, size) = stage.granted(target, &owner, 1000, 1500);
-            stage.release(target, &owner).unwrap();
+            let (first, size) = engine.granted(target, &owner, 1000, 1500);
+            engine.release(target, &owner).unwrap();
             assert!(size >= 16 && first + u64::from(size) < EPOCH + round * 1000 + 1600);
         }
-        stage.pass(1);
+        engine.pass(1);
     }
 
-    assert_eq!(stage.embedded().scores(hot.clock_key()).unwrap().len(), 4);
+    assert_eq!(engine.embedded().scores(hot.clock_key()).unwrap().len(), 4);
 }
 
 #[test]
 fn a_release_signals_only_its_subscribers() {
-    let stage = Stage::on(Side::Embedded);
+    let engine = ClockedEngine::on(Side::Embedded);
     let target = target(Layout::Redisson, "a");
-    let owner = stage.owner();
-    let subscriptions = [0, 1].map(|_| stage.listen(target.channel()));
-    let other = stage.listen(self::target(Layout::Plain, "a").channel());
+    let owner = engine.owner();
+    let subscriptions = [0, 1].map(|_| engine.listen(target.channel()));
+    let other = engine.listen(self::target(Layout::Plain, "a").channel());
     let count = || subscriptions[0].channel().count();
     assert!(subscriptions[0].channel().is_live());
     let before = (count(), other.channel().count());
 
-    stage.granted(&target, &owner, 1000, 1);
-    assert_eq!(stage.release(&target, &stage.owner()), Ok(Released::NotThere));
+    engine.granted(&target, &owner, 1000, 1);
+    assert_eq!(engine.release(&target, &engine.owner()), Ok(Released::NotThere));
     assert_eq!(count(), before.0, "nothing was freed yet");
 
-    assert_eq!(stage.release(&target, &owner), Ok(Released::Freed { receivers: 2 }));
+    assert_eq!(engine.release(&target, &owner), Ok(Released::Freed { receivers: 2 }));
     assert_eq!(count(), before.0 + 1);
 
-    stage.granted(&target, &owner, 1000, 1);
-    assert_eq!(stage.force_release(&target), Ok(true));
+    engine.granted(&target, &owner, 1000, 1);
+    assert_eq!(engine.force_release(&target), Ok(true));
     assert_eq!(count(), before.0 + 2);
 
-    assert_eq!(stage.force_release(&target), Ok(false));
+    assert_eq!(engine.force_release(&target), Ok(false));
     assert_eq!(count(), before.0 + 2);
     assert_eq!(other.channel().count(), before.1);
 
     drop(subscriptions);
-    stage.granted(&target, &owner, 1000, 1);
-    assert_eq!(stage.release(&target, &owner), Ok(Released::Freed { receivers: 0 }));
+    engine.granted(&target, &owner, 1000, 1);
+    assert_eq!(engine.release(&target, &owner), Ok(Released::Freed { receivers: 0 }));
 }
 
 #[test]
 fn an_answer_carries_its_times_and_leaves_no_request_in_flight() {
-    let stage = Stage::on(Side::Embedded);
-    stage.pass(250);
+    let engine = ClockedEngine::on(Side::Embedded);
+    engine.pass(250);
 
     let requests = Arc::new(InFlightRequests::new());
-    let answer = stage.embedded().perform_now(Acquire {
+    let answer = engine.embedded().perform_now(Acquire {
         requests: Arc::clone(&requests),
-        ..Acquire::new(&target(Layout::Redisson, "a"), &stage.owner(), 1000)
+        ..Acquire::new(&target(Layout::Redisson, "a"), &engine.owner(), 1000)
     });
     let answer = answer.unwrap();
 
     assert_eq!(answer.server_time_us.unwrap(), EPOCH + 250_000);
     assert_eq!(requests.first_sent(), Some(answer.sent));
     assert_eq!(requests.open_until(), None);
-    assert_eq!(stage.embedded().round_trips(), 1);
+    assert_eq!(engine.embedded().round_trips(), 1);
 }
 
 #[test]
 fn debug_output_has_no_owner_id() {
-    let stage = Stage::on(Side::Embedded);
-    let owner = stage.owner();
-    stage.granted(&target(Layout::Redisson, "a"), &owner, 1000, 1);
-    assert!(!format!("{:?}", stage.embedded()).contains(owner.as_str()));
+    let engine = ClockedEngine::on(Side::Embedded);
+    let owner = engine.owner();
+    engine.granted(&target(Layout::Redisson, "a"), &owner, 1000, 1);
+    assert!(!format!("{:?}", engine.embedded()).contains(owner.as_str()));
 }

@@ -58,27 +58,27 @@ fn is_unconfirmed(outcome: &Result<Acquired, StepError>) -> bool {
 #[test(timed)]
 async fn a_retry_on_another_connection_is_no_confirmation() {
     for layout in BOTH {
-        let stage = Replicated::new().await;
+        let redis = Replicated::new().await;
         let target = target(layout, "repeated");
         let acquire = asking(&target, &owner());
 
-        stage.group.cut_link(1);
+        redis.group.cut_link(1);
         for _ in 0..3 {
             // Two at a time, so that connections change.
-            let (one, other) = tokio::join!(stage.acquire(&acquire), stage.acquire(&acquire));
+            let (one, other) = tokio::join!(redis.acquire(&acquire), redis.acquire(&acquire));
             assert!(is_unconfirmed(&one) && is_unconfirmed(&other), "{one:?} {other:?}");
         }
         assert!(acquire.requests.is_open(), "it is to be undone");
         assert_eq!(acquire.requests.open_until(), None, "nothing more can come of it");
 
-        stage.group.restore_link(1).await;
+        redis.group.restore_link(1).await;
         // On a busy machine the replica may confirm too late.
-        let confirmed = wait_until("a confirmation", LONG_TIMEOUT, async || stage.acquire(&acquire).await).await;
+        let confirmed = wait_until("a confirmation", LONG_TIMEOUT, async || redis.acquire(&acquire).await).await;
         assert!(matches!(confirmed, Acquired::Granted { .. }), "{confirmed:?}");
 
         // A busy reply needs no confirmation.
-        stage.group.cut_link(1);
-        let other = stage.acquire(&asking(&target, &owner())).await;
+        redis.group.cut_link(1);
+        let other = redis.acquire(&asking(&target, &owner())).await;
         assert!(matches!(other, Ok(Acquired::Busy(_))), "{other:?}");
     }
 }

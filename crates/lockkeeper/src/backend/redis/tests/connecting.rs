@@ -134,7 +134,7 @@ async fn every_way_to_the_server_works() {
     let keeper = Keeper::start();
     for url in [server.url(), server.unix_url(), server.url_for_db(3)] {
         let engine = connecting(&url, &keeper).await.unwrap();
-        let stage = Stage {
+        let redis = EngineOnRedis {
             engine,
             keeper: Keeper::start(),
             server: RedisServer::start(),
@@ -142,23 +142,23 @@ async fn every_way_to_the_server_works() {
 
         let target = target(Layout::Redisson, "a");
         let owner = owner();
-        stage.granted(&asking(&target, &owner)).await;
-        stage.release(&target, &owner).await.unwrap();
+        redis.granted(&asking(&target, &owner)).await;
+        redis.release(&target, &owner).await.unwrap();
     }
 }
 
 #[test(wire)]
 async fn connections_are_named_and_speak_resp3() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let target = target(Layout::Redisson, "a");
     let owner = owner();
-    stage.granted(&asking(&target, &owner)).await;
-    let subscription = stage.engine.listen(target.channel());
+    redis.granted(&asking(&target, &owner)).await;
+    let subscription = redis.engine.listen(target.channel());
     tokio::time::timeout(LONG_TIMEOUT, subscription.channel().becomes_live())
         .await
         .unwrap();
 
-    let clients = stage.server.client_list().await;
+    let clients = redis.server.client_list().await;
     let ours: Vec<_> = clients
         .iter()
         .filter(|client| client.name().contains(":lockkeeper-"))

@@ -8,8 +8,8 @@ use std::thread;
 use super::*;
 
 /// Counts the engine's connections to the server.
-async fn ours(stage: &Stage) -> usize {
-    let clients = stage.server.client_list().await;
+async fn ours(redis: &EngineOnRedis) -> usize {
+    let clients = redis.server.client_list().await;
     clients
         .iter()
         .filter(|client| client.name().contains(":lockkeeper-"))
@@ -17,9 +17,9 @@ async fn ours(stage: &Stage) -> usize {
 }
 
 /// A slow attempt to connect is hedged, so a spare connection may exist for a moment.
-async fn ours_become(stage: &Stage, wanted: usize) {
+async fn ours_become(redis: &EngineOnRedis, wanted: usize) {
     wait_until("the number of connections", LONG_TIMEOUT, async || {
-        let found = ours(stage).await;
+        let found = ours(redis).await;
         if found == wanted { Ok(()) } else { Err(found) }
     })
     .await;
@@ -32,46 +32,46 @@ fn step(name: &str) -> Step {
 #[test(wire, paused)]
 async fn a_pair_is_two_requests_on_one_connection_of_the_callers_runtime() {
     let _stopped = stop_timers();
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let target = target(Layout::Redisson, "a");
     let owner = owner();
     // The keeper's own.
-    ours_become(&stage, 1).await;
+    ours_become(&redis, 1).await;
 
     for _ in 0..2 {
-        stage.granted(&asking(&target, &owner)).await;
-        stage.release(&target, &owner).await.unwrap();
+        redis.granted(&asking(&target, &owner)).await;
+        redis.release(&target, &owner).await.unwrap();
     }
-    ours_become(&stage, 2).await;
+    ours_become(&redis, 2).await;
 
     let cycle = async {
-        stage.granted(&asking(&target, &owner)).await;
-        stage.release(&target, &owner).await.unwrap();
+        redis.granted(&asking(&target, &owner)).await;
+        redis.release(&target, &owner).await.unwrap();
     };
-    assert_eq!(stage.counting(cycle).await.1, 2);
+    assert_eq!(redis.counting(cycle).await.1, 2);
 
-    stage
+    redis
         .engine
         .perform(StepOrigin::Background, step("b"), LIMIT)
         .await
         .unwrap();
-    ours_become(&stage, 2).await;
+    ours_become(&redis, 2).await;
 }
 
 #[test(wire)]
 async fn on_the_keepers_runtime_there_is_one_connection() {
-    let stage = Stage::new().await;
-    let engine = Arc::clone(&stage.engine);
+    let redis = EngineOnRedis::new().await;
+    let engine = Arc::clone(&redis.engine);
     let call = async move { engine.perform(StepOrigin::Caller, step("a"), LIMIT).await };
-    stage.keeper.handle().spawn(call).await.unwrap().unwrap();
-    ours_become(&stage, 1).await;
+    redis.keeper.handle().spawn(call).await.unwrap().unwrap();
+    ours_become(&redis, 1).await;
 }
 
 #[test(wire)]
 async fn runtimes_that_ended_leave_nothing_behind() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     for number in 0..6 {
-        let engine = Arc::clone(&stage.engine);
+        let engine = Arc::clone(&redis.engine);
         let work = move || {
             let runtime = Builder::new_current_thread().enable_all().build().unwrap();
             let outcome = runtime.block_on(engine.perform(StepOrigin::Caller, step(&format!("lock{number}")), LIMIT));
@@ -80,14 +80,14 @@ async fn runtimes_that_ended_leave_nothing_behind() {
         };
         tokio::task::spawn_blocking(work).await.unwrap().unwrap();
         assert_eq!(
-            stage.engine.foreground.read().unwrap().len(),
+            redis.engine.foreground.read().unwrap().len(),
             1,
             "only the last one, until the next comes"
         );
     }
 
-    ours_become(&stage, 1).await;
-    stage.granted(&asking(&target(Layout::Redisson, "a"), &owner())).await;
+    ours_become(&redis, 1).await;
+    redis.granted(&asking(&target(Layout::Redisson, "a"), &owner())).await;
 }
 
 /// Engine futures work on any executor, here a thread that parks.
@@ -100,8 +100,8 @@ async fn without_a_runtime_the_keepers_does_the_work() {
         }
     }
 
-    let stage = Stage::new().await;
-    let engine = Arc::clone(&stage.engine);
+    let redis = EngineOnRedis::new().await;
+    let engine = Arc::clone(&redis.engine);
     let (sender, receiver) = mpsc::channel();
 
     let caller = thread::spawn(move || {
@@ -126,5 +126,5 @@ async fn without_a_runtime_the_keepers_does_the_work() {
     ));
 
     assert!(caller.join().is_ok());
-    ours_become(&stage, 1).await;
+    ours_become(&redis, 1).await;
 }

@@ -22,15 +22,15 @@ impl Clock for Jumping {
     }
 }
 
-async fn server_time(stage: &Stage) -> u64 {
-    let (seconds, microseconds): (u64, u64) = stage.ask(&["TIME"]).await;
+async fn server_time(redis: &EngineOnRedis) -> u64 {
+    let (seconds, microseconds): (u64, u64) = redis.ask(&["TIME"]).await;
     seconds * 1_000_000 + microseconds
 }
 
 #[test(wire)]
 async fn a_request_outside_of_its_window_does_nothing() {
-    let stage = Stage::new().await;
-    let session = stage
+    let redis = EngineOnRedis::new().await;
+    let session = redis
         .engine
         .background
         .connection(Instant::now() + LIMIT)
@@ -41,7 +41,7 @@ async fn a_request_outside_of_its_window_does_nothing() {
     for layout in BOTH {
         let target = target(layout, &format!("{layout:?}"));
         let owner = owner();
-        let now = server_time(&stage).await;
+        let now = server_time(&redis).await;
         for (use_by, status) in [
             (now - 1, status::LATE),
             (now + 10 * timeout, status::LATE),
@@ -54,22 +54,22 @@ async fn a_request_outside_of_its_window_does_nothing() {
             assert_eq!(told.status, status);
             assert!(told.server_time >= now);
 
-            let exists: bool = stage.ask(&["EXISTS", target.name.as_str()]).await;
-            let record: bool = stage.ask(&["DEL", target.clock_key()]).await;
+            let exists: bool = redis.ask(&["EXISTS", target.name.as_str()]).await;
+            let record: bool = redis.ask(&["DEL", target.clock_key()]).await;
             assert_eq!((exists, record), (status == status::DONE, status == status::DONE));
         }
 
-        stage.ask::<u64>(&["PEXPIRE", target.name.as_str(), "5000"]).await;
+        redis.ask::<u64>(&["PEXPIRE", target.name.as_str(), "5000"]).await;
         for (use_by, status) in [
             (now - 1, status::LATE),
-            (server_time(&stage).await + 10 * timeout, status::LATE),
-            (server_time(&stage).await + timeout, status::DONE),
+            (server_time(&redis).await + 10 * timeout, status::LATE),
+            (server_time(&redis).await + timeout, status::DONE),
         ] {
             let entries = [renewing(&target, &owner)];
             let (script, command) = calls_of(target.spec).renew(&[&entries[0]], Window { use_by, timeout });
             let (reply, _) = session.evaluate(script, &command, &Vec::new).await.unwrap();
             assert_eq!(ScriptReply::parse(&reply).unwrap().status, status);
-            let left: i64 = stage.ask(&["PTTL", target.name.as_str()]).await;
+            let left: i64 = redis.ask(&["PTTL", target.name.as_str()]).await;
             assert_eq!(left > 5000, status == status::DONE, "{left}");
         }
     }
@@ -85,18 +85,18 @@ async fn one_late_reply_corrects_a_wrong_estimate() {
     let engine = RedisEngine::connect(config, Arc::clone(&clock) as Arc<dyn Clock>, keeper.handle().clone())
         .await
         .unwrap();
-    let stage = Stage { engine, keeper, server };
+    let redis = EngineOnRedis { engine, keeper, server };
     let target = target(Layout::Redisson, "a");
     let owner = owner();
 
-    let ask = || stage.acquire_on(StepOrigin::Background, asking(&target, &owner));
+    let ask = || redis.acquire_on(StepOrigin::Background, asking(&target, &owner));
     ask().await.unwrap();
 
     // Only the client's clock advances.
     clock.0.fetch_add(3_600_000_000_000, Ordering::Relaxed);
     let late = asking(&target, &owner);
     assert_eq!(
-        stage.acquire_on(StepOrigin::Background, late.clone()).await,
+        redis.acquire_on(StepOrigin::Background, late.clone()).await,
         Err(StepError::none(Cause::Late))
     );
     assert_eq!(late.requests.open_until(), None, "a refused copy can do nothing more");
@@ -105,13 +105,13 @@ async fn one_late_reply_corrects_a_wrong_estimate() {
     // A renewal corrects the estimate and retries by itself.
     clock.0.fetch_add(3_600_000_000_000, Ordering::Relaxed);
     let renewal = renewing(&target, &owner);
-    let answer = stage.perform_on(StepOrigin::Background, renewal, LIMIT).await.unwrap();
+    let answer = redis.perform_on(StepOrigin::Background, renewal, LIMIT).await.unwrap();
     assert_eq!(answer.reply, Renewed::Held);
 }
 
 #[test(wire)]
 async fn every_answer_brings_its_times() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let target = target(Layout::Redisson, "a");
     let owner = owner();
     let acquire = asking(&target, &owner);
@@ -125,10 +125,10 @@ async fn every_answer_brings_its_times() {
 
     let mut first_sent = None;
     for step in steps {
-        let (ours, theirs) = (SystemClock.now(), server_time(&stage).await);
-        let answer = stage.perform(step).await.unwrap();
+        let (ours, theirs) = (SystemClock.now(), server_time(&redis).await);
+        let answer = redis.perform(step).await.unwrap();
         assert!(answer.sent.as_nanos() >= u64::try_from(ours.as_nanos()).unwrap());
-        assert!((theirs..=server_time(&stage).await).contains(&answer.server_time_us.unwrap()));
+        assert!((theirs..=server_time(&redis).await).contains(&answer.server_time_us.unwrap()));
         first_sent.get_or_insert(answer.sent);
     }
 

@@ -6,8 +6,8 @@ use futures_util::StreamExt;
 
 use super::*;
 
-async fn ttl(stage: &Stage, key: &str) -> i64 {
-    stage.ask(&["PTTL", key]).await
+async fn ttl(redis: &EngineOnRedis, key: &str) -> i64 {
+    redis.ask(&["PTTL", key]).await
 }
 
 fn is_about(ttl: i64, wanted: i64) -> bool {
@@ -16,62 +16,62 @@ fn is_about(ttl: i64, wanted: i64) -> bool {
 
 #[test(wire)]
 async fn redissons_lock_is_a_hash_of_its_owner_and_its_grant_record() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let target = target(Layout::Redisson, "x");
     let owner = owner();
-    let (token, _) = stage.granted(&asking(&target, &owner)).await;
+    let (token, _) = redis.granted(&asking(&target, &owner)).await;
 
-    let fields: BTreeMap<String, String> = stage.ask(&["HGETALL", "x"]).await;
+    let fields: BTreeMap<String, String> = redis.ask(&["HGETALL", "x"]).await;
     let record = (format!("{}:token", owner.as_str()), format!("{token} 1 {token}"));
     assert_eq!(
         fields,
         BTreeMap::from([(owner.as_str().to_owned(), "1".to_owned()), record])
     );
-    assert!(is_about(ttl(&stage, "x").await, 30_000));
+    assert!(is_about(ttl(&redis, "x").await, 30_000));
     assert!(
-        stage
+        redis
             .busy(&target)
             .await
             .is_some_and(|left| is_about(left.cast_signed(), 30_000))
     );
 
     assert_eq!(
-        stage.release(&target, &owner).await,
+        redis.release(&target, &owner).await,
         Ok(Released::Freed { receivers: 0 })
     );
     assert_eq!(
-        stage.ask::<Vec<String>>(&["KEYS", "*"]).await,
+        redis.ask::<Vec<String>>(&["KEYS", "*"]).await,
         ["lockkeeper_clock:{aaaa}:"]
     );
-    assert_eq!(stage.release(&target, &owner).await, Ok(Released::NotThere));
+    assert_eq!(redis.release(&target, &owner).await, Ok(Released::NotThere));
 }
 
 #[test(wire)]
 async fn the_plain_lock_is_a_string_that_peers_understand() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let target = target(Layout::Plain, "x");
     let owner = owner();
-    stage.granted(&asking(&target, &owner)).await;
-    assert_eq!(stage.ask::<String>(&["GET", "x"]).await, owner.as_str());
-    assert!(is_about(ttl(&stage, "x").await, 30_000));
+    redis.granted(&asking(&target, &owner)).await;
+    assert_eq!(redis.ask::<String>(&["GET", "x"]).await, owner.as_str());
+    assert!(is_about(ttl(&redis, "x").await, 30_000));
 
-    let peer: Option<String> = stage.ask(&["SET", "x", "peer", "NX", "PX", "10000"]).await;
+    let peer: Option<String> = redis.ask(&["SET", "x", "peer", "NX", "PX", "10000"]).await;
     assert_eq!(peer, None);
 
     assert_eq!(
-        stage.release(&target, &owner).await,
+        redis.release(&target, &owner).await,
         Ok(Released::Freed { receivers: 0 })
     );
 
-    let peer: Option<String> = stage.ask(&["SET", "x", "peer", "NX", "PX", "10000"]).await;
+    let peer: Option<String> = redis.ask(&["SET", "x", "peer", "NX", "PX", "10000"]).await;
     assert_eq!(peer.as_deref(), Some("OK"));
-    assert!(stage.busy(&target).await.is_some_and(|left| left <= 10_000));
+    assert!(redis.busy(&target).await.is_some_and(|left| left <= 10_000));
 }
 
 #[test(wire)]
 async fn only_a_release_publishes_zero_on_the_lock_channel() {
-    let stage = Stage::new().await;
-    let client = redis::Client::open(stage.server.url()).unwrap();
+    let redis = EngineOnRedis::new().await;
+    let client = redis::Client::open(redis.server.url()).unwrap();
     let mut subscriber = client.get_async_pubsub().await.unwrap();
     subscriber.psubscribe("*").await.unwrap();
     let mut messages = subscriber.on_message();
@@ -84,20 +84,20 @@ async fn only_a_release_publishes_zero_on_the_lock_channel() {
         let target = target(layout, name);
         let owner = owner();
         for forced in [false, true] {
-            stage.granted(&asking(&target, &owner)).await;
-            stage.granted(&asking(&target, &owner)).await;
-            stage.renew(vec![renewing(&target, &owner)]).await.unwrap();
-            assert_eq!(stage.release(&target, &super::owner()).await, Ok(Released::NotThere));
+            redis.granted(&asking(&target, &owner)).await;
+            redis.granted(&asking(&target, &owner)).await;
+            redis.renew(vec![renewing(&target, &owner)]).await.unwrap();
+            assert_eq!(redis.release(&target, &super::owner()).await, Ok(Released::NotThere));
 
             if forced {
-                assert_eq!(stage.force_release(&target).await, Ok(true));
-                assert_eq!(stage.force_release(&target).await, Ok(false));
+                assert_eq!(redis.force_release(&target).await, Ok(true));
+                assert_eq!(redis.force_release(&target).await, Ok(false));
             } else {
                 assert_eq!(
-                    stage.release(&target, &owner).await,
+                    redis.release(&target, &owner).await,
                     Ok(Released::Freed { receivers: 1 })
                 );
-                assert_eq!(stage.release(&target, &owner).await, Ok(Released::NotThere));
+                assert_eq!(redis.release(&target, &owner).await, Ok(Released::NotThere));
             }
 
             // Messages arrive in order, so an unwanted one would arrive first.
@@ -112,7 +112,7 @@ async fn only_a_release_publishes_zero_on_the_lock_channel() {
         }
     }
 
-    stage.ask::<u64>(&["PUBLISH", "end", "end"]).await;
+    redis.ask::<u64>(&["PUBLISH", "end", "end"]).await;
     let message = tokio::time::timeout(LONG_TIMEOUT, messages.next())
         .await
         .unwrap()
@@ -122,15 +122,15 @@ async fn only_a_release_publishes_zero_on_the_lock_channel() {
 
 #[test(wire)]
 async fn every_key_has_a_ttl() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     for layout in BOTH {
         let target = target(layout, &format!("{layout:?}"));
         let owner = owner();
-        stage.granted(&asking(&target, &owner)).await;
-        stage.renew(vec![renewing(&target, &owner)]).await.unwrap();
+        redis.granted(&asking(&target, &owner)).await;
+        redis.renew(vec![renewing(&target, &owner)]).await.unwrap();
     }
 
-    for key in stage.server.keys().await {
-        assert!(ttl(&stage, &key).await > 0, "{key}");
+    for key in redis.server.keys().await {
+        assert!(ttl(&redis, &key).await > 0, "{key}");
     }
 }

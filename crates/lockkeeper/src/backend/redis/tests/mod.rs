@@ -75,13 +75,13 @@ impl Drop for Keeper {
 }
 
 /// A server and an engine on it.
-struct Stage {
+struct EngineOnRedis {
     engine: Arc<RedisEngine>,
     keeper: Keeper,
     server: RedisServer,
 }
 
-impl Stage {
+impl EngineOnRedis {
     async fn new() -> Self {
         Self::on(RedisServer::start(), |config| config).await
     }

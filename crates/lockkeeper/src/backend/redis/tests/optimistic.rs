@@ -11,8 +11,8 @@ use crate::base::kind::ObjectKind;
 use crate::error::{Effect, Refusal};
 
 /// A blocking connection, for use inside the synchronous decision closure.
-fn meddler(stage: &Stage) -> Connection {
-    redis::Client::open(stage.server.url())
+fn meddler(redis: &EngineOnRedis) -> Connection {
+    redis::Client::open(redis.server.url())
         .unwrap()
         .get_connection()
         .unwrap()
@@ -24,11 +24,11 @@ fn number(value: Option<&Vec<u8>>) -> u64 {
 
 #[test(wire)]
 async fn values_are_shown_and_changes_are_made_together() {
-    let stage = Stage::new().await;
-    stage.ask::<()>(&["SET", "a", "1", "PX", "50000"]).await;
-    stage.ask::<()>(&["SET", "gone", "x"]).await;
+    let redis = EngineOnRedis::new().await;
+    redis.ask::<()>(&["SET", "a", "1", "PX", "50000"]).await;
+    redis.ask::<()>(&["SET", "gone", "x"]).await;
 
-    let outcome = stage
+    let outcome = redis
         .engine
         .updates()
         .update(&["a", "none", "gone"], |values, changes| {
@@ -42,38 +42,38 @@ async fn values_are_shown_and_changes_are_made_together() {
         .await;
     assert_eq!(outcome.unwrap(), "done");
 
-    let kept: i64 = stage.ask(&["PTTL", "a"]).await;
-    let short: i64 = stage.ask(&["PTTL", "short"]).await;
+    let kept: i64 = redis.ask(&["PTTL", "a"]).await;
+    let short: i64 = redis.ask(&["PTTL", "short"]).await;
     assert!((45_000..=50_000).contains(&kept) && (35_000..=40_000).contains(&short));
-    assert_eq!(stage.ask::<i64>(&["PTTL", "none"]).await, -1);
-    assert_eq!(stage.ask::<Vec<u8>>(&["GET", "none"]).await, [0, 255]);
-    assert_eq!(stage.ask::<String>(&["GET", "a"]).await, "2");
-    assert!(!stage.ask::<bool>(&["EXISTS", "gone"]).await);
+    assert_eq!(redis.ask::<i64>(&["PTTL", "none"]).await, -1);
+    assert_eq!(redis.ask::<Vec<u8>>(&["GET", "none"]).await, [0, 255]);
+    assert_eq!(redis.ask::<String>(&["GET", "a"]).await, "2");
+    assert!(!redis.ask::<bool>(&["EXISTS", "gone"]).await);
 }
 
 #[test(wire)]
 async fn a_decision_not_to_write_writes_nothing() {
-    let stage = Stage::new().await;
-    let outcome = stage
+    let redis = EngineOnRedis::new().await;
+    let outcome = redis
         .engine
         .updates()
         .update(&["a"], |values, _| values[0].is_none())
         .await;
     assert!(outcome.unwrap());
     assert_eq!(
-        stage.engine.updates().update(&[] as &[&str], |_, _| 7).await.unwrap(),
+        redis.engine.updates().update(&[] as &[&str], |_, _| 7).await.unwrap(),
         7
     );
-    assert!(stage.server.keys().await.is_empty());
+    assert!(redis.server.keys().await.is_empty());
 }
 
 #[test(wire)]
 async fn a_change_in_between_is_seen_and_decided_anew() {
-    let stage = Stage::new().await;
-    let mut meddler = meddler(&stage);
+    let redis = EngineOnRedis::new().await;
+    let mut meddler = meddler(&redis);
     let mut shown = Vec::new();
 
-    let outcome = stage
+    let outcome = redis
         .engine
         .updates()
         .update(&["a"], |values, changes| {
@@ -89,15 +89,15 @@ async fn a_change_in_between_is_seen_and_decided_anew() {
 
     assert_eq!(outcome.unwrap(), 21);
     assert_eq!(shown, [0, 10, 20]);
-    assert_eq!(stage.ask::<u64>(&["GET", "a"]).await, 21);
+    assert_eq!(redis.ask::<u64>(&["GET", "a"]).await, 21);
 }
 
 #[test(wire)]
 async fn a_conflict_every_time_is_reported_and_nothing_is_written() {
-    let stage = Stage::new().await;
-    let mut meddler = meddler(&stage);
+    let redis = EngineOnRedis::new().await;
+    let mut meddler = meddler(&redis);
 
-    let outcome = stage
+    let outcome = redis
         .engine
         .updates()
         .clone()
@@ -114,14 +114,14 @@ async fn a_conflict_every_time_is_reported_and_nothing_is_written() {
         matches!(outcome, Err(Error::AttemptsExhausted { attempts: 4, .. })),
         "{outcome:?}"
     );
-    assert_eq!(stage.ask::<u64>(&["GET", "a"]).await, 4);
-    assert!(!stage.ask::<bool>(&["EXISTS", "b"]).await);
+    assert_eq!(redis.ask::<u64>(&["GET", "a"]).await, 4);
+    assert!(!redis.ask::<bool>(&["EXISTS", "b"]).await);
 }
 
 #[test(wire)]
 async fn no_update_is_lost_among_many() {
-    let stage = Stage::new().await;
-    let updates = stage.engine.updates().clone().attempts(1000);
+    let redis = EngineOnRedis::new().await;
+    let updates = redis.engine.updates().clone().attempts(1000);
 
     let workers: Vec<_> = (0..6)
         .map(|_| {
@@ -142,13 +142,13 @@ async fn no_update_is_lost_among_many() {
     for worker in workers {
         worker.await.unwrap();
     }
-    assert_eq!(stage.ask::<u64>(&["GET", "stock"]).await, 120);
+    assert_eq!(redis.ask::<u64>(&["GET", "stock"]).await, 120);
 
     wait_until(
         "one connection for the keeper, and four kept",
         LONG_TIMEOUT,
         async || {
-            let clients = stage.server.client_list().await;
+            let clients = redis.server.client_list().await;
             let ours = clients
                 .iter()
                 .filter(|client| client.name().contains(":lockkeeper-"))
@@ -161,11 +161,11 @@ async fn no_update_is_lost_among_many() {
 
 #[test(wire)]
 async fn another_kind_of_key_is_reported() {
-    let stage = Stage::new().await;
-    stage.ask::<u64>(&["RPUSH", "list\n", "x"]).await;
+    let redis = EngineOnRedis::new().await;
+    redis.ask::<u64>(&["RPUSH", "list\n", "x"]).await;
 
     let decide = |_: &[_], _: &mut Changes| -> u8 { panic!("there is nothing to show") };
-    let error = stage
+    let error = redis
         .engine
         .updates()
         .update(&["a", "list\n"], decide)
@@ -181,15 +181,15 @@ async fn another_kind_of_key_is_reported() {
 
 #[test(wire)]
 async fn a_full_server_refuses_the_whole() {
-    let stage = Stage::new().await;
-    stage.ask::<()>(&["SET", "gone", "x"]).await;
-    stage.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
+    let redis = EngineOnRedis::new().await;
+    redis.ask::<()>(&["SET", "gone", "x"]).await;
+    redis.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
 
     let decide = |_: &[_], changes: &mut Changes| {
         changes.delete("gone");
         changes.set("a", "1");
     };
-    let outcome = stage.engine.updates().update(&["a"], decide).await;
+    let outcome = redis.engine.updates().update(&["a"], decide).await;
     assert!(
         matches!(
             &outcome,
@@ -201,21 +201,21 @@ async fn a_full_server_refuses_the_whole() {
         ),
         "{outcome:?}"
     );
-    assert!(stage.ask::<bool>(&["EXISTS", "gone"]).await);
+    assert!(redis.ask::<bool>(&["EXISTS", "gone"]).await);
 }
 
 /// Dropping an update closes its connection, so that its `WATCH` cannot fail a later update.
 #[test(wire)]
 async fn a_dropped_update_leaves_nothing_watched() {
-    let stage = Stage::new().await;
-    let updates = stage.engine.updates();
+    let redis = EngineOnRedis::new().await;
+    let updates = redis.engine.updates();
     let write = |_: &[_], changes: &mut Changes| changes.set("mine", "1");
     updates.update(&["mine"], write).await.unwrap();
 
     let watching = Arc::new(AtomicUsize::new(0));
     for _ in 0..5 {
         let seen = Arc::clone(&watching);
-        let mut meddler = meddler(&stage);
+        let mut meddler = meddler(&redis);
         let update = updates.update(&["watched"], move |_, changes| {
             seen.fetch_add(1, Ordering::Relaxed);
             // Force a conflict. The update is dropped during the pause before its retry.
@@ -234,7 +234,7 @@ async fn a_dropped_update_leaves_nothing_watched() {
         }
 
         // This would fail if the old `WATCH` were still active.
-        stage.ask::<u64>(&["INCR", "watched"]).await;
+        redis.ask::<u64>(&["INCR", "watched"]).await;
         let once = updates.clone().attempts(1);
         once.update(&["mine"], write).await.unwrap();
     }
@@ -242,15 +242,15 @@ async fn a_dropped_update_leaves_nothing_watched() {
 
 #[test(wire)]
 async fn a_kept_connection_that_was_cut_is_replaced() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let write = |_: &[_], changes: &mut Changes| changes.set("a", "1");
-    stage.engine.updates().update(&["a"], write).await.unwrap();
+    redis.engine.updates().update(&["a"], write).await.unwrap();
 
-    stage.ask::<u64>(&["CLIENT", "KILL", "TYPE", "normal"]).await;
-    stage.engine.updates().update(&["a"], write).await.unwrap();
+    redis.ask::<u64>(&["CLIENT", "KILL", "TYPE", "normal"]).await;
+    redis.engine.updates().update(&["a"], write).await.unwrap();
 
-    stage.server.kill();
-    let outcome = stage.engine.updates().update(&["a"], write).await;
+    redis.server.kill();
+    let outcome = redis.engine.updates().update(&["a"], write).await;
     assert!(
         matches!(
             &outcome,

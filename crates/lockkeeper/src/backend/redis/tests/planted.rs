@@ -192,13 +192,13 @@ async fn slow_script(connection: &mut MultiplexedConnection) -> Option<&'static 
 
 #[test(long)]
 async fn no_planted_key_makes_a_script_run_long() {
-    let stage = Stage::new().await;
-    let mut connection = stage.server.connection().await;
+    let redis = EngineOnRedis::new().await;
+    let mut connection = redis.server.connection().await;
 
     let timeout = MOST_WORK.as_micros().to_string();
     // Identify a slow script through the slow log, instead of failing on BUSY replies.
     for (setting, value) in [("slowlog-log-slower-than", &*timeout), ("lua-time-limit", "0")] {
-        let () = stage.ask(&["CONFIG", "SET", setting, value]).await;
+        let () = redis.ask(&["CONFIG", "SET", setting, value]).await;
     }
 
     let mut found = Vec::new();
@@ -223,7 +223,7 @@ async fn no_planted_key_makes_a_script_run_long() {
                 for step in samples::steps(&target, &samples::owner(kind)) {
                     plant(&mut connection, planted.make, &key, kind).await;
                     let before = work(&mut connection).await;
-                    drop(stage.perform(step).await);
+                    drop(redis.perform(step).await);
                     let taken = work(&mut connection).await.saturating_sub(before);
                     if taken < MOST_WORK {
                         continue;
@@ -239,7 +239,7 @@ async fn no_planted_key_makes_a_script_run_long() {
             }
         }
 
-        let () = stage.ask(&["FLUSHALL"]).await;
+        let () = redis.ask(&["FLUSHALL"]).await;
     }
 
     assert!(found.is_empty(), "{} runs:\n{}", found.len(), found.join("\n"));
@@ -248,8 +248,8 @@ async fn no_planted_key_makes_a_script_run_long() {
 /// In a queue stored in two keys, each request removes one batch of dead entries.
 #[test(wire)]
 async fn a_queue_of_dead_waiters_is_dropped_in_batches() {
-    let stage = Stage::new().await;
-    let mut connection = stage.server.connection().await;
+    let redis = EngineOnRedis::new().await;
+    let mut connection = redis.server.connection().await;
     let target = Arc::new(Target::new(&FAIR_MUTEX, Name::new("line").unwrap()));
 
     let dead = "fill(2500, 'RPUSH', function(i) return 'dead:' .. i end)";
@@ -258,24 +258,24 @@ async fn a_queue_of_dead_waiters_is_dropped_in_batches() {
     plant(&mut connection, ends, &target.timeout_key(), &FAIR_MUTEX).await;
 
     for left in [1_500, 500] {
-        let tried = stage.acquire(&asking(&target, &owner())).await;
+        let tried = redis.acquire(&asking(&target, &owner())).await;
         assert_eq!(tried, Ok(Acquired::Busy(Busy::until(Some(0)))));
-        assert_eq!(stage.ask::<u64>(&["LLEN", target.fair_queue_key()]).await, left);
+        assert_eq!(redis.ask::<u64>(&["LLEN", target.fair_queue_key()]).await, left);
     }
 
-    stage.granted(&asking(&target, &owner())).await;
+    redis.granted(&asking(&target, &owner())).await;
 }
 
 /// When the queue is full, a new caller gets no entry and retries.
 #[test(wire)]
 async fn the_queue_length_is_limited() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let embedded = EmbeddedEngine::new();
-    let mut connection = stage.server.connection().await;
+    let mut connection = redis.server.connection().await;
     let target = Arc::new(Target::new(&FAIR_MUTEX, Name::new("line").unwrap()));
 
     let first = asking(&target, &owner());
-    stage.granted(&first).await;
+    redis.granted(&first).await;
     embedded.perform_now(first).unwrap();
 
     let fill = "fill(10000, 'RPUSH', function(i) return 'waiter:' .. i end)";
@@ -291,7 +291,7 @@ async fn the_queue_length_is_limited() {
         ..asking(&target, &owner())
     };
 
-    let reported = stage.perform(late.clone()).await.unwrap();
+    let reported = redis.perform(late.clone()).await.unwrap();
     let expected = embedded.perform_now(late).unwrap();
     for answer in [reported, expected] {
         let Acquired::Busy(busy) = answer.reply else {
@@ -299,5 +299,5 @@ async fn the_queue_length_is_limited() {
         };
         assert_eq!(busy.retry_after_ms, Some(1_000));
     }
-    assert_eq!(stage.ask::<u64>(&["LLEN", target.fair_queue_key()]).await, 10_000);
+    assert_eq!(redis.ask::<u64>(&["LLEN", target.fair_queue_key()]).await, 10_000);
 }

@@ -7,7 +7,7 @@ use crate::engine::WRITER;
 #[test(wire, paused)]
 async fn a_big_batch_is_split_and_its_results_are_in_order() {
     let _stopped = stop_timers();
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let holds: Vec<_> = (0..450)
         .map(|number| {
             let layout = BOTH[number % 2];
@@ -16,7 +16,7 @@ async fn a_big_batch_is_split_and_its_results_are_in_order() {
         .collect();
     for (target, owner, gone) in &holds {
         if !gone {
-            stage.granted(&asking(target, owner)).await;
+            redis.granted(&asking(target, owner)).await;
         }
     }
 
@@ -30,7 +30,7 @@ async fn a_big_batch_is_split_and_its_results_are_in_order() {
         })
         .collect();
 
-    let results = stage.renew(entries.clone()).await.unwrap();
+    let results = redis.renew(entries.clone()).await.unwrap();
     for (result, (target, _, gone)) in results.iter().zip(&holds) {
         let wanted = if *gone { Renewed::Gone } else { Renewed::Held };
         assert_eq!(*result, Ok(wanted), "{}", target.name);
@@ -39,13 +39,13 @@ async fn a_big_batch_is_split_and_its_results_are_in_order() {
     // Each layout needs three calls, for 125 short and 100 long leases. A lost hold is asked for again, unless it leads
     // its batch.
     let lost = holds.iter().filter(|(.., gone)| *gone).count() as u64;
-    let (renewed, requests) = stage.counting(stage.renew(entries.clone())).await;
+    let (renewed, requests) = redis.counting(redis.renew(entries.clone())).await;
     assert_eq!(renewed.unwrap(), results);
     assert!((lost..=lost + 6).contains(&requests), "{requests}");
 
     let held = entries.iter().zip(&holds).filter(|(_, (.., gone))| !gone);
     let held = held.map(|(entry, _)| entry.clone()).collect();
-    assert!(stage.counting(stage.renew(held)).await.1 <= 6);
+    assert!(redis.counting(redis.renew(held)).await.1 <= 6);
 
     for entry in &entries {
         assert_eq!(entry.requests.open_until(), None);
@@ -54,37 +54,37 @@ async fn a_big_batch_is_split_and_its_results_are_in_order() {
 
 #[test(wire)]
 async fn a_thousand_holds_take_ten_scripts() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let entries: Vec<_> = (0..1000)
         .map(|number| renewing(&target(Layout::Redisson, &format!("lock{number}")), &owner()))
         .collect();
     for entry in &entries {
-        stage.granted(&asking(&entry.target, &entry.owner)).await;
+        redis.granted(&asking(&entry.target, &entry.owner)).await;
     }
-    stage.renew(entries.clone()).await.unwrap();
+    redis.renew(entries.clone()).await.unwrap();
 
-    let before = stage.server.calls("evalsha").await;
+    let before = redis.server.calls("evalsha").await;
     assert!(
-        stage
+        redis
             .renew(entries)
             .await
             .unwrap()
             .iter()
             .all(|result| *result == Ok(Renewed::Held))
     );
-    assert_eq!(stage.server.calls("evalsha").await - before, 10);
+    assert_eq!(redis.server.calls("evalsha").await - before, 10);
 }
 
 #[test(wire)]
 async fn an_empty_batch_is_answered() {
-    let stage = Stage::new().await;
-    assert_eq!(stage.renew(Vec::new()).await.unwrap(), []);
+    let redis = EngineOnRedis::new().await;
+    assert_eq!(redis.renew(Vec::new()).await.unwrap(), []);
 }
 
 /// Redisson's read-write lock can enter a held mutex. The mutex's holder has then lost exclusivity and must learn that.
 #[test(wire)]
 async fn a_lock_that_turned_into_another_kind_is_not_renewed() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let mutex = target(Layout::Redisson, "a");
     let writer = Arc::new(Target::new(&WRITER, Name::new("b").unwrap()));
     let both = [(&mutex, owner()), (&writer, owner().writing())];
@@ -93,19 +93,19 @@ async fn a_lock_that_turned_into_another_kind_is_not_renewed() {
             lease_ms: 20_000,
             ..asking(target, owner)
         };
-        stage.granted(&short).await;
+        redis.granted(&short).await;
         let words = ["HSET", target.name.as_str(), "mode", "read", "java:1", "1"];
-        stage.ask::<u64>(&words).await;
+        redis.ask::<u64>(&words).await;
     }
 
     let entries = both.iter().map(|(target, owner)| renewing(target, owner)).collect();
     assert_eq!(
-        stage.renew(entries).await.unwrap(),
+        redis.renew(entries).await.unwrap(),
         [Ok(Renewed::Gone), Ok(Renewed::Gone)]
     );
 
     for (target, _) in &both {
-        let left = stage.ask::<i64>(&["PTTL", target.name.as_str()]).await;
+        let left = redis.ask::<i64>(&["PTTL", target.name.as_str()]).await;
         assert!((1..=20_000).contains(&left), "nothing was lengthened: {left}");
     }
 }

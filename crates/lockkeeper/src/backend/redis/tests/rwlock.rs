@@ -24,7 +24,7 @@ fn for_seconds(target: &Arc<Target>, owner: &Owner, seconds: u64) -> Acquire {
 
 const FREED: Result<Released, StepError> = Ok(Released::Freed { receivers: 0 });
 
-impl Stage {
+impl EngineOnRedis {
     async fn left_about(&self, key: &str, seconds: i64) {
         let left: i64 = self.ask(&["PTTL", key]).await;
         assert!(
@@ -58,79 +58,79 @@ impl Stage {
 
 #[test(wire)]
 async fn the_vectors_of_reading() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let (read, write) = sides("rw");
     let (a, b) = (owner(), owner());
     let key = |owner: &Owner, number: u32| format!("{{rw}}:{}:rwlock_timeout:{number}", owner.as_str());
 
-    assert_eq!(stage.granted(&for_seconds(&read, &a, 10)).await, (0, 1));
+    assert_eq!(redis.granted(&for_seconds(&read, &a, 10)).await, (0, 1));
     let wanted = [("mode", "read"), (a.as_str(), "1")].map(|(field, value)| (field.to_owned(), value.to_owned()));
-    assert_eq!(stage.fields("rw").await, BTreeMap::from(wanted));
-    assert_eq!(stage.ask::<String>(&["GET", &key(&a, 1)]).await, "1");
-    stage.left_about(&key(&a, 1), 10).await;
-    stage.left_about("rw", 10).await;
+    assert_eq!(redis.fields("rw").await, BTreeMap::from(wanted));
+    assert_eq!(redis.ask::<String>(&["GET", &key(&a, 1)]).await, "1");
+    redis.left_about(&key(&a, 1), 10).await;
+    redis.left_about("rw", 10).await;
 
-    stage.read_again("rw", &a, 2, 5).await;
-    stage.granted(&for_seconds(&read, &b, 20)).await;
-    stage.left_about("rw", 20).await;
-    stage.busy_about(&asking(&write, &owner().writing()), 20).await;
+    redis.read_again("rw", &a, 2, 5).await;
+    redis.granted(&for_seconds(&read, &b, 20)).await;
+    redis.left_about("rw", 20).await;
+    redis.busy_about(&asking(&write, &owner().writing()), 20).await;
 
-    assert_eq!(stage.release(&read, &b).await, FREED);
-    stage.left_about("rw", 10).await;
+    assert_eq!(redis.release(&read, &b).await, FREED);
+    redis.left_about("rw", 10).await;
 
     // Release the second hold as Redisson would. The engine releases the first.
-    stage.ask::<u64>(&["HINCRBY", "rw", a.as_str(), "-1"]).await;
-    stage.ask::<u64>(&["DEL", &key(&a, 2)]).await;
-    assert_eq!(stage.release(&read, &a).await, FREED);
-    assert!(stage.server.keys().await.is_empty());
-    assert_eq!(stage.release(&read, &a).await, Ok(Released::NotThere));
+    redis.ask::<u64>(&["HINCRBY", "rw", a.as_str(), "-1"]).await;
+    redis.ask::<u64>(&["DEL", &key(&a, 2)]).await;
+    assert_eq!(redis.release(&read, &a).await, FREED);
+    assert!(redis.server.keys().await.is_empty());
+    assert_eq!(redis.release(&read, &a).await, Ok(Released::NotThere));
 }
 
 #[test(wire)]
 async fn the_vectors_of_writing() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let (read, write) = sides("rw");
     let (a, b) = (owner(), owner());
 
-    let (first, block) = stage.granted(&for_seconds(&write, &a.writing(), 30)).await;
+    let (first, block) = redis.granted(&for_seconds(&write, &a.writing(), 30)).await;
     assert!(first > 0 && block == 1);
     let ow = format!("{}:write", a.as_str());
     let wanted = [("mode", "write"), (ow.as_str(), "1")].map(|(field, value)| (field.to_owned(), value.to_owned()));
-    assert_eq!(stage.fields("rw").await, BTreeMap::from(wanted));
-    stage.left_about("rw", 30).await;
-    stage.busy_about(&asking(&read, &b), 30).await;
+    assert_eq!(redis.fields("rw").await, BTreeMap::from(wanted));
+    redis.left_about("rw", 30).await;
+    redis.busy_about(&asking(&read, &b), 30).await;
 
     // Redisson's writer reads too.
-    stage.ask::<bool>(&["PEXPIRE", "rw", "60000"]).await;
-    stage.read_again("rw", &a, 1, 5).await;
-    stage.busy_about(&asking(&read, &b), 60).await;
+    redis.ask::<bool>(&["PEXPIRE", "rw", "60000"]).await;
+    redis.read_again("rw", &a, 1, 5).await;
+    redis.busy_about(&asking(&read, &b), 60).await;
 
     // Its read unlock in between must not cut the write hold.
-    assert_eq!(stage.release(&read, &a).await, FREED);
-    stage.left_about("rw", 60).await;
-    stage.read_again("rw", &a, 1, 20).await;
+    assert_eq!(redis.release(&read, &a).await, FREED);
+    redis.left_about("rw", 60).await;
+    redis.read_again("rw", &a, 1, 20).await;
 
     // Unlike Redisson, the release wakes readers and cuts the hash's TTL to the read hold's.
-    let mut received = listening(&stage).await;
+    let mut received = listening(&redis).await;
     assert_eq!(
-        stage.release(&write, &a.writing()).await,
+        redis.release(&write, &a.writing()).await,
         Ok(Released::Freed { receivers: 1 })
     );
     assert_eq!(
         next_of(&mut received).await,
         ("redisson_rwlock:{rw}".to_owned(), "1".to_owned())
     );
-    assert_eq!(stage.ask::<String>(&["HGET", "rw", "mode"]).await, "read");
-    stage.left_about("rw", 20).await;
+    assert_eq!(redis.ask::<String>(&["HGET", "rw", "mode"]).await, "read");
+    redis.left_about("rw", 20).await;
 
-    stage.granted(&for_seconds(&read, &b, 10)).await;
-    stage.left_about("rw", 20).await;
-    assert_eq!(stage.release(&read, &a).await, FREED);
-    stage.left_about("rw", 10).await;
+    redis.granted(&for_seconds(&read, &b, 10)).await;
+    redis.left_about("rw", 20).await;
+    assert_eq!(redis.release(&read, &a).await, FREED);
+    redis.left_about("rw", 10).await;
 }
 
-async fn listening(stage: &Stage) -> impl futures_util::Stream<Item = redis::Msg> + Unpin + use<> {
-    let client = redis::Client::open(stage.server.url()).unwrap();
+async fn listening(redis: &EngineOnRedis) -> impl futures_util::Stream<Item = redis::Msg> + Unpin + use<> {
+    let client = redis::Client::open(redis.server.url()).unwrap();
     let mut subscriber = client.get_async_pubsub().await.unwrap();
     subscriber.psubscribe("*").await.unwrap();
     Box::pin(subscriber.into_on_message())
@@ -150,8 +150,8 @@ async fn next_of(messages: &mut (impl futures_util::Stream<Item = redis::Msg> + 
 /// The last reader publishes `0`, which wakes one Redisson waiter per process. `1` wakes all of them.
 #[test(wire)]
 async fn messages_are_redissons_and_no_others() {
-    let stage = Stage::new().await;
-    let mut received = listening(&stage).await;
+    let redis = EngineOnRedis::new().await;
+    let mut received = listening(&redis).await;
 
     for (name, channel) in [("x", "redisson_rwlock:{x}"), ("{x}:y", "redisson_rwlock:{x}:y")] {
         let (read, write) = sides(name);
@@ -161,34 +161,34 @@ async fn messages_are_redissons_and_no_others() {
             assert_eq!(reported, (channel.to_owned(), message.to_owned()));
         };
 
-        stage.granted(&asking(&read, &one)).await;
-        stage.granted(&asking(&read, &two)).await;
-        stage.renew(vec![renewing(&read, &one)]).await.unwrap();
-        assert_eq!(stage.release(&read, &one).await, FREED, "others read");
-        assert_eq!(stage.release(&read, &two).await, Ok(Released::Freed { receivers: 1 }));
+        redis.granted(&asking(&read, &one)).await;
+        redis.granted(&asking(&read, &two)).await;
+        redis.renew(vec![renewing(&read, &one)]).await.unwrap();
+        assert_eq!(redis.release(&read, &one).await, FREED, "others read");
+        assert_eq!(redis.release(&read, &two).await, Ok(Released::Freed { receivers: 1 }));
         said(&mut received, "0").await;
 
-        stage.granted(&asking(&write, &one.writing())).await;
-        assert_eq!(stage.release(&read, &one).await, Ok(Released::NotThere));
+        redis.granted(&asking(&write, &one.writing())).await;
+        assert_eq!(redis.release(&read, &one).await, Ok(Released::NotThere));
         assert_eq!(
-            stage.release(&write, &one.writing()).await,
+            redis.release(&write, &one.writing()).await,
             Ok(Released::Freed { receivers: 1 })
         );
         said(&mut received, "1").await;
 
-        stage.granted(&asking(&read, &one)).await;
-        assert_eq!(stage.force_release(&write).await, Ok(false));
-        assert_eq!(stage.force_release(&read).await, Ok(true));
+        redis.granted(&asking(&read, &one)).await;
+        assert_eq!(redis.force_release(&write).await, Ok(false));
+        assert_eq!(redis.force_release(&read).await, Ok(true));
         said(&mut received, "0").await;
 
-        stage.granted(&asking(&write, &one.writing())).await;
-        assert_eq!(stage.convert(&read, &one.writing()).await, Ok(READING));
+        redis.granted(&asking(&write, &one.writing())).await;
+        assert_eq!(redis.convert(&read, &one.writing()).await, Ok(READING));
         said(&mut received, "1").await;
 
-        stage.ask::<()>(&["FLUSHALL"]).await;
+        redis.ask::<()>(&["FLUSHALL"]).await;
     }
 
-    stage.ask::<u64>(&["PUBLISH", "end", "end"]).await;
+    redis.ask::<u64>(&["PUBLISH", "end", "end"]).await;
     assert_eq!(next_of(&mut received).await.0, "end");
 }
 
@@ -197,7 +197,7 @@ const READING: Acquired = Acquired::Granted {
     block: 1,
 };
 
-impl Stage {
+impl EngineOnRedis {
     async fn convert(&self, target: &Arc<Target>, from: &Owner) -> Result<Acquired, StepError> {
         let owner = match target.spec {
             spec if spec == &WRITER => from.writing(),
@@ -213,35 +213,35 @@ impl Stage {
 
 #[test(wire)]
 async fn every_key_has_a_ttl_and_one_slot() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     for name in ["plain", "{tag}:plain"] {
         let (read, write) = sides(name);
         let one = owner();
-        stage.granted(&asking(&write, &one.writing())).await;
+        redis.granted(&asking(&write, &one.writing())).await;
 
         for target in [&read, &write] {
             let asking = Acquire {
                 ticket_role: TicketRole::Joins(samples::ticket(&owner())),
                 ..asking(target, &owner())
             };
-            assert!(matches!(stage.acquire(&asking).await, Ok(Acquired::Busy(_))));
+            assert!(matches!(redis.acquire(&asking).await, Ok(Acquired::Busy(_))));
         }
 
         let mut seen = BTreeSet::new();
         // The downgrade deletes the grant record, so the keys are read before it too.
         for is_downgraded in [false, true] {
             if is_downgraded {
-                stage.convert(&read, &one.writing()).await.unwrap();
+                redis.convert(&read, &one.writing()).await.unwrap();
             }
-            for key in stage.server.keys().await {
-                assert_ne!(stage.ask::<i64>(&["PTTL", &key]).await, -1, "{key} never expires");
+            for key in redis.server.keys().await {
+                assert_ne!(redis.ask::<i64>(&["PTTL", &key]).await, -1, "{key} never expires");
                 assert_eq!(hashed_part(&key), hashed_part(name), "{key}");
                 seen.insert(key);
             }
         }
         assert_eq!(seen.len(), 5, "{seen:?}");
 
-        stage.ask::<()>(&["FLUSHALL"]).await;
+        redis.ask::<()>(&["FLUSHALL"]).await;
     }
 }
 
@@ -254,16 +254,16 @@ fn hashed_part(key: &str) -> &str {
 /// An out-of-memory server refuses new holds, but still renews and releases.
 #[test(wire)]
 async fn a_full_server_renews_and_frees() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let (read, write) = sides("full");
     let (one, two) = (owner(), owner());
-    stage.granted(&asking(&read, &one)).await;
-    stage.granted(&asking(&read, &two)).await;
+    redis.granted(&asking(&read, &one)).await;
+    redis.granted(&asking(&read, &two)).await;
 
-    let used: String = stage.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
+    let used: String = redis.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
     assert_eq!(used, "OK");
 
-    let refused = stage.acquire(&asking(&read, &owner())).await;
+    let refused = redis.acquire(&asking(&read, &owner())).await;
     assert!(matches!(
         refused,
         Err(StepError {
@@ -277,10 +277,10 @@ async fn a_full_server_renews_and_frees() {
         ..asking(&write, &owner().writing())
     };
     // The reply is "busy" even if the writer cannot register as waiting.
-    assert!(matches!(stage.acquire(&patient).await, Ok(Acquired::Busy(_))));
+    assert!(matches!(redis.acquire(&patient).await, Ok(Acquired::Busy(_))));
 
     assert_eq!(
-        stage
+        redis
             .renew(vec![renewing(&read, &one), renewing(&read, &two)])
             .await
             .unwrap(),
@@ -288,21 +288,21 @@ async fn a_full_server_renews_and_frees() {
     );
 
     for owner in [&one, &two] {
-        assert_eq!(stage.release(&read, owner).await, FREED);
+        assert_eq!(redis.release(&read, owner).await, FREED);
     }
 
-    stage.ask::<()>(&["CONFIG", "SET", "maxmemory", "0"]).await;
-    stage.granted(&asking(&write, &one.writing())).await;
-    stage.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
-    assert_eq!(stage.convert(&read, &one.writing()).await, Ok(READING));
-    assert_eq!(stage.release(&read, &one).await, FREED);
-    assert!(stage.server.keys().await.is_empty());
+    redis.ask::<()>(&["CONFIG", "SET", "maxmemory", "0"]).await;
+    redis.granted(&asking(&write, &one.writing())).await;
+    redis.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
+    assert_eq!(redis.convert(&read, &one.writing()).await, Ok(READING));
+    assert_eq!(redis.release(&read, &one).await, FREED);
+    assert!(redis.server.keys().await.is_empty());
 }
 
 /// A batch mixes readers, writers and leases. Each gets its own result.
 #[test(wire)]
 async fn a_batch_renews_readers_by_their_own_keys() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let mut entries = Vec::new();
     for number in 0..120 {
         let (read, write) = sides(&format!("lock{}", number % 40));
@@ -311,7 +311,7 @@ async fn a_batch_renews_readers_by_their_own_keys() {
             _ if number < 40 => (write, owner().writing()),
             _ => continue,
         };
-        stage.granted(&for_seconds(&target, &owner, 10)).await;
+        redis.granted(&for_seconds(&target, &owner, 10)).await;
 
         if number % 7 == 3 {
             let key = if target.spec == &READER {
@@ -319,14 +319,14 @@ async fn a_batch_renews_readers_by_their_own_keys() {
             } else {
                 target.name.as_str().to_owned()
             };
-            stage.ask::<u64>(&["DEL", &key]).await;
+            redis.ask::<u64>(&["DEL", &key]).await;
         }
 
         entries.push((number, renewing(&target, &owner)));
     }
 
     let asked = entries.iter().map(|(_, entry)| entry.clone()).collect();
-    let answers = stage.renew(asked).await.unwrap();
+    let answers = redis.renew(asked).await.unwrap();
     for ((number, entry), answer) in entries.iter().zip(answers) {
         let wanted = if number % 7 == 3 { Renewed::Gone } else { Renewed::Held };
         assert_eq!(answer, Ok(wanted), "{number} {}", entry.target.name);
@@ -335,29 +335,29 @@ async fn a_batch_renews_readers_by_their_own_keys() {
 
 #[test(wire)]
 async fn two_hundred_readers_of_many_names_take_two_scripts() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let mut entries = Vec::new();
     for number in 0..200 {
         let (read, _) = sides(&format!("lock{}", number % 20));
         let entry = renewing(&read, &owner());
-        stage.granted(&asking(&read, &entry.owner)).await;
+        redis.granted(&asking(&read, &entry.owner)).await;
         entries.push(entry);
     }
-    stage.renew(entries.clone()).await.unwrap();
+    redis.renew(entries.clone()).await.unwrap();
 
-    let before = stage.server.calls("evalsha").await;
-    let answers = stage.renew(entries).await.unwrap();
+    let before = redis.server.calls("evalsha").await;
+    let answers = redis.renew(entries).await.unwrap();
     assert!(answers.iter().all(|answer| *answer == Ok(Renewed::Held)));
-    assert_eq!(stage.server.calls("evalsha").await - before, 2);
+    assert_eq!(redis.server.calls("evalsha").await - before, 2);
 }
 
 #[test(wire)]
 async fn neither_a_release_nor_a_writer_examines_a_crowd_of_readers() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let (read, write) = sides("crowd");
     let readers: Vec<_> = (0..800).map(|_| owner()).collect();
     for reader in &readers {
-        stage
+        redis
             .granted(&Acquire {
                 lease_ms: 600_000,
                 ..asking(&read, reader)
@@ -365,10 +365,10 @@ async fn neither_a_release_nor_a_writer_examines_a_crowd_of_readers() {
             .await;
     }
 
-    let before = stage.server.total_commands().await;
-    assert_eq!(stage.release(&read, &readers[0]).await, FREED);
-    let reply = stage.acquire(&asking(&write, &owner().writing())).await;
-    let commands = stage.server.total_commands().await - before;
+    let before = redis.server.total_commands().await;
+    assert_eq!(redis.release(&read, &readers[0]).await, FREED);
+    let reply = redis.acquire(&asking(&write, &owner().writing())).await;
+    let commands = redis.server.total_commands().await - before;
 
     assert!(matches!(reply, Ok(Acquired::Busy(_))));
     assert!(commands < 100, "{commands}");

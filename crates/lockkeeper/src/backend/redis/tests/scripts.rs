@@ -5,9 +5,9 @@ use crate::backend::redis::loading::all;
 
 #[test(wire)]
 async fn the_server_gives_the_same_hashes() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     for script in all() {
-        let hash: String = stage.ask(&["SCRIPT", "LOAD", script.ordinary_source()]).await;
+        let hash: String = redis.ask(&["SCRIPT", "LOAD", script.ordinary_source()]).await;
         assert_eq!(hash, script.ordinary_hash(), "{}", script.name());
     }
 }
@@ -15,50 +15,50 @@ async fn the_server_gives_the_same_hashes() {
 #[test(wire, paused)]
 async fn a_server_that_forgot_the_scripts_is_given_them_unseen() {
     let _stopped = stop_timers();
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     for layout in BOTH {
         let target = target(layout, &format!("{layout:?}"));
         let owner = owner();
-        let forget = || stage.ask::<()>(&["SCRIPT", "FLUSH"]);
+        let forget = || redis.ask::<()>(&["SCRIPT", "FLUSH"]);
 
         forget().await;
         let acquire = asking(&target, &owner);
-        let (first, requests) = stage.counting(stage.granted(&acquire)).await;
-        assert_eq!(requests, 3 + stage.connections_made(layout));
+        let (first, requests) = redis.counting(redis.granted(&acquire)).await;
+        assert_eq!(requests, 3 + redis.connections_made(layout));
         assert_eq!(acquire.requests.open_until(), None);
 
         forget().await;
-        assert_eq!(stage.granted(&asking(&target, &owner)).await, first);
+        assert_eq!(redis.granted(&asking(&target, &owner)).await, first);
 
         forget().await;
-        let results = stage.renew(vec![renewing(&target, &owner)]).await.unwrap();
+        let results = redis.renew(vec![renewing(&target, &owner)]).await.unwrap();
         assert_eq!(results, [Ok(Renewed::Held)]);
 
         forget().await;
-        assert_eq!(stage.inspect(&target).await.holders.len(), 1);
+        assert_eq!(redis.inspect(&target).await.holders.len(), 1);
 
         forget().await;
         assert_eq!(
-            stage.release(&target, &owner).await,
+            redis.release(&target, &owner).await,
             Ok(Released::Freed { receivers: 0 })
         );
 
         forget().await;
-        assert_eq!(stage.force_release(&target).await, Ok(false));
+        assert_eq!(redis.force_release(&target).await, Ok(false));
     }
 }
 
 /// A restart forgets the scripts, cuts the connections and loses the data, all at once.
 #[test(wire)]
 async fn a_restarted_server_is_used_again() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let target = target(Layout::Redisson, "a");
     let owner = owner();
-    let (first, _) = stage.granted(&asking(&target, &owner)).await;
+    let (first, _) = redis.granted(&asking(&target, &owner)).await;
 
-    stage.server.restart_empty();
+    redis.server.restart_empty();
     let again = lockkeeper_testkit::wait_until("a grant", LONG_TIMEOUT, async || {
-        match stage.acquire(&asking(&target, &super::owner())).await {
+        match redis.acquire(&asking(&target, &super::owner())).await {
             Ok(Acquired::Granted { first_token, .. }) => Ok(first_token),
             other => Err(other),
         }
@@ -66,11 +66,11 @@ async fn a_restarted_server_is_used_again() {
     .await;
     assert!(again > first);
 
-    let results = stage.renew(vec![renewing(&target, &owner)]).await.unwrap();
+    let results = redis.renew(vec![renewing(&target, &owner)]).await.unwrap();
     assert_eq!(results, [Ok(Renewed::Gone)]);
 }
 
-impl Stage {
+impl EngineOnRedis {
     /// The first foreground call makes its connection, which is one request more.
     fn connections_made(&self, layout: Layout) -> u64 {
         u64::from(layout == BOTH[0])

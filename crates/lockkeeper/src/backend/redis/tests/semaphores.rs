@@ -16,16 +16,16 @@ use crate::error::Refusal;
 struct Subscriber(PubSub);
 
 impl Subscriber {
-    async fn new(stage: &Stage) -> Self {
-        let client = redis::Client::open(stage.server.url()).unwrap();
+    async fn new(redis: &EngineOnRedis) -> Self {
+        let client = redis::Client::open(redis.server.url()).unwrap();
         let mut subscriber = client.get_async_pubsub().await.unwrap();
         subscriber.psubscribe("*").await.unwrap();
         Self(subscriber)
     }
 
     /// Returns the messages since the last call, in order. Publishes a marker to find their end.
-    async fn received(&mut self, stage: &Stage) -> Vec<(String, String)> {
-        let _: u64 = stage.ask(&["PUBLISH", "mark", "mark"]).await;
+    async fn received(&mut self, redis: &EngineOnRedis) -> Vec<(String, String)> {
+        let _: u64 = redis.ask(&["PUBLISH", "mark", "mark"]).await;
 
         let mut received = Vec::new();
         let mut messages = self.0.on_message();
@@ -43,13 +43,13 @@ fn of(kind: &'static ObjectSpec, name: &str) -> Arc<Target> {
     Arc::new(Target::new(kind, Name::new(name).unwrap()))
 }
 
-async fn operate(stage: &Stage, target: &Arc<Target>, action: Action) -> Outcome {
-    operate_as(stage, target, action, owner()).await
+async fn operate(redis: &EngineOnRedis, target: &Arc<Target>, action: Action) -> Outcome {
+    operate_as(redis, target, action, owner()).await
 }
 
-async fn operate_as(stage: &Stage, target: &Arc<Target>, action: Action, idempotency_key: Owner) -> Outcome {
+async fn operate_as(redis: &EngineOnRedis, target: &Arc<Target>, action: Action, idempotency_key: Owner) -> Outcome {
     let operation = Operation::new(target, action, &idempotency_key);
-    stage.perform(operation).await.unwrap().reply
+    redis.perform(operation).await.unwrap().reply
 }
 
 /// Creates `count` unique permit ids.
@@ -89,61 +89,61 @@ fn add(permits: i64) -> Action {
 
 #[test(wire)]
 async fn a_latch_publishes_zero_only_when_it_reaches_zero() {
-    let stage = Stage::new().await;
-    let mut messages_seen = Subscriber::new(&stage).await;
+    let redis = EngineOnRedis::new().await;
+    let mut messages_seen = Subscriber::new(&redis).await;
     for (name, channel) in [
         ("x", "redisson_countdownlatch__channel__{x}"),
         // Redisson adds braces whatever the name has.
         ("{orders}:42", "redisson_countdownlatch__channel__{{orders}:42}"),
     ] {
         let target = of(&LATCH, name);
-        assert_eq!(operate(&stage, &target, Action::SetCount(2)).await, Outcome::Number(1));
-        assert_eq!(messages_seen.received(&stage).await, [published(channel, "1")]);
+        assert_eq!(operate(&redis, &target, Action::SetCount(2)).await, Outcome::Number(1));
+        assert_eq!(messages_seen.received(&redis).await, [published(channel, "1")]);
 
-        assert_eq!(operate(&stage, &target, Action::SetCount(9)).await, Outcome::Number(0));
-        assert_eq!(operate(&stage, &target, Action::CountDown).await, Outcome::Number(1));
-        assert_eq!(stage.ask::<String>(&["GET", name]).await, "1");
-        assert_eq!(stage.ask::<i64>(&["PTTL", name]).await, -1, "as Redisson leaves it");
-        assert_eq!(messages_seen.received(&stage).await, []);
+        assert_eq!(operate(&redis, &target, Action::SetCount(9)).await, Outcome::Number(0));
+        assert_eq!(operate(&redis, &target, Action::CountDown).await, Outcome::Number(1));
+        assert_eq!(redis.ask::<String>(&["GET", name]).await, "1");
+        assert_eq!(redis.ask::<i64>(&["PTTL", name]).await, -1, "as Redisson leaves it");
+        assert_eq!(messages_seen.received(&redis).await, []);
 
         let last = owner();
         for _ in 0..2 {
             // The retry of the last count-down neither counts nor signals.
-            let down = operate_as(&stage, &target, Action::CountDown, last.clone()).await;
+            let down = operate_as(&redis, &target, Action::CountDown, last.clone()).await;
             assert_eq!(down, Outcome::Number(0));
         }
-        assert_eq!(messages_seen.received(&stage).await, [published(channel, "0")]);
-        assert!(!stage.ask::<bool>(&["EXISTS", name]).await);
+        assert_eq!(messages_seen.received(&redis).await, [published(channel, "0")]);
+        assert!(!redis.ask::<bool>(&["EXISTS", name]).await);
 
-        assert_eq!(operate(&stage, &target, Action::CountDown).await, Outcome::Number(0));
-        assert_eq!(operate(&stage, &target, Action::RemoveLatch).await, Outcome::Number(0));
-        assert_eq!(messages_seen.received(&stage).await, []);
-        assert!(!stage.ask::<bool>(&["EXISTS", name]).await, "no key below zero");
+        assert_eq!(operate(&redis, &target, Action::CountDown).await, Outcome::Number(0));
+        assert_eq!(operate(&redis, &target, Action::RemoveLatch).await, Outcome::Number(0));
+        assert_eq!(messages_seen.received(&redis).await, []);
+        assert!(!redis.ask::<bool>(&["EXISTS", name]).await, "no key below zero");
 
-        operate(&stage, &target, Action::SetCount(3)).await;
-        assert_eq!(operate(&stage, &target, Action::RemoveLatch).await, Outcome::Number(1));
+        operate(&redis, &target, Action::SetCount(3)).await;
+        assert_eq!(operate(&redis, &target, Action::RemoveLatch).await, Outcome::Number(1));
         assert_eq!(
-            messages_seen.received(&stage).await,
+            messages_seen.received(&redis).await,
             [published(channel, "1"), published(channel, "1")]
         );
     }
 
-    for key in stage.server.keys().await {
-        assert_ne!(stage.ask::<i64>(&["PTTL", &key]).await, -1, "{key} never ends");
+    for key in redis.server.keys().await {
+        assert_ne!(redis.ask::<i64>(&["PTTL", &key]).await, -1, "{key} never ends");
     }
 }
 
 /// The test vector for Redisson's `RSemaphore`.
 #[test(wire)]
 async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
-    let stage = Stage::new().await;
-    let mut messages_seen = Subscriber::new(&stage).await;
+    let redis = EngineOnRedis::new().await;
+    let mut messages_seen = Subscriber::new(&redis).await;
     let target = of(&COUNTING_SEMAPHORE, "x");
     let channel = "redisson_sc:{x}";
 
-    operate(&stage, &target, add(5)).await;
-    assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "5");
-    assert_eq!(messages_seen.received(&stage).await, [published(channel, "5")]);
+    operate(&redis, &target, add(5)).await;
+    assert_eq!(redis.ask::<String>(&["GET", "x"]).await, "5");
+    assert_eq!(messages_seen.received(&redis).await, [published(channel, "5")]);
 
     let taker = owner();
     let two = Acquire {
@@ -151,9 +151,9 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
         ..asking(&target, &taker)
     };
     for _ in 0..2 {
-        stage.granted(&two).await;
+        redis.granted(&two).await;
         assert_eq!(
-            stage.ask::<String>(&["GET", "x"]).await,
+            redis.ask::<String>(&["GET", "x"]).await,
             "3",
             "a repeat takes nothing more"
         );
@@ -161,43 +161,43 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
 
     let idempotency_key = owner();
     for _ in 0..2 {
-        operate_as(&stage, &target, add(1), idempotency_key.clone()).await;
+        operate_as(&redis, &target, add(1), idempotency_key.clone()).await;
     }
-    assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "4");
-    assert_eq!(messages_seen.received(&stage).await, [published(channel, "4")]);
+    assert_eq!(redis.ask::<String>(&["GET", "x"]).await, "4");
+    assert_eq!(messages_seen.received(&redis).await, [published(channel, "4")]);
 
-    assert_eq!(operate(&stage, &target, Action::DrainPermits).await, Outcome::Number(4));
-    assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "0");
+    assert_eq!(operate(&redis, &target, Action::DrainPermits).await, Outcome::Number(4));
+    assert_eq!(redis.ask::<String>(&["GET", "x"]).await, "0");
 
     // Values below one are not published, because Redisson's listener cannot handle them.
-    operate(&stage, &target, add(-3)).await;
-    operate(&stage, &target, add(2)).await;
-    assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "-1");
-    assert_eq!(messages_seen.received(&stage).await, []);
+    operate(&redis, &target, add(-3)).await;
+    operate(&redis, &target, add(2)).await;
+    assert_eq!(redis.ask::<String>(&["GET", "x"]).await, "-1");
+    assert_eq!(messages_seen.received(&redis).await, []);
 
     // Revoking an acquire returns its permits once, and a late request acquires nothing.
-    assert_ne!(stage.release(&target, &taker).await.unwrap(), Released::NotThere);
-    assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "1");
-    stage.release(&target, &taker).await.unwrap();
-    assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "1");
-    assert_eq!(messages_seen.received(&stage).await, [published(channel, "1")]);
+    assert_ne!(redis.release(&target, &taker).await.unwrap(), Released::NotThere);
+    assert_eq!(redis.ask::<String>(&["GET", "x"]).await, "1");
+    redis.release(&target, &taker).await.unwrap();
+    assert_eq!(redis.ask::<String>(&["GET", "x"]).await, "1");
+    assert_eq!(messages_seen.received(&redis).await, [published(channel, "1")]);
     let one = Acquire { permits: 1, ..two };
-    assert_eq!(stage.acquire(&one).await, Ok(Acquired::Busy(Busy::until(None))));
+    assert_eq!(redis.acquire(&one).await, Ok(Acquired::Busy(Busy::until(None))));
 
     // The same if the release comes before the request that it undoes.
     let early = owner();
-    assert_eq!(stage.release(&target, &early).await, Ok(Released::NotThere));
+    assert_eq!(redis.release(&target, &early).await, Ok(Released::NotThere));
     let late = Acquire {
         permits: 1,
         ..asking(&target, &early)
     };
-    assert_eq!(stage.acquire(&late).await, Ok(Acquired::Busy(Busy::until(None))));
-    assert_eq!(stage.ask::<String>(&["GET", "x"]).await, "1");
+    assert_eq!(redis.acquire(&late).await, Ok(Acquired::Busy(Busy::until(None))));
+    assert_eq!(redis.ask::<String>(&["GET", "x"]).await, "1");
 
     let life_ms = Some(60_000);
     assert_eq!(
         operate(
-            &stage,
+            &redis,
             &of(&COUNTING_SEMAPHORE, "y"),
             Action::TrySetPermits { permits: 1, life_ms }
         )
@@ -205,9 +205,9 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
         Outcome::Number(1)
     );
 
-    operate(&stage, &of(&COUNTING_SEMAPHORE, "y"), add(1)).await;
+    operate(&redis, &of(&COUNTING_SEMAPHORE, "y"), add(1)).await;
     assert!(
-        stage.ask::<i64>(&["PTTL", "y"]).await > 50_000,
+        redis.ask::<i64>(&["PTTL", "y"]).await > 50_000,
         "adding leaves the TTL alone"
     );
 }
@@ -216,18 +216,18 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
 /// publish the number available.
 #[test(timed)]
 async fn leased_permits_are_kept_as_redisson_keeps_them() {
-    let stage = Stage::new().await;
-    let mut messages_seen = Subscriber::new(&stage).await;
+    let redis = EngineOnRedis::new().await;
+    let mut messages_seen = Subscriber::new(&redis).await;
     let target = of(&SEMAPHORE, "s");
     let channel = "redisson_sc:{s}";
-    let value = async || stage.ask::<String>(&["GET", "s"]).await;
+    let value = async || redis.ask::<String>(&["GET", "s"]).await;
 
-    assert_eq!(operate(&stage, &target, set(3)).await, Outcome::Number(1));
-    assert_eq!(operate(&stage, &target, set(9)).await, Outcome::Number(0));
-    assert_eq!(messages_seen.received(&stage).await, [published(channel, "3")]);
+    assert_eq!(operate(&redis, &target, set(3)).await, Outcome::Number(1));
+    assert_eq!(operate(&redis, &target, set(9)).await, Outcome::Number(0));
+    assert_eq!(messages_seen.received(&redis).await, [published(channel, "3")]);
 
     let short = ids(1);
-    stage.granted(&leased(&target, &short, 1_000)).await;
+    redis.granted(&leased(&target, &short, 1_000)).await;
     assert_eq!(value().await, "2");
 
     // Two Redisson permits without an expiry.
@@ -235,66 +235,66 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     for id in bytes(&java) {
         let mut command = redis::cmd("ZADD");
         command.arg("{s}:timeout").arg(NEVER).arg(id);
-        let _: u64 = stage.server.query(&command).await;
+        let _: u64 = redis.server.query(&command).await;
     }
-    let _: i64 = stage.ask(&["DECRBY", "s", "2"]).await;
-    let left = stage.busy_as(&target, &ids(1)).await;
+    let _: i64 = redis.ask(&["DECRBY", "s", "2"]).await;
+    let left = redis.busy_as(&target, &ids(1)).await;
     assert!(left.is_some_and(|left| (1..=1_000).contains(&left)), "{left:?}");
 
     let next = ids(1);
     let granted = wait_until("the end of the short one", LONG_TIMEOUT, async || {
         matches!(
-            stage.acquire(&leased(&target, &next, 30_000)).await,
+            redis.acquire(&leased(&target, &next, 30_000)).await,
             Ok(Acquired::Granted { .. })
         )
     });
     granted.await;
     assert_eq!(value().await, "0");
     assert_eq!(
-        messages_seen.received(&stage).await,
+        messages_seen.received(&redis).await,
         [published(channel, "1")],
         "expired permits are reported"
     );
 
     let mut members: Vec<Vec<u8>> = {
         let mut command = redis::cmd("ZRANGE");
-        stage.server.query(command.arg("{s}:timeout").arg(0).arg(-1)).await
+        redis.server.query(command.arg("{s}:timeout").arg(0).arg(-1)).await
     };
     members.sort();
     let expected: Vec<_> = bytes(&java).union(&bytes(&next)).cloned().collect();
     assert_eq!(members, expected, "ids are raw bytes");
     assert_eq!(
-        stage.ask::<i64>(&["PTTL", "{s}:timeout"]).await,
+        redis.ask::<i64>(&["PTTL", "{s}:timeout"]).await,
         -1,
         "as long as the number"
     );
 
     // Only one of the remaining permits expires, in 30 seconds.
-    let left = stage.busy_as(&target, &ids(1)).await;
+    let left = redis.busy_as(&target, &ids(1)).await;
     assert!(left.is_some_and(|left| left > 25_000 && left <= 30_000), "{left:?}");
 
-    assert_eq!(stage.release(&target, &short).await, Ok(Released::NotThere));
+    assert_eq!(redis.release(&target, &short).await, Ok(Released::NotThere));
     assert!(matches!(
-        stage.release(&target, &next).await,
+        redis.release(&target, &next).await,
         Ok(Released::Freed { .. })
     ));
-    assert_eq!(stage.release(&target, &next).await, Ok(Released::NotThere));
+    assert_eq!(redis.release(&target, &next).await, Ok(Released::NotThere));
     assert_eq!(
-        (value().await, messages_seen.received(&stage).await),
+        (value().await, messages_seen.received(&redis).await),
         ("1".to_owned(), vec![published(channel, "1")])
     );
 
-    stage.granted(&leased(&target, &ids(1), 30_000)).await;
-    let _: i64 = stage
+    redis.granted(&leased(&target, &ids(1), 30_000)).await;
+    let _: i64 = redis
         .ask(&["ZREMRANGEBYSCORE", "{s}:timeout", "0", "900000000000000"])
         .await;
     assert_eq!(
-        stage.busy_as(&target, &ids(1)).await,
+        redis.busy_as(&target, &ids(1)).await,
         None,
         "only what never ends is left"
     );
 
-    let inspection = stage.inspect(&target).await;
+    let inspection = redis.inspect(&target).await;
     assert_eq!(
         (inspection.kind, inspection.holders.len()),
         (Some(ObjectKind::Semaphore), 2)
@@ -302,69 +302,69 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     assert!(inspection.holders.iter().all(|holder| holder.time_left.is_none()));
 
     assert!(matches!(
-        stage.release(&target, &java).await,
+        redis.release(&target, &java).await,
         Ok(Released::Freed { .. })
     ));
     assert_eq!(
-        (value().await, messages_seen.received(&stage).await),
+        (value().await, messages_seen.received(&redis).await),
         ("2".to_owned(), vec![published(channel, "2")])
     );
 }
 
 #[test(wire)]
 async fn any_next_step_reclaims_expired_permits() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let target = of(&SEMAPHORE, "s");
-    operate(&stage, &target, set(10)).await;
+    operate(&redis, &target, set(10)).await;
     let (kept, ended) = (ids(3), ids(3));
-    stage.granted(&leased(&target, &kept, 30_000)).await;
-    stage.granted(&leased(&target, &ended, 1)).await;
+    redis.granted(&leased(&target, &kept, 30_000)).await;
+    redis.granted(&leased(&target, &ended, 1)).await;
 
     wait_until("three have ended", LONG_TIMEOUT, async || {
-        operate(&stage, &target, Action::CountPermits).await
+        operate(&redis, &target, Action::CountPermits).await
             == Outcome::Permits {
                 available: 7,
                 acquired: 3,
             }
     })
     .await;
-    assert_eq!(stage.ask::<String>(&["GET", "s"]).await, "4", "a read changes nothing");
+    assert_eq!(redis.ask::<String>(&["GET", "s"]).await, "4", "a read changes nothing");
 
-    let mut messages_seen = Subscriber::new(&stage).await;
+    let mut messages_seen = Subscriber::new(&redis).await;
     assert_eq!(
-        stage.release(&target, &kept).await,
+        redis.release(&target, &kept).await,
         Ok(Released::Freed { receivers: 1 })
     );
-    assert_eq!(stage.ask::<String>(&["GET", "s"]).await, "10");
+    assert_eq!(redis.ask::<String>(&["GET", "s"]).await, "10");
     assert_eq!(
-        messages_seen.received(&stage).await,
+        messages_seen.received(&redis).await,
         [published("redisson_sc:{s}", "10")]
     );
 
-    assert_eq!(stage.release(&target, &ended).await, Ok(Released::NotThere));
-    assert_eq!(stage.ask::<String>(&["GET", "s"]).await, "10", "never twice");
+    assert_eq!(redis.release(&target, &ended).await, Ok(Released::NotThere));
+    assert_eq!(redis.ask::<String>(&["GET", "s"]).await, "10", "never twice");
 }
 
 #[test(wire)]
 async fn without_memory_nothing_new_is_taken_and_holders_continue() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let (target, counter) = (of(&SEMAPHORE, "s"), of(&COUNTING_SEMAPHORE, "c"));
-    operate(&stage, &target, set(5)).await;
-    operate(&stage, &counter, set(5)).await;
+    operate(&redis, &target, set(5)).await;
+    operate(&redis, &counter, set(5)).await;
 
     let held = ids(2);
     let taker = owner();
-    stage.granted(&leased(&target, &held, 20_000)).await;
+    redis.granted(&leased(&target, &held, 20_000)).await;
     let taking = Acquire {
         permits: 2,
         ..asking(&counter, &taker)
     };
-    stage.granted(&taking).await;
+    redis.granted(&taking).await;
 
-    let _: () = stage.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
+    let _: () = redis.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
     for refused in [
-        stage.acquire(&leased(&target, &ids(1), 20_000)).await,
-        stage.acquire(&asking(&counter, &owner())).await,
+        redis.acquire(&leased(&target, &ids(1), 20_000)).await,
+        redis.acquire(&asking(&counter, &owner())).await,
     ] {
         assert!(
             matches!(&refused, Err(error) if matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _))),
@@ -373,34 +373,34 @@ async fn without_memory_nothing_new_is_taken_and_holders_continue() {
     }
 
     assert_eq!(
-        stage.renew(vec![renewing(&target, &held)]).await.unwrap(),
+        redis.renew(vec![renewing(&target, &held)]).await.unwrap(),
         [Ok(Renewed::Held)]
     );
 
     assert!(matches!(
-        stage.release(&target, &held).await,
+        redis.release(&target, &held).await,
         Ok(Released::Freed { .. })
     ));
     assert!(matches!(
-        stage.release(&counter, &taker).await,
+        redis.release(&counter, &taker).await,
         Ok(Released::Freed { .. })
     ));
     for name in ["s", "c"] {
-        assert_eq!(stage.ask::<String>(&["GET", name]).await, "5", "{name}");
+        assert_eq!(redis.ask::<String>(&["GET", name]).await, "5", "{name}");
     }
 }
 
 #[test(wire)]
 async fn a_number_is_reported_by_its_known_kind() {
-    let stage = Stage::new().await;
-    let kind = async |name: &str| stage.inspect(&of(&COUNTING_SEMAPHORE, name)).await.kind;
+    let redis = EngineOnRedis::new().await;
+    let kind = async |name: &str| redis.inspect(&of(&COUNTING_SEMAPHORE, name)).await.kind;
 
-    let _: () = stage.ask(&["SET", "java", "3"]).await;
+    let _: () = redis.ask(&["SET", "java", "3"]).await;
     assert_eq!(kind("java").await, Some(ObjectKind::Number));
 
-    operate(&stage, &of(&COUNTING_SEMAPHORE, "plain"), set(3)).await;
-    operate(&stage, &of(&SEMAPHORE, "leased"), set(3)).await;
-    operate(&stage, &of(&LATCH, "latch"), Action::SetCount(3)).await;
+    operate(&redis, &of(&COUNTING_SEMAPHORE, "plain"), set(3)).await;
+    operate(&redis, &of(&SEMAPHORE, "leased"), set(3)).await;
+    operate(&redis, &of(&LATCH, "latch"), Action::SetCount(3)).await;
     assert_eq!(
         (kind("plain").await, kind("leased").await, kind("latch").await),
         (
@@ -410,7 +410,7 @@ async fn a_number_is_reported_by_its_known_kind() {
         )
     );
 
-    let _: () = stage
+    let _: () = redis
         .ask(&["ZADD", "{java}:timeout", &NEVER.to_string(), "0123456789abcdef"])
         .await;
     assert_eq!(
@@ -423,12 +423,12 @@ async fn a_number_is_reported_by_its_known_kind() {
 /// From mike-marcacci/node-redlock#64.
 #[test(wire)]
 async fn names_with_tags_keep_their_keys_together() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let target = of(&SEMAPHORE, "{slots}:7");
-    operate(&stage, &target, set(1)).await;
-    stage.granted(&asking(&target, &ids(1))).await;
+    operate(&redis, &target, set(1)).await;
+    redis.granted(&asking(&target, &ids(1))).await;
 
-    let keys: BTreeSet<_> = stage.server.keys().await.into_iter().collect();
+    let keys: BTreeSet<_> = redis.server.keys().await.into_iter().collect();
     assert!(
         keys.contains("{slots}:7") && keys.contains("{slots}:7:timeout"),
         "{keys:?}"

@@ -16,8 +16,8 @@ async fn live(channel: &Channel) {
         .expect("the channel to be live");
 }
 
-async fn subscribed(stage: &Stage, name: &str) -> Subscription {
-    let subscription = stage.engine.listen(name);
+async fn subscribed(redis: &EngineOnRedis, name: &str) -> Subscription {
+    let subscription = redis.engine.listen(name);
     live(subscription.channel()).await;
     subscription
 }
@@ -29,15 +29,15 @@ async fn changed(channel: &Channel, seen: u64) {
 }
 
 /// Publishes on a subscribed channel and waits for the signal.
-async fn is_delivered(stage: &Stage, channel: &Channel) {
+async fn is_delivered(redis: &EngineOnRedis, channel: &Channel) {
     let seen = channel.count();
-    stage.ask::<u64>(&["PUBLISH", channel.name(), "0"]).await;
+    redis.ask::<u64>(&["PUBLISH", channel.name(), "0"]).await;
     changed(channel, seen).await;
 }
 
-async fn channels_become(stage: &Stage, wanted: &[&str]) {
+async fn channels_become(redis: &EngineOnRedis, wanted: &[&str]) {
     wait_until("the subscriptions on the server", LONG_TIMEOUT, async || {
-        let mut channels = stage.server.pubsub_channels().await;
+        let mut channels = redis.server.pubsub_channels().await;
         channels.sort();
         if channels == wanted { Ok(()) } else { Err(channels) }
     })
@@ -46,39 +46,39 @@ async fn channels_become(stage: &Stage, wanted: &[&str]) {
 
 #[test(wire)]
 async fn messages_reach_their_channel_and_nothing_stays_subscribed() {
-    let stage = Stage::new().await;
-    let (a, b) = (subscribed(&stage, "a").await, subscribed(&stage, "b").await);
-    let again = stage.engine.listen("a");
+    let redis = EngineOnRedis::new().await;
+    let (a, b) = (subscribed(&redis, "a").await, subscribed(&redis, "b").await);
+    let again = redis.engine.listen("a");
     assert!(again.channel().is_live());
-    channels_become(&stage, &["a", "b"]).await;
+    channels_become(&redis, &["a", "b"]).await;
 
     let quiet = b.channel().count();
-    is_delivered(&stage, a.channel()).await;
+    is_delivered(&redis, a.channel()).await;
     assert_eq!(b.channel().count(), quiet);
 
     drop(a);
-    is_delivered(&stage, again.channel()).await;
+    is_delivered(&redis, again.channel()).await;
 
     drop(again);
-    channels_become(&stage, &["b"]).await;
-    is_delivered(&stage, b.channel()).await;
+    channels_become(&redis, &["b"]).await;
+    is_delivered(&redis, b.channel()).await;
 
     drop(b);
-    channels_become(&stage, &[]).await;
+    channels_become(&redis, &[]).await;
 }
 
 #[test(wire)]
 async fn a_lock_that_is_freed_wakes_its_waiters() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     for layout in BOTH {
         let target = target(layout, &format!("{layout:?}"));
         let owner = owner();
-        stage.granted(&asking(&target, &owner)).await;
-        let subscription = subscribed(&stage, target.channel()).await;
+        redis.granted(&asking(&target, &owner)).await;
+        let subscription = subscribed(&redis, target.channel()).await;
         let seen = subscription.channel().count();
 
         assert_eq!(
-            stage.release(&target, &owner).await,
+            redis.release(&target, &owner).await,
             Ok(Released::Freed { receivers: 1 })
         );
         changed(subscription.channel(), seen).await;
@@ -87,25 +87,25 @@ async fn a_lock_that_is_freed_wakes_its_waiters() {
 
 #[test(timed)]
 async fn probes_are_sent_only_while_a_caller_waits() {
-    let stage = Stage::on(RedisServer::start(), |config| config).await;
-    let subscription = subscribed(&stage, "a").await;
+    let redis = EngineOnRedis::on(RedisServer::start(), |config| config).await;
+    let subscription = subscribed(&redis, "a").await;
     wait_until("two probes", LONG_TIMEOUT, async || {
-        stage.server.calls("ping").await >= 2
+        redis.server.calls("ping").await >= 2
     })
     .await;
 
     // A probe that takes longer than a heartbeat replaces the connection.
     live(subscription.channel()).await;
     drop(subscription);
-    channels_become(&stage, &[]).await;
+    channels_become(&redis, &[]).await;
 
-    let before = stage.server.calls("ping").await;
+    let before = redis.server.calls("ping").await;
     // An absence cannot be awaited, so sleep for more than two heartbeats.
     tokio::time::sleep(PING_INTERVAL * 5 / 2).await;
-    assert_eq!(stage.server.calls("ping").await, before);
+    assert_eq!(redis.server.calls("ping").await, before);
 
-    let subscription = subscribed(&stage, "b").await;
-    is_delivered(&stage, subscription.channel()).await;
+    let subscription = subscribed(&redis, "b").await;
+    is_delivered(&redis, subscription.channel()).await;
 }
 
 /// The connection is half-open: it discards all traffic and is never closed.
@@ -113,10 +113,10 @@ async fn probes_are_sent_only_while_a_caller_waits() {
 async fn a_half_dead_link_is_noticed_and_replaced() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
-    let stage = Stage::through(server, &proxy.url(), |config| config).await;
-    let subscription = subscribed(&stage, "a").await;
+    let redis = EngineOnRedis::through(server, &proxy.url(), |config| config).await;
+    let subscription = subscribed(&redis, "a").await;
     let channel = subscription.channel();
-    is_delivered(&stage, channel).await;
+    is_delivered(&redis, channel).await;
 
     let hole = proxy.on(Matcher::subscribers()).black_hole();
     let seen = channel.count();
@@ -129,18 +129,18 @@ async fn a_half_dead_link_is_noticed_and_replaced() {
 
     hole.remove();
     live(channel).await;
-    is_delivered(&stage, channel).await;
+    is_delivered(&redis, channel).await;
 }
 
 #[test(wire)]
 async fn a_cut_connection_is_reported_and_every_channel_is_resubscribed() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
-    let stage = Stage::through(server, &proxy.url(), |config| config).await;
+    let redis = EngineOnRedis::through(server, &proxy.url(), |config| config).await;
 
     let mut subscriptions = Vec::new();
     for number in 0..300 {
-        subscriptions.push(stage.engine.listen(&format!("channel{number}")));
+        subscriptions.push(redis.engine.listen(&format!("channel{number}")));
     }
     for subscription in &subscriptions {
         live(subscription.channel()).await;
@@ -158,27 +158,27 @@ async fn a_cut_connection_is_reported_and_every_channel_is_resubscribed() {
         }
     }
 
-    is_delivered(&stage, subscriptions[123].channel()).await;
+    is_delivered(&redis, subscriptions[123].channel()).await;
     subscriptions.truncate(1);
-    channels_become(&stage, &["channel0"]).await;
+    channels_become(&redis, &["channel0"]).await;
 }
 
 #[test(wire)]
 async fn a_server_that_was_away_is_listened_to_again() {
-    let stage = Stage::new().await;
-    let subscription = subscribed(&stage, "a").await;
+    let redis = EngineOnRedis::new().await;
+    let subscription = subscribed(&redis, "a").await;
     let seen = subscription.channel().count();
 
-    stage.server.kill();
+    redis.server.kill();
     changed(subscription.channel(), seen).await;
     assert!(!subscription.channel().is_live());
 
     // Subscribe while the server is down.
-    let later = stage.engine.listen("b");
-    stage.server.restart_empty();
+    let later = redis.engine.listen("b");
+    redis.server.restart_empty();
     for subscription in [&subscription, &later] {
         live(subscription.channel()).await;
-        is_delivered(&stage, subscription.channel()).await;
+        is_delivered(&redis, subscription.channel()).await;
     }
 }
 
@@ -190,45 +190,45 @@ async fn a_refused_subscription_does_not_spoil_the_next() {
         .user("bob", "on >hunter2 ~* +@all resetchannels &allowed*")
         .start();
     let url = format!("redis://bob:hunter2@{}", server.address());
-    let stage = Stage::through(server, &url, |config| config).await;
+    let redis = EngineOnRedis::through(server, &url, |config| config).await;
 
-    let refused = stage.engine.listen("forbidden");
-    let allowed = subscribed(&stage, "allowed").await;
-    is_delivered(&stage, allowed.channel()).await;
+    let refused = redis.engine.listen("forbidden");
+    let allowed = subscribed(&redis, "allowed").await;
+    is_delivered(&redis, allowed.channel()).await;
 
-    let next = subscribed(&stage, "allowed2").await;
-    is_delivered(&stage, next.channel()).await;
+    let next = subscribed(&redis, "allowed2").await;
+    is_delivered(&redis, next.channel()).await;
     assert!(!refused.channel().is_live());
 
     // The subscription is retried. Changing a user's channels disconnects its subscribers, so this also reconnects.
-    stage.ask::<()>(&["ACL", "SETUSER", "bob", "&forbidden"]).await;
+    redis.ask::<()>(&["ACL", "SETUSER", "bob", "&forbidden"]).await;
     live(refused.channel()).await;
-    is_delivered(&stage, refused.channel()).await;
+    is_delivered(&redis, refused.channel()).await;
 }
 
 /// After rapid subscribes and unsubscribes, the last one decides the channel's state.
 #[test(wire)]
 async fn channels_that_come_and_go_quickly_end_as_wanted() {
-    let stage = Stage::new().await;
-    let other = subscribed(&stage, "other").await;
+    let redis = EngineOnRedis::new().await;
+    let other = subscribed(&redis, "other").await;
 
     for round in 0..200 {
-        let subscription = stage.engine.listen("a");
+        let subscription = redis.engine.listen("a");
         if round % 3 == 0 {
             live(subscription.channel()).await;
-            is_delivered(&stage, subscription.channel()).await;
+            is_delivered(&redis, subscription.channel()).await;
         }
         if round % 5 == 0 {
             tokio::task::yield_now().await;
         }
     }
 
-    let last = subscribed(&stage, "a").await;
-    is_delivered(&stage, last.channel()).await;
+    let last = subscribed(&redis, "a").await;
+    is_delivered(&redis, last.channel()).await;
 
     drop(last);
-    channels_become(&stage, &["other"]).await;
-    is_delivered(&stage, other.channel()).await;
+    channels_become(&redis, &["other"]).await;
+    is_delivered(&redis, other.channel()).await;
 }
 
 /// The subscriber task shares the test's thread, so it finds all changes of a round at once.
@@ -260,11 +260,11 @@ async fn batches_that_subscribe_and_unsubscribe_keep_the_connection() {
 
 #[test(wire)]
 async fn an_engine_that_is_gone_leaves_no_connection() {
-    let stage = Stage::new().await;
-    let subscription = subscribed(&stage, "a").await;
-    stage.granted(&asking(&target(Layout::Redisson, "a"), &owner())).await;
+    let redis = EngineOnRedis::new().await;
+    let subscription = subscribed(&redis, "a").await;
+    redis.granted(&asking(&target(Layout::Redisson, "a"), &owner())).await;
 
-    let Stage { engine, keeper, server } = stage;
+    let EngineOnRedis { engine, keeper, server } = redis;
     drop(engine);
     is_delivered_on(&server, subscription.channel()).await;
 

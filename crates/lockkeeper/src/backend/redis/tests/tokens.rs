@@ -6,76 +6,76 @@ use crate::engine::{Action, Cause, Operation};
 
 #[test(wire)]
 async fn only_the_holder_writes_a_token_back() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     for layout in BOTH {
         let target = target(layout, &format!("{layout:?}"));
         let holder = owner();
-        let (first, _) = stage.granted(&asking(&target, &holder)).await;
+        let (first, _) = redis.granted(&asking(&target, &holder)).await;
         let raise = |by, lead| {
             let (token, granted_at_us) = (first + lead, first);
-            stage.perform(Operation::new(&target, Action::RaiseToken { token, granted_at_us }, by))
+            redis.perform(Operation::new(&target, Action::RaiseToken { token, granted_at_us }, by))
         };
 
         let other = owner();
         let lead = 90_000_000;
         assert_eq!(raise(&other, 2 * lead).await.unwrap_err().cause, Cause::NotHeld);
         raise(&holder, lead).await.unwrap();
-        assert_eq!(stage.inspect(&target).await.token.unwrap().get(), first + lead);
+        assert_eq!(redis.inspect(&target).await.token.unwrap().get(), first + lead);
 
-        stage.release(&target, &holder).await.unwrap();
-        assert_eq!(stage.granted(&asking(&target, &other)).await.0, first + lead + 1);
+        redis.release(&target, &holder).await.unwrap();
+        assert_eq!(redis.granted(&asking(&target, &other)).await.0, first + lead + 1);
 
         let elsewhere = super::target(layout, &format!("other{layout:?}"));
-        assert!(stage.granted(&asking(&elsewhere, &other)).await.0 < first + lead);
+        assert!(redis.granted(&asking(&elsewhere, &other)).await.0 < first + lead);
     }
 }
 
 /// The tokens come from a server whose high-water mark leads its clock, so each name would get an entry.
 #[test(wire)]
 async fn the_high_water_mark_follows_once_many_names_are_written_back_far_ahead() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let mut granted = Vec::new();
     for number in 0..=MAX_NAMES_AHEAD as u64 {
         let target = target(Layout::Plain, &number.to_string());
         let holder = owner();
-        granted.push(stage.granted(&asking(&target, &holder)).await.0);
+        granted.push(redis.granted(&asking(&target, &holder)).await.0);
         let token = (1 << 52) + number;
         let granted_at_us = 7;
         let raise = Operation::new(&target, Action::RaiseToken { token, granted_at_us }, &holder);
-        stage.perform(raise).await.unwrap();
+        redis.perform(raise).await.unwrap();
     }
 
     let ahead = granted.iter().position(|token| *token > 1 << 52);
     assert_eq!(ahead, Some(MAX_NAMES_AHEAD));
-    let entries: usize = stage.ask(&["ZCARD", target(Layout::Plain, "a").clock_key()]).await;
+    let entries: usize = redis.ask(&["ZCARD", target(Layout::Plain, "a").clock_key()]).await;
     assert_eq!(entries, MAX_NAMES_AHEAD + 1);
 }
 
 #[test(wire)]
 async fn a_late_release_leaves_the_next_holder_and_its_record_alone() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     for layout in BOTH {
         let target = target(layout, &format!("{layout:?}"));
         let (former, holder) = (owner(), owner());
-        stage.granted(&asking(&target, &former)).await;
-        assert_eq!(stage.force_release(&target).await, Ok(true));
-        let tokens = stage.granted(&asking(&target, &holder)).await;
+        redis.granted(&asking(&target, &former)).await;
+        assert_eq!(redis.force_release(&target).await, Ok(true));
+        let tokens = redis.granted(&asking(&target, &holder)).await;
 
-        assert_eq!(stage.release(&target, &former).await, Ok(Released::NotThere));
-        assert_eq!(stage.granted(&asking(&target, &holder)).await, tokens);
+        assert_eq!(redis.release(&target, &former).await, Ok(Released::NotThere));
+        assert_eq!(redis.granted(&asking(&target, &holder)).await, tokens);
     }
 }
 
 #[test(wire)]
 async fn tokens_continue_rising_after_a_flush_and_a_forced_release() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     for layout in BOTH {
         let target = target(layout, &format!("{layout:?}"));
-        let (first, _) = stage.granted(&asking(&target, &owner())).await;
-        assert_eq!(stage.force_release(&target).await, Ok(true));
-        let (second, _) = stage.granted(&asking(&target, &owner())).await;
-        stage.ask::<()>(&["FLUSHALL"]).await;
-        let (third, _) = stage.granted(&asking(&target, &owner())).await;
+        let (first, _) = redis.granted(&asking(&target, &owner())).await;
+        assert_eq!(redis.force_release(&target).await, Ok(true));
+        let (second, _) = redis.granted(&asking(&target, &owner())).await;
+        redis.ask::<()>(&["FLUSHALL"]).await;
+        let (third, _) = redis.granted(&asking(&target, &owner())).await;
         assert!(first < second && second < third);
     }
 }

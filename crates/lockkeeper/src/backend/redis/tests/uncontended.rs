@@ -14,21 +14,21 @@ use crate::error::{Effect, Refusal};
 const FREED: Result<Released, StepError> = Ok(Released::Freed { receivers: 0 });
 
 /// An engine with its connection open and its scripts loaded.
-async fn stage() -> Stage {
-    let stage = Stage::new().await;
-    let loaded = crate::Keeper::builder().load_scripts(&stage.server.url()).await;
+async fn warm_engine() -> EngineOnRedis {
+    let redis = EngineOnRedis::new().await;
+    let loaded = crate::Keeper::builder().load_scripts(&redis.server.url()).await;
     loaded.unwrap()[0].result.as_ref().unwrap();
-    stage.inspect(&target(Layout::Plain, "other")).await;
-    stage
+    redis.inspect(&target(Layout::Plain, "other")).await;
+    redis
 }
 
 /// The release of a holder that knows of no waiter.
-async fn unlock(stage: &Stage, hold: &Acquire) -> Result<Released, StepError> {
+async fn unlock(redis: &EngineOnRedis, hold: &Acquire) -> Result<Released, StepError> {
     let step = Release {
         is_uncontended: true,
         ..Release::new(&hold.target, &hold.owner)
     };
-    Ok(stage.perform(step).await?.reply.outcome)
+    Ok(redis.perform(step).await?.reply.outcome)
 }
 
 fn waiting(target: &Arc<Target>, owner: &str) -> Acquire {
@@ -41,9 +41,9 @@ fn waiting(target: &Arc<Target>, owner: &str) -> Acquire {
     }
 }
 
-/// Sends a step of another process, so that the engine of the stage does not learn of it.
-async fn of_other_process(stage: &Stage, step: Acquire) -> Acquired {
-    let other = connecting(&stage.server.url(), &stage.keeper).await.unwrap();
+/// Sends a step of another process, so that the engine under test does not learn of it.
+async fn of_other_process(redis: &EngineOnRedis, step: Acquire) -> Acquired {
+    let other = connecting(&redis.server.url(), &redis.keeper).await.unwrap();
     let engine: &dyn Engine = &*other;
     engine
         .ask(StepOrigin::Background, step, LONG_TIMEOUT)
@@ -56,43 +56,43 @@ async fn of_other_process(stage: &Stage, step: Acquire) -> Acquired {
 #[test(wire, paused)]
 async fn a_pair_takes_two_requests_and_few_commands() {
     let _stopped = stop_timers();
-    let stage = stage().await;
+    let redis = warm_engine().await;
 
     // The scripts themselves count as commands.
     for (layout, scripts, commands) in [(Layout::Redisson, 1, 11), (Layout::Plain, 2, 12)] {
         let step = asking(&target(layout, &format!("{layout:?}")), &owner());
-        stage.ask::<()>(&["CONFIG", "RESETSTAT"]).await;
+        redis.ask::<()>(&["CONFIG", "RESETSTAT"]).await;
 
         let pair = async {
-            stage.granted(&step).await;
-            unlock(&stage, &step).await
+            redis.granted(&step).await;
+            unlock(&redis, &step).await
         };
-        assert_eq!(stage.counting(pair).await, (FREED, 2));
-        assert_eq!(stage.server.calls("evalsha").await, scripts);
+        assert_eq!(redis.counting(pair).await, (FREED, 2));
+        assert_eq!(redis.server.calls("evalsha").await, scripts);
 
         let mut total = 0;
         for command in "evalsha time exists zcount zscore zadd pexpire hset hdel publish set getrange del".split(' ') {
-            total += stage.server.calls(command).await;
+            total += redis.server.calls(command).await;
         }
         assert_eq!(total, commands, "{layout:?}");
-        assert_eq!(stage.server.keys().await, [""; 0]);
+        assert_eq!(redis.server.keys().await, [""; 0]);
     }
 }
 
 #[test(wire)]
 async fn a_retry_of_a_small_grant_gets_the_same_token() {
-    let stage = stage().await;
+    let redis = warm_engine().await;
     for layout in BOTH {
         let step = asking(&target(layout, &format!("{layout:?}")), &owner());
-        let granted = stage.granted(&step).await;
+        let granted = redis.granted(&step).await;
         for key in [Some(step.target.key()), step.target.grant_key_if_used()]
             .into_iter()
             .flatten()
         {
-            assert!((1..=30_000).contains(&stage.ask::<i64>(&["PTTL", key]).await));
+            assert!((1..=30_000).contains(&redis.ask::<i64>(&["PTTL", key]).await));
         }
 
-        assert_eq!(stage.granted(&step).await, granted);
+        assert_eq!(redis.granted(&step).await, granted);
     }
 }
 
@@ -100,37 +100,37 @@ async fn a_retry_of_a_small_grant_gets_the_same_token() {
 #[test(wire, paused)]
 async fn the_retry_of_an_unanswered_acquire_takes_one_request() {
     let _stopped = stop_timers();
-    let stage = stage().await;
+    let redis = warm_engine().await;
     let step = asking(&target(Layout::Redisson, "a"), &owner());
-    let granted = stage.granted(&step).await;
-    drop(step.requests.sending(stage.engine.server.now()));
-    assert_eq!(stage.counting(stage.granted(&step)).await, (granted, 1));
+    let granted = redis.granted(&step).await;
+    drop(step.requests.sending(redis.engine.server.now()));
+    assert_eq!(redis.counting(redis.granted(&step)).await, (granted, 1));
 }
 
 #[test(wire)]
 async fn the_general_script_decides_what_is_unusual() {
     for layout in BOTH {
-        let stage = stage().await;
-        let acquire = async |name| stage.acquire(&asking(&target(layout, name), &owner())).await;
+        let redis = warm_engine().await;
+        let acquire = async |name| redis.acquire(&asking(&target(layout, name), &owner())).await;
 
-        stage.ask::<()>(&["RPUSH", "list", "x"]).await;
+        redis.ask::<()>(&["RPUSH", "list", "x"]).await;
         let list = StepError::none(Cause::WrongKind(ObjectKind::Other("list")));
         assert_eq!(acquire("list").await, Err(list.clone()));
 
-        stage.engine.forget_contention();
+        redis.engine.forget_contention();
         assert_eq!(
-            unlock(&stage, &asking(&target(layout, "list"), &owner())).await,
+            unlock(&redis, &asking(&target(layout, "list"), &owner())).await,
             Err(list)
         );
 
-        stage.ask::<()>(&["ZADD", CLOCK_KEY, "5000000000000000", "ahead"]).await;
+        redis.ask::<()>(&["ZADD", CLOCK_KEY, "5000000000000000", "ahead"]).await;
         assert_eq!(acquire("ahead").await, Ok(Acquired::granted(5_000_000_000_000_001, 1)));
 
         let peer_token = ["SET", "redisson_lock_token:{fenced}", "6000000000000000"];
-        stage.ask::<()>(&peer_token).await;
+        redis.ask::<()>(&peer_token).await;
         assert_eq!(acquire("fenced").await, Ok(Acquired::granted(6_000_000_000_000_001, 1)));
 
-        stage.ask::<()>(&["ZADD", CLOCK_KEY, "7000000000000000", ""]).await;
+        redis.ask::<()>(&["ZADD", CLOCK_KEY, "7000000000000000", ""]).await;
         assert_eq!(acquire("free").await, Ok(Acquired::granted(7_000_000_000_000_001, 1)));
     }
 }
@@ -139,9 +139,9 @@ async fn the_general_script_decides_what_is_unusual() {
 #[test(wire, paused)]
 async fn only_the_first_attempt_pays_for_a_declined_script() {
     let _stopped = stop_timers();
-    let stage = stage().await;
+    let redis = warm_engine().await;
     let clock = Arc::new(HandClock::default());
-    let config = stage.engine.server.config.clone();
+    let config = redis.engine.server.config.clone();
     let engine = RedisEngine::connect(config, clock.clone(), tokio::runtime::Handle::current()).await;
     let engine: &dyn Engine = &*engine.unwrap();
     let requests_for = async |name: &str| {
@@ -165,58 +165,58 @@ async fn only_the_first_attempt_pays_for_a_declined_script() {
     assert_eq!(requests_for("busy").await, 2);
 
     // A high-water mark ahead of the clock concerns all names.
-    stage.ask::<()>(&["ZADD", CLOCK_KEY, "7000000000000000", ""]).await;
+    redis.ask::<()>(&["ZADD", CLOCK_KEY, "7000000000000000", ""]).await;
     assert_eq!((requests_for("a").await, requests_for("b").await), (2, 1));
 }
 
 #[test(wire)]
 async fn a_release_leaves_the_hold_of_another_owner() {
-    let stage = stage().await;
+    let redis = warm_engine().await;
     for layout in BOTH {
         let target = target(layout, &format!("{layout:?}"));
-        stage.granted(&asking(&target, &owner())).await;
-        assert_eq!(unlock(&stage, &asking(&target, &owner())).await, Ok(Released::NotThere));
-        assert_eq!(stage.inspect(&target).await.holders.len(), 1);
+        redis.granted(&asking(&target, &owner())).await;
+        assert_eq!(unlock(&redis, &asking(&target, &owner())).await, Ok(Released::NotThere));
+        assert_eq!(redis.inspect(&target).await.holders.len(), 1);
     }
 }
 
 #[test(wire)]
 async fn a_queued_waiter_unknown_to_the_holder_gets_the_lock() {
-    let stage = stage().await;
+    let redis = warm_engine().await;
     let hold = asking(&target(Layout::Redisson, "a"), &owner());
-    stage.granted(&hold).await;
+    redis.granted(&hold).await;
 
-    let subscription = stage.engine.listen(&hold.target.process_channel("waiter"));
+    let subscription = redis.engine.listen(&hold.target.process_channel("waiter"));
     subscription.channel().becomes_live().await;
-    of_other_process(&stage, waiting(&hold.target, "waiter:1")).await;
+    of_other_process(&redis, waiting(&hold.target, "waiter:1")).await;
 
-    assert_eq!(unlock(&stage, &hold).await, FREED);
-    assert_eq!(stage.inspect(&hold.target).await.holders[0].owner.as_str(), "waiter:1");
+    assert_eq!(unlock(&redis, &hold).await, FREED);
+    assert_eq!(redis.inspect(&hold.target).await.holders[0].owner.as_str(), "waiter:1");
     let is_told = async || matches!(subscription.channel().next_notice(), Some(Notice::Granted(..)));
     wait_until("the hand-off message", LONG_TIMEOUT, is_told).await;
 }
 
 #[test(wire)]
 async fn a_fair_waiter_unknown_to_the_holder_is_woken() {
-    let stage = stage().await;
+    let redis = warm_engine().await;
     let hold = asking(&target(Layout::Redisson, "a"), &owner());
-    stage.granted(&hold).await;
+    redis.granted(&hold).await;
 
     let fair = Arc::new(Target::new(&FAIR_MUTEX, hold.target.name.clone()));
-    let subscription = stage.engine.listen(&fair.waiter_channel("waiter:1"));
+    let subscription = redis.engine.listen(&fair.waiter_channel("waiter:1"));
     subscription.channel().becomes_live().await;
-    of_other_process(&stage, waiting(&fair, "waiter:1")).await;
+    of_other_process(&redis, waiting(&fair, "waiter:1")).await;
 
     // The holder yields to any client that has received a message.
-    assert_eq!(unlock(&stage, &hold).await, Ok(Released::Freed { receivers: 1 }));
+    assert_eq!(unlock(&redis, &hold).await, Ok(Released::Freed { receivers: 1 }));
 }
 
 #[test(wire)]
 async fn a_poller_unknown_to_the_holder_starts_the_count_for_a_yield() {
     for layout in BOTH {
-        let stage = stage().await;
+        let redis = warm_engine().await;
         let hold = asking(&target(layout, "a"), &owner());
-        stage.granted(&hold).await;
+        redis.granted(&hold).await;
 
         let polling = Acquire {
             if_busy: IfBusy {
@@ -225,11 +225,11 @@ async fn a_poller_unknown_to_the_holder_starts_the_count_for_a_yield() {
             },
             ..asking(&hold.target, &owner())
         };
-        of_other_process(&stage, polling).await;
-        let yield_record = async || stage.ask::<String>(&["GET", hold.target.yield_key()]).await;
+        of_other_process(&redis, polling).await;
+        let yield_record = async || redis.ask::<String>(&["GET", hold.target.yield_key()]).await;
         assert!(yield_record().await.starts_with("0 "));
 
-        assert_eq!(unlock(&stage, &hold).await, FREED);
+        assert_eq!(unlock(&redis, &hold).await, FREED);
         assert!(!yield_record().await.starts_with("0 "));
     }
 }
@@ -237,30 +237,30 @@ async fn a_poller_unknown_to_the_holder_starts_the_count_for_a_yield() {
 #[test(wire)]
 async fn a_full_server_refuses_acquires_and_performs_releases() {
     for layout in BOTH {
-        let stage = stage().await;
+        let redis = warm_engine().await;
         let step = asking(&target(layout, "a"), &owner());
-        stage.granted(&step).await;
+        redis.granted(&step).await;
 
-        stage.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
-        assert_eq!(unlock(&stage, &step).await, FREED);
+        redis.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
+        assert_eq!(unlock(&redis, &step).await, FREED);
 
-        let error = stage.acquire(&step).await.unwrap_err();
+        let error = redis.acquire(&step).await.unwrap_err();
         assert!(matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _)) && error.effect == Effect::None);
-        assert!(!stage.ask::<bool>(&["EXISTS", "a"]).await);
+        assert!(!redis.ask::<bool>(&["EXISTS", "a"]).await);
     }
 }
 
 #[test(wire = ["hdel", "publish", "exists"])]
 async fn a_native_release_needs_only_hdel(forbidden: &str) {
-    let stage = stage().await;
+    let redis = warm_engine().await;
     let step = asking(&target(Layout::Redisson, "a"), &owner());
-    stage.granted(&step).await;
-    stage
+    redis.granted(&step).await;
+    redis
         .ask::<()>(&["ACL", "SETUSER", "default", &format!("-{forbidden}")])
         .await;
 
-    let released = unlock(&stage, &step).await;
-    assert_eq!(stage.ask::<i64>(&["PTTL", "a"]).await > 0, forbidden == "hdel");
+    let released = unlock(&redis, &step).await;
+    assert_eq!(redis.ask::<i64>(&["PTTL", "a"]).await > 0, forbidden == "hdel");
     match released {
         Err(error) => assert!(
             forbidden == "hdel" && format!("{error:?}").contains("'hdel'"),
@@ -297,11 +297,11 @@ async fn an_unknown_error_for_hdel_is_not_taken_for_a_lost_hold() {
         }
     });
 
-    let stage = Stage::through(server, &url, |config| config).await;
+    let redis = EngineOnRedis::through(server, &url, |config| config).await;
     let hold = asking(&target(Layout::Redisson, "a"), &owner());
-    stage.granted(&hold).await;
+    redis.granted(&hold).await;
 
-    let released = unlock(&stage, &hold).await;
+    let released = unlock(&redis, &hold).await;
     assert_eq!(released.map_err(|error| error.effect), Err(Effect::Possible));
 }
 
@@ -309,16 +309,16 @@ async fn an_unknown_error_for_hdel_is_not_taken_for_a_lost_hold() {
 #[test(wire, paused)]
 async fn a_busy_name_waits_for_replicas_only_once() {
     let _stopped = stop_timers();
-    let stage = stage().await;
+    let redis = warm_engine().await;
     let step = asking(&target(Layout::Redisson, "a"), &owner());
-    stage.granted(&step).await;
+    redis.granted(&step).await;
 
-    let url = format!("{}?replicas=1", stage.server.url());
+    let url = format!("{}?replicas=1", redis.server.url());
     let config = RedisConfig::from_url(&url).unwrap();
     let engine = RedisEngine::connect(config, Arc::new(SystemClock), tokio::runtime::Handle::current()).await;
     let engine: &dyn Engine = &*engine.unwrap();
 
     let refused = engine.ask(StepOrigin::Background, asking(&step.target, &owner()), 6 * LONG_TIMEOUT);
     assert!(matches!(refused.await.unwrap().reply, Acquired::Busy(_)));
-    assert_eq!(stage.server.calls("wait").await, 1);
+    assert_eq!(redis.server.calls("wait").await, 1);
 }

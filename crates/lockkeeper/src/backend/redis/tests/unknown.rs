@@ -14,8 +14,8 @@ fn is_unreachable(outcome: &Result<Acquired, StepError>, effect: Effect) -> bool
     matches!(outcome, Err(error) if error.is_unanswered() && error.effect == effect)
 }
 
-async fn acquire_within(stage: &Stage, acquire: &Acquire, timeout: Duration) -> Result<Acquired, StepError> {
-    Ok(stage
+async fn acquire_within(redis: &EngineOnRedis, acquire: &Acquire, timeout: Duration) -> Result<Acquired, StepError> {
+    Ok(redis
         .perform_on(StepOrigin::Caller, acquire.clone(), timeout)
         .await?
         .reply)
@@ -25,19 +25,19 @@ async fn acquire_within(stage: &Stage, acquire: &Acquire, timeout: Duration) -> 
 #[test(timed)]
 #[allow(clippy::disallowed_methods, reason = "it stands in for the server")]
 async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     for layout in BOTH {
-        stage
+        redis
             .granted(&asking(&target(layout, &format!("warm{layout:?}")), &owner()))
             .await;
-        let calls = stage.server.calls("evalsha").await;
-        let keys = stage.server.keys().await;
+        let calls = redis.server.calls("evalsha").await;
+        let keys = redis.server.keys().await;
 
-        stage.server.freeze();
+        redis.server.freeze();
         let acquire = asking(&target(layout, "a"), &owner());
         let timeout = Duration::from_millis(150);
         let began = Instant::now();
-        let outcome = acquire_within(&stage, &acquire, timeout).await;
+        let outcome = acquire_within(&redis, &acquire, timeout).await;
         assert_in_time!(began.elapsed() < LIMIT);
         assert!(is_unreachable(&outcome, Effect::Possible), "{outcome:?}");
 
@@ -54,22 +54,22 @@ async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
             }
         })
         .await;
-        stage.server.thaw();
+        redis.server.thaw();
 
         wait_until("the request to run", LONG_TIMEOUT, async || {
-            match stage.server.calls("evalsha").await - calls {
+            match redis.server.calls("evalsha").await - calls {
                 1 => Ok(()),
                 other => Err(other),
             }
         })
         .await;
-        assert_eq!(stage.server.keys().await, keys);
+        assert_eq!(redis.server.keys().await, keys);
 
         assert!(matches!(
-            stage.granted(&asking(&target(layout, "a"), &owner())).await,
+            redis.granted(&asking(&target(layout, "a"), &owner())).await,
             (_, 1)
         ));
-        assert_eq!(stage.force_release(&target(layout, "a")).await, Ok(true));
+        assert_eq!(redis.force_release(&target(layout, "a")).await, Ok(true));
     }
 }
 
@@ -77,23 +77,23 @@ async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
 async fn a_lost_reply_is_unknown_and_the_same_owner_gets_the_same_tokens() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
-    let stage = Stage::through(server, &proxy.url(), |config| config).await;
+    let redis = EngineOnRedis::through(server, &proxy.url(), |config| config).await;
 
     for layout in BOTH {
         let warm = target(layout, &format!("warm{layout:?}"));
-        stage.granted(&asking(&warm, &owner())).await;
+        redis.granted(&asking(&warm, &owner())).await;
 
         let acquire = asking(&target(layout, &format!("{layout:?}")), &owner());
         let lost = proxy.on(Matcher::command("EVALSHA")).swallow_reply_then_reset();
-        let outcome = stage.acquire(&acquire).await;
+        let outcome = redis.acquire(&acquire).await;
         lost.fired().await;
         assert!(is_unreachable(&outcome, Effect::Possible), "{outcome:?}");
         let open_until = acquire.requests.open_until();
         assert!(open_until.is_some());
 
-        let (first, _) = stage.granted(&acquire).await;
-        assert_eq!(stage.inspect(&acquire.target).await.token.map(Token::get), Some(first));
-        assert_eq!(stage.inspect(&acquire.target).await.holders[0].holds, 1);
+        let (first, _) = redis.granted(&acquire).await;
+        assert_eq!(redis.inspect(&acquire.target).await.token.map(Token::get), Some(first));
+        assert_eq!(redis.inspect(&acquire.target).await.holders[0].holds, 1);
         assert!(
             acquire.requests.open_until() >= open_until,
             "the first request was never answered"
@@ -106,39 +106,39 @@ async fn a_lost_reply_is_unknown_and_the_same_owner_gets_the_same_tokens() {
 async fn a_retried_request_changes_nothing() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
-    let stage = Stage::through(server, &proxy.url(), |config| config).await;
+    let redis = EngineOnRedis::through(server, &proxy.url(), |config| config).await;
 
     for layout in BOTH {
         let target = target(layout, &format!("{layout:?}"));
-        stage
+        redis
             .granted(&asking(&self::target(layout, &format!("warm{layout:?}")), &owner()))
             .await;
         let owner = owner();
 
         proxy.on(Matcher::command("EVALSHA")).repeat_request();
-        let (first, block) = stage.granted(&asking(&target, &owner)).await;
+        let (first, block) = redis.granted(&asking(&target, &owner)).await;
         assert_eq!(
-            stage.inspect(&target).await.token.map(Token::get),
+            redis.inspect(&target).await.token.map(Token::get),
             Some(first + u64::from(block) - 1)
         );
-        assert_eq!(stage.inspect(&target).await.holders[0].holds, 1);
+        assert_eq!(redis.inspect(&target).await.holders[0].holds, 1);
 
-        stage.release(&target, &owner).await.unwrap();
+        redis.release(&target, &owner).await.unwrap();
     }
 }
 
 #[test(timed)]
 async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let target = target(Layout::Redisson, "a");
     let owner = owner();
-    stage.granted(&asking(&target, &owner)).await;
+    redis.granted(&asking(&target, &owner)).await;
 
-    stage.server.kill();
+    redis.server.kill();
     let began = Instant::now();
     // The first call may still use the connection that was just closed.
     wait_until("a refusal that surely did nothing", LONG_TIMEOUT, async || {
-        let outcome = stage.acquire(&asking(&target, &owner)).await;
+        let outcome = redis.acquire(&asking(&target, &owner)).await;
         if is_unreachable(&outcome, Effect::None) {
             Ok(())
         } else {
@@ -151,14 +151,14 @@ async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
     // A short timeout also holds during the reconnect backoff.
     for _ in 0..20 {
         let began = Instant::now();
-        let outcome = acquire_within(&stage, &asking(&target, &owner), Duration::from_millis(50)).await;
+        let outcome = acquire_within(&redis, &asking(&target, &owner), Duration::from_millis(50)).await;
         assert!(is_unreachable(&outcome, Effect::None), "{outcome:?}");
         assert_in_time!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
     }
 
-    stage.server.restart_empty();
+    redis.server.restart_empty();
     wait_until("a grant", LONG_TIMEOUT, async || {
-        stage.acquire(&asking(&target, &owner)).await
+        redis.acquire(&asking(&target, &owner)).await
     })
     .await;
 }
@@ -167,18 +167,18 @@ async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
 async fn many_callers_share_one_attempt_to_connect() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
-    let stage = Stage::through(server, &proxy.url(), |config| config).await;
-    stage
+    let redis = EngineOnRedis::through(server, &proxy.url(), |config| config).await;
+    redis
         .granted(&asking(&target(Layout::Redisson, "warm"), &owner()))
         .await;
 
     let before = proxy.connections();
     assert_eq!(proxy.reset_all(), 2);
 
-    let stage = &stage;
+    let redis = &redis;
     let calls = (0..100).map(|number| async move {
         let acquire = asking(&target(Layout::Redisson, &format!("lock{number}")), &owner());
-        wait_until("a grant", LONG_TIMEOUT, async || stage.acquire(&acquire).await).await
+        wait_until("a grant", LONG_TIMEOUT, async || redis.acquire(&acquire).await).await
     });
     futures_util::future::join_all(calls).await;
 
@@ -193,16 +193,16 @@ async fn a_connection_that_is_silent_for_too_long_is_replaced() {
     let proxy = Proxy::start(server.address());
     let timeout = Duration::from_millis(500);
     let url = format!("{}?response-timeout={timeout:?}", proxy.url());
-    let stage = Stage::through(server, &url, |config| config).await;
+    let redis = EngineOnRedis::through(server, &url, |config| config).await;
 
     let warm = target(Layout::Redisson, "warm");
-    let warm_up = async || acquire_within(&stage, &asking(&warm, &owner()), timeout).await;
+    let warm_up = async || acquire_within(&redis, &asking(&warm, &owner()), timeout).await;
     wait_until("a connection", LONG_TIMEOUT, warm_up).await;
 
     let hole = proxy.on(Matcher::command("EVALSHA")).black_hole();
     let mut unanswered = 0;
     let began = Instant::now();
-    while acquire_within(&stage, &asking(&target(Layout::Redisson, "a"), &owner()), timeout)
+    while acquire_within(&redis, &asking(&target(Layout::Redisson, "a"), &owner()), timeout)
         .await
         .is_err()
     {
@@ -217,21 +217,21 @@ async fn a_connection_that_is_silent_for_too_long_is_replaced() {
 
 #[test(timed)]
 async fn the_timeout_covers_connecting_too() {
-    let stage = Stage::new().await;
-    stage.server.freeze();
+    let redis = EngineOnRedis::new().await;
+    redis.server.freeze();
     let timeout = Duration::from_millis(100);
 
     // The foreground connection does not exist yet. The kernel accepts it, but no reply follows.
     for _ in 0..3 {
         let began = Instant::now();
-        let outcome = acquire_within(&stage, &asking(&target(Layout::Redisson, "a"), &owner()), timeout).await;
+        let outcome = acquire_within(&redis, &asking(&target(Layout::Redisson, "a"), &owner()), timeout).await;
         assert!(is_unreachable(&outcome, Effect::None), "{outcome:?}");
         assert_in_time!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
     }
 
-    stage.server.thaw();
+    redis.server.thaw();
     wait_until("a grant", LONG_TIMEOUT, async || {
-        stage.acquire(&asking(&target(Layout::Redisson, "a"), &owner())).await
+        redis.acquire(&asking(&target(Layout::Redisson, "a"), &owner())).await
     })
     .await;
 }
@@ -239,13 +239,13 @@ async fn the_timeout_covers_connecting_too() {
 /// Callers are cancelled at any moment. The remaining callers still get their own replies.
 #[test(wire)]
 async fn dropped_calls_do_not_disturb_the_others() {
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let target = target(Layout::Redisson, "a");
-    stage.granted(&asking(&target, &owner())).await;
+    redis.granted(&asking(&target, &owner())).await;
 
     for round in 0..200_u64 {
         let impatient = asking(&self::target(Layout::Redisson, &format!("dropped{round}")), &owner());
-        let call = stage
+        let call = redis
             .engine
             .perform(StepOrigin::Caller, impatient.clone().into(), LIMIT);
         // untimed: the call may be dropped at any point, or not at all.
@@ -255,8 +255,8 @@ async fn dropped_calls_do_not_disturb_the_others() {
 
         let mine = self::target(Layout::Redisson, &format!("mine{round}"));
         let owner = owner();
-        stage.granted(&asking(&mine, &owner)).await;
-        let held = stage.inspect(&mine).await;
+        redis.granted(&asking(&mine, &owner)).await;
+        let held = redis.inspect(&mine).await;
         assert_eq!(held.holders[0].owner, owner.as_str());
 
         if dropped && impatient.requests.first_sent().is_some() {

@@ -2,7 +2,7 @@
 
 use crate::backend::embedded::tests::Foreign;
 use crate::backend::recipes::store::wrong_kind;
-use crate::backend::tests::stage::{LAYOUTS, Side, Stage, renewal, target};
+use crate::backend::tests::clocked_engine::{ClockedEngine, LAYOUTS, Side, renewal, target};
 use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
 use crate::base::token::Token;
@@ -11,51 +11,51 @@ use crate::engine::{Inspection, Layout, Released, Renewed};
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn one_owner_holds_and_the_others_get_the_ttl(side: Side) {
     for layout in LAYOUTS {
-        let stage = Stage::on(side);
+        let engine = ClockedEngine::on(side);
         let target = target(layout, "a");
-        stage.granted(&target, &stage.owner(), 1000, 1);
+        engine.granted(&target, &engine.owner(), 1000, 1);
 
-        stage.pass(300);
-        assert_eq!(stage.busy(&target), Some(700));
+        engine.pass(300);
+        assert_eq!(engine.busy(&target), Some(700));
 
-        stage.pass(699);
-        assert_eq!(stage.busy(&target), Some(1));
+        engine.pass(699);
+        assert_eq!(engine.busy(&target), Some(1));
 
-        stage.pass(1);
-        stage.granted(&target, &stage.owner(), 1000, 1);
+        engine.pass(1);
+        engine.granted(&target, &engine.owner(), 1000, 1);
     }
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn names_do_not_disturb_each_other(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     for name in ["a", "b", "{a}:b"] {
-        stage.granted(&target(Layout::Redisson, name), &stage.owner(), 1000, 1);
+        engine.granted(&target(Layout::Redisson, name), &engine.owner(), 1000, 1);
     }
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_key_without_expiry_is_busy_for_no_known_time(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let target = target(Layout::Plain, "a");
-    stage.put_foreign("a", Foreign::Text("a peer".to_owned()), None);
-    assert_eq!(stage.busy(&target), None);
+    engine.put_foreign("a", Foreign::Text("a peer".to_owned()), None);
+    assert_eq!(engine.busy(&target), None);
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_redisson_peer_holds_as_we_do(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let target = target(Layout::Redisson, "a");
     let peer = [("uuid:5".to_owned(), "2".to_owned())];
 
-    stage.put_foreign("a", Foreign::Hash(peer.to_vec()), None);
-    assert_eq!(stage.busy(&target), None);
+    engine.put_foreign("a", Foreign::Hash(peer.to_vec()), None);
+    assert_eq!(engine.busy(&target), None);
 
-    stage.set_ttl("a", Some(5000));
-    assert_eq!(stage.busy(&target), Some(5000));
-    assert_eq!(stage.release(&target, &stage.owner()), Ok(Released::NotThere));
+    engine.set_ttl("a", Some(5000));
+    assert_eq!(engine.busy(&target), Some(5000));
+    assert_eq!(engine.release(&target, &engine.owner()), Ok(Released::NotThere));
 
-    let inspection = stage.inspect(&target);
+    let inspection = engine.inspect(&target);
     assert_eq!(
         (inspection.kind, inspection.layout),
         (Some(ObjectKind::Mutex), Some(Layout::Redisson))
@@ -65,8 +65,8 @@ fn a_redisson_peer_holds_as_we_do(side: Side) {
         ("uuid:5", 2)
     );
 
-    assert_eq!(stage.force_release(&target), Ok(true));
-    stage.granted(&target, &stage.owner(), 1000, 1);
+    assert_eq!(engine.force_release(&target), Ok(true));
+    engine.granted(&target, &engine.owner(), 1000, 1);
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
@@ -88,45 +88,48 @@ fn another_kind_is_reported_and_left_alone(side: Side) {
         (Layout::Plain, &mode, "hash read"),
     ];
 
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     for (layout, value, found) in cases {
         let target = target(layout, "a");
-        let owner = stage.owner();
-        stage.put_foreign("a", value.clone(), None);
-        let before = (stage.inspect(&target), stage.dump());
+        let owner = engine.owner();
+        engine.put_foreign("a", value.clone(), None);
+        let before = (engine.inspect(&target), engine.dump());
 
-        assert_eq!(stage.acquire(&target, &owner, 1000, 1), Err(wrong_kind(found)));
-        assert_eq!(stage.release(&target, &owner), Err(wrong_kind(found)));
-        assert_eq!(stage.force_release(&target), Err(wrong_kind(found)));
-        assert_eq!(stage.renew(vec![renewal(&target, &owner, 1000, 1000)]), [Renewed::Gone]);
-        assert_eq!((stage.inspect(&target), stage.dump()), before);
-        assert_eq!(stage.ttls().len(), 1);
+        assert_eq!(engine.acquire(&target, &owner, 1000, 1), Err(wrong_kind(found)));
+        assert_eq!(engine.release(&target, &owner), Err(wrong_kind(found)));
+        assert_eq!(engine.force_release(&target), Err(wrong_kind(found)));
+        assert_eq!(
+            engine.renew(vec![renewal(&target, &owner, 1000, 1000)]),
+            [Renewed::Gone]
+        );
+        assert_eq!((engine.inspect(&target), engine.dump()), before);
+        assert_eq!(engine.ttls().len(), 1);
     }
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_renewal_lengthens_only_its_owners_hold_and_never_shortens(side: Side) {
     for layout in LAYOUTS {
-        let stage = Stage::on(side);
+        let engine = ClockedEngine::on(side);
         let target = target(layout, "a");
-        let owner = stage.owner();
-        let stranger = stage.owner();
-        stage.granted(&target, &owner, 1000, 1);
-        stage.pass(400);
+        let owner = engine.owner();
+        let stranger = engine.owner();
+        engine.granted(&target, &owner, 1000, 1);
+        engine.pass(400);
 
         let batch = vec![
             renewal(&target, &stranger, 9000, 9000),
             renewal(&target, &owner, 1000, 1000),
             renewal(&self::target(layout, "nothing"), &owner, 1000, 1000),
         ];
-        assert_eq!(stage.renew(batch), [Renewed::Gone, Renewed::Held, Renewed::Gone]);
-        assert_eq!(stage.busy(&target), Some(1000));
+        assert_eq!(engine.renew(batch), [Renewed::Gone, Renewed::Held, Renewed::Gone]);
+        assert_eq!(engine.busy(&target), Some(1000));
 
-        assert_eq!(stage.renew(vec![renewal(&target, &owner, 300, 1000)]), [Renewed::Held]);
-        assert_eq!(stage.busy(&target), Some(1000));
+        assert_eq!(engine.renew(vec![renewal(&target, &owner, 300, 1000)]), [Renewed::Held]);
+        assert_eq!(engine.busy(&target), Some(1000));
 
-        stage.renew(vec![renewal(&target, &owner, 4000, 5000)]);
-        assert_eq!(stage.busy(&target), Some(4000));
+        engine.renew(vec![renewal(&target, &owner, 4000, 5000)]);
+        assert_eq!(engine.busy(&target), Some(4000));
     }
 }
 
@@ -134,19 +137,19 @@ fn a_renewal_lengthens_only_its_owners_hold_and_never_shortens(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_ttl_beyond_the_longest_lease_is_capped(side: Side) {
     for layout in LAYOUTS {
-        let stage = Stage::on(side);
+        let engine = ClockedEngine::on(side);
         let target = target(layout, "a");
-        let owner = stage.owner();
-        stage.granted(&target, &owner, 1000, 1);
+        let owner = engine.owner();
+        engine.granted(&target, &owner, 1000, 1);
 
         for (lease, longest) in [(1000, 5000), (5000, 5000)] {
             for (ttl, wanted) in [(Some(60_000), longest), (None, lease)] {
-                stage.set_ttl("a", ttl);
+                engine.set_ttl("a", ttl);
                 assert_eq!(
-                    stage.renew(vec![renewal(&target, &owner, lease, longest)]),
+                    engine.renew(vec![renewal(&target, &owner, lease, longest)]),
                     [Renewed::Held]
                 );
-                assert_eq!(stage.busy(&target), Some(wanted));
+                assert_eq!(engine.busy(&target), Some(wanted));
             }
         }
     }
@@ -154,57 +157,60 @@ fn a_ttl_beyond_the_longest_lease_is_capped(side: Side) {
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_late_renewal_takes_nothing_again(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     for layout in LAYOUTS {
         let target = target(layout, "a");
-        let owner = stage.owner();
-        stage.granted(&target, &owner, 1000, 1);
-        stage.pass(1000);
-        assert_eq!(stage.renew(vec![renewal(&target, &owner, 1000, 1000)]), [Renewed::Gone]);
-        assert!(stage.inspect(&target).holders.is_empty());
-        assert!(stage.ttls().keys().eq([target.clock_key()]));
+        let owner = engine.owner();
+        engine.granted(&target, &owner, 1000, 1);
+        engine.pass(1000);
+        assert_eq!(
+            engine.renew(vec![renewal(&target, &owner, 1000, 1000)]),
+            [Renewed::Gone]
+        );
+        assert!(engine.inspect(&target).holders.is_empty());
+        assert!(engine.ttls().keys().eq([target.clock_key()]));
     }
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn only_its_owner_releases_and_only_once(side: Side) {
     for layout in LAYOUTS {
-        let stage = Stage::on(side);
+        let engine = ClockedEngine::on(side);
         let target = target(layout, "a");
-        let owner = stage.owner();
-        stage.granted(&target, &owner, 1000, 1);
+        let owner = engine.owner();
+        engine.granted(&target, &owner, 1000, 1);
 
-        assert_eq!(stage.release(&target, &stage.owner()), Ok(Released::NotThere));
-        assert_eq!(stage.busy(&target), Some(1000));
+        assert_eq!(engine.release(&target, &engine.owner()), Ok(Released::NotThere));
+        assert_eq!(engine.busy(&target), Some(1000));
 
-        assert_eq!(stage.release(&target, &owner), Ok(Released::Freed { receivers: 0 }));
-        assert_eq!(stage.release(&target, &owner), Ok(Released::NotThere));
+        assert_eq!(engine.release(&target, &owner), Ok(Released::Freed { receivers: 0 }));
+        assert_eq!(engine.release(&target, &owner), Ok(Released::NotThere));
     }
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_release_takes_nothing_from_a_second_owner(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let target = target(Layout::Redisson, "a");
-    let owner = stage.owner();
+    let owner = engine.owner();
     let fields = [owner.as_str(), "uuid:5"].map(|field| (field.to_owned(), "1".to_owned()));
-    stage.put_foreign("a", Foreign::Hash(fields.to_vec()), None);
-    assert_eq!(stage.release(&target, &owner), Ok(Released::Freed { receivers: 0 }));
-    assert_eq!(stage.inspect(&target).holders[0].owner, "uuid:5");
-    assert_eq!(stage.release(&target, &owner), Ok(Released::NotThere));
+    engine.put_foreign("a", Foreign::Hash(fields.to_vec()), None);
+    assert_eq!(engine.release(&target, &owner), Ok(Released::Freed { receivers: 0 }));
+    assert_eq!(engine.inspect(&target).holders[0].owner, "uuid:5");
+    assert_eq!(engine.release(&target, &owner), Ok(Released::NotThere));
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn inspection_reports_the_stored_state(side: Side) {
     for layout in LAYOUTS {
-        let stage = Stage::on(side);
+        let engine = ClockedEngine::on(side);
         let target = target(layout, "a");
-        let owner = stage.owner();
-        assert_eq!(stage.inspect(&target), Inspection::default());
+        let owner = engine.owner();
+        assert_eq!(engine.inspect(&target), Inspection::default());
 
-        let (first, _) = stage.granted(&target, &owner, 1000, 20);
-        stage.pass(1);
-        let held = stage.inspect(&target);
+        let (first, _) = engine.granted(&target, &owner, 1000, 20);
+        engine.pass(1);
+        let held = engine.inspect(&target);
         assert_eq!(
             (held.kind, held.layout, held.token.map(Token::get)),
             (Some(ObjectKind::Mutex), Some(layout), Some(first + 19))
@@ -216,8 +222,8 @@ fn inspection_reports_the_stored_state(side: Side) {
             (owner.as_str(), 1, Some(999))
         );
 
-        stage.release(&target, &owner).unwrap();
-        let free = stage.inspect(&target);
+        engine.release(&target, &owner).unwrap();
+        let free = engine.inspect(&target);
         assert_eq!((free.kind, free.token), (None, None));
     }
 }
@@ -226,11 +232,11 @@ fn inspection_reports_the_stored_state(side: Side) {
 fn inspection_reports_keys_of_other_kinds(side: Side) {
     use ObjectKind::{Mutex, Number, Other, RwLock};
 
-    let stage = Stage::on(side);
-    stage.put_foreign("redisson_lock_token:{a}", Foreign::text("77"), None);
+    let engine = ClockedEngine::on(side);
+    engine.put_foreign("redisson_lock_token:{a}", Foreign::text("77"), None);
     let check = |value, life, kind, layout, holders: &[(&str, _)]| {
-        stage.put_foreign("a", value, life);
-        let found = stage.inspect(&target(Layout::Redisson, "a"));
+        engine.put_foreign("a", value, life);
+        let found = engine.inspect(&target(Layout::Redisson, "a"));
         let reported: Vec<_> = found.holders.iter().map(|one| (&*one.owner, one.holds)).collect();
         assert_eq!((found.kind, found.layout, &*reported), (Some(kind), layout, holders));
         assert_eq!(found.token.map(Token::get), Some(77));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::backend::embedded::tests::Foreign;
 use crate::backend::recipes::samples;
 use crate::backend::recipes::store::wrong_kind;
-use crate::backend::tests::stage::{Side, Stage, renewal};
+use crate::backend::tests::clocked_engine::{ClockedEngine, Side, renewal};
 use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
@@ -24,7 +24,7 @@ pub(super) fn sides(name: &str) -> (Arc<Target>, Arc<Target>) {
     (side(&READER), side(&WRITER))
 }
 
-impl Stage {
+impl ClockedEngine {
     fn writer(&self) -> Owner {
         self.owner().writing()
     }
@@ -62,98 +62,102 @@ const NOT_HELD: Result<Acquired, StepError> = Err(StepError {
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn each_reader_has_its_own_ttl_and_the_hash_the_longest(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let (read, write) = sides("a");
-    let (one, two) = (stage.owner(), stage.owner());
+    let (one, two) = (engine.owner(), engine.owner());
 
-    assert_eq!(stage.ask(Acquire::new(&read, &one, 10_000)), READING);
-    assert_eq!(stage.ask(Acquire::new(&read, &two, 3_000)), READING);
-    assert_eq!(stage.left("a"), Some(10_000));
-    assert_eq!(stage.left(&read.hold_key(&one)), Some(10_000));
-    assert_eq!(stage.left(&read.hold_key(&two)), Some(3_000));
-    stage.pass(1_000);
+    assert_eq!(engine.ask(Acquire::new(&read, &one, 10_000)), READING);
+    assert_eq!(engine.ask(Acquire::new(&read, &two, 3_000)), READING);
+    assert_eq!(engine.left("a"), Some(10_000));
+    assert_eq!(engine.left(&read.hold_key(&one)), Some(10_000));
+    assert_eq!(engine.left(&read.hold_key(&two)), Some(3_000));
+    engine.pass(1_000);
 
     // After the longer hold is released, the hash expires with the shorter one.
-    assert_eq!(stage.release(&read, &one), Ok(Released::Freed { receivers: 0 }));
-    assert_eq!(stage.left("a"), Some(2_000));
+    assert_eq!(engine.release(&read, &one), Ok(Released::Freed { receivers: 0 }));
+    assert_eq!(engine.left("a"), Some(2_000));
     assert_eq!(
-        stage.ask(Acquire::new(&write, &stage.writer(), 1_000)),
+        engine.ask(Acquire::new(&write, &engine.writer(), 1_000)),
         busy(2_000, None)
     );
 
-    assert_eq!(stage.release(&read, &two), Ok(Released::Freed { receivers: 0 }));
-    assert!(stage.ttls().is_empty(), "nothing is left");
-    assert_eq!(stage.release(&read, &two), Ok(Released::NotThere));
+    assert_eq!(engine.release(&read, &two), Ok(Released::Freed { receivers: 0 }));
+    assert!(engine.ttls().is_empty(), "nothing is left");
+    assert_eq!(engine.release(&read, &two), Ok(Released::NotThere));
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn asking_again_changes_nothing_and_shortens_nothing(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let (read, write) = sides("a");
-    let one = stage.owner();
-    stage.ask(Acquire::new(&read, &one, 10_000));
-    stage.pass(2_000);
+    let one = engine.owner();
+    engine.ask(Acquire::new(&read, &one, 10_000));
+    engine.pass(2_000);
 
-    assert_eq!(stage.ask(Acquire::new(&read, &one, 5_000)), READING);
-    assert_eq!(stage.left(&read.hold_key(&one)), Some(8_000));
+    assert_eq!(engine.ask(Acquire::new(&read, &one, 5_000)), READING);
+    assert_eq!(engine.left(&read.hold_key(&one)), Some(8_000));
 
-    assert_eq!(stage.ask(Acquire::new(&read, &one, 12_000)), READING);
+    assert_eq!(engine.ask(Acquire::new(&read, &one, 12_000)), READING);
     assert_eq!(
-        (stage.left(&read.hold_key(&one)), stage.left("a")),
+        (engine.left(&read.hold_key(&one)), engine.left("a")),
         (Some(12_000), Some(12_000))
     );
-    assert_eq!(stage.release(&read, &one), Ok(Released::Freed { receivers: 0 }));
+    assert_eq!(engine.release(&read, &one), Ok(Released::Freed { receivers: 0 }));
 
-    let writer = stage.writer();
-    let first = stage.ask(Acquire::new(&write, &writer, 10_000));
-    stage.pass(1_000);
-    assert_eq!(stage.ask(Acquire::new(&write, &writer, 2_000)), first, "the same token");
-    assert_eq!(stage.left("a"), Some(9_000));
+    let writer = engine.writer();
+    let first = engine.ask(Acquire::new(&write, &writer, 10_000));
+    engine.pass(1_000);
+    assert_eq!(
+        engine.ask(Acquire::new(&write, &writer, 2_000)),
+        first,
+        "the same token"
+    );
+    assert_eq!(engine.left("a"), Some(9_000));
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_dead_reader_blocks_no_writer_despite_the_ttl_of_the_hash(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let (read, write) = sides("a");
-    let dead = stage.owner();
-    stage.ask(Acquire::new(&read, &dead, 1_000));
+    let dead = engine.owner();
+    engine.ask(Acquire::new(&read, &dead, 1_000));
 
     // The state after a Redisson writer that also reads has released its longer write hold.
     let fields = vec![
         ("mode".to_owned(), "read".to_owned()),
         (dead.as_str().to_owned(), "1".to_owned()),
     ];
-    stage.put_foreign("a", Foreign::Hash(fields), Some(60_000));
+    engine.put_foreign("a", Foreign::Hash(fields), Some(60_000));
     assert_eq!(
-        stage.ask(Acquire::new(&write, &stage.writer(), 1_000)),
+        engine.ask(Acquire::new(&write, &engine.writer(), 1_000)),
         busy(60_000, None)
     );
 
-    stage.pass(1_000);
-    let writer = stage.writer();
+    engine.pass(1_000);
+    let writer = engine.writer();
     assert!(matches!(
-        stage.ask(Acquire::new(&write, &writer, 1_000)),
+        engine.ask(Acquire::new(&write, &writer, 1_000)),
         Acquired::Granted { .. }
     ));
-    assert_eq!(stage.inspect(&read).holders.len(), 1, "the dead field is gone");
-    assert_eq!(stage.release(&read, &dead), Ok(Released::NotThere));
-    assert_eq!(stage.release(&write, &writer), Ok(Released::Freed { receivers: 0 }));
+    assert_eq!(engine.inspect(&read).holders.len(), 1, "the dead field is gone");
+    assert_eq!(engine.release(&read, &dead), Ok(Released::NotThere));
+    assert_eq!(engine.release(&write, &writer), Ok(Released::Freed { receivers: 0 }));
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn the_last_live_reader_removes_the_fields_of_dead_readers(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let (read, write) = sides("a");
-    let (dead, one, two) = (stage.owner(), stage.owner(), stage.owner());
-    stage.ask(Acquire::new(&read, &dead, 500));
-    stage.ask(Acquire::new(&read, &one, 10_000));
-    stage.ask(Acquire::new(&read, &two, 8_000));
-    stage.pass(1_000);
+    let (dead, one, two) = (engine.owner(), engine.owner(), engine.owner());
+    engine.ask(Acquire::new(&read, &dead, 500));
+    engine.ask(Acquire::new(&read, &one, 10_000));
+    engine.ask(Acquire::new(&read, &two, 8_000));
+    engine.pass(1_000);
 
-    assert_eq!(stage.release(&read, &one), Ok(Released::Freed { receivers: 0 }));
-    assert_eq!(stage.left("a"), Some(7_000));
+    assert_eq!(engine.release(&read, &one), Ok(Released::Freed { receivers: 0 }));
+    assert_eq!(engine.left("a"), Some(7_000));
 
-    let holders = stage.inspect(&read).holders;
+    let holders = engine.inspect(&read).holders;
     let dead = holders
         .iter()
         .find(|holder| holder.owner == dead.as_str())
@@ -161,110 +165,113 @@ fn the_last_live_reader_removes_the_fields_of_dead_readers(side: Side) {
     assert_eq!(dead.time_left.map(whole_milliseconds), Some(0));
 
     assert_eq!(
-        stage.ask(Acquire::new(&write, &stage.writer(), 1_000)),
+        engine.ask(Acquire::new(&write, &engine.writer(), 1_000)),
         busy(7_000, None)
     );
 
-    assert_eq!(stage.release(&read, &two), Ok(Released::Freed { receivers: 0 }));
-    assert!(stage.ttls().is_empty());
+    assert_eq!(engine.release(&read, &two), Ok(Released::Freed { receivers: 0 }));
+    assert!(engine.ttls().is_empty());
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_reader_whose_own_key_is_gone_is_gone(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let (read, write) = sides("a");
-    let (one, two) = (stage.owner(), stage.owner());
+    let (one, two) = (engine.owner(), engine.owner());
     for owner in [&one, &two] {
-        stage.ask(Acquire::new(&read, owner, 10_000));
+        engine.ask(Acquire::new(&read, owner, 10_000));
     }
 
-    stage.remove_key(&read.hold_key(&one));
+    engine.remove_key(&read.hold_key(&one));
     let entries = vec![
         renewal(&read, &one, 20_000, 20_000),
         renewal(&read, &two, 20_000, 20_000),
     ];
-    assert_eq!(stage.renew(entries), [Renewed::Gone, Renewed::Held]);
-    assert_eq!(stage.left(&read.hold_key(&two)), Some(20_000));
-    assert_eq!(stage.left("a"), Some(20_000));
+    assert_eq!(engine.renew(entries), [Renewed::Gone, Renewed::Held]);
+    assert_eq!(engine.left(&read.hold_key(&two)), Some(20_000));
+    assert_eq!(engine.left("a"), Some(20_000));
 
     // The release removes its field, and reports the hold as lost.
-    assert_eq!(stage.release(&read, &one), Ok(Released::NotThere));
-    assert_eq!(stage.inspect(&read).holders.len(), 1);
+    assert_eq!(engine.release(&read, &one), Ok(Released::NotThere));
+    assert_eq!(engine.inspect(&read).holders.len(), 1);
 
     // A write renewal does not renew a read hold.
-    assert_eq!(stage.renew(vec![renewal(&write, &two, 1_000, 1_000)]), [Renewed::Gone]);
+    assert_eq!(engine.renew(vec![renewal(&write, &two, 1_000, 1_000)]), [Renewed::Gone]);
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_renewal_touches_its_own_key_alone(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let (read, _) = sides("a");
-    let (one, two) = (stage.owner(), stage.owner());
+    let (one, two) = (engine.owner(), engine.owner());
     for owner in [&one, &two] {
-        stage.ask(Acquire::new(&read, owner, 10_000));
+        engine.ask(Acquire::new(&read, owner, 10_000));
     }
-    stage.pass(1_000);
+    engine.pass(1_000);
 
-    assert_eq!(stage.renew(vec![renewal(&read, &one, 30_000, 30_000)]), [Renewed::Held]);
-    assert_eq!(stage.left(&read.hold_key(&one)), Some(30_000));
-    assert_eq!(stage.left(&read.hold_key(&two)), Some(9_000));
-    assert_eq!(stage.left("a"), Some(30_000));
+    assert_eq!(
+        engine.renew(vec![renewal(&read, &one, 30_000, 30_000)]),
+        [Renewed::Held]
+    );
+    assert_eq!(engine.left(&read.hold_key(&one)), Some(30_000));
+    assert_eq!(engine.left(&read.hold_key(&two)), Some(9_000));
+    assert_eq!(engine.left("a"), Some(30_000));
 
     // A shorter lease, and one that cuts the TTL after a clock step.
-    stage.renew(vec![renewal(&read, &one, 2_000, 40_000)]);
-    assert_eq!(stage.left(&read.hold_key(&one)), Some(30_000));
-    stage.renew(vec![renewal(&read, &one, 2_000, 5_000)]);
-    assert_eq!(stage.left(&read.hold_key(&one)), Some(5_000));
-    assert_eq!(stage.left("a"), Some(30_000), "others may need it");
+    engine.renew(vec![renewal(&read, &one, 2_000, 40_000)]);
+    assert_eq!(engine.left(&read.hold_key(&one)), Some(30_000));
+    engine.renew(vec![renewal(&read, &one, 2_000, 5_000)]);
+    assert_eq!(engine.left(&read.hold_key(&one)), Some(5_000));
+    assert_eq!(engine.left("a"), Some(30_000), "others may need it");
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_writer_becomes_a_reader_in_one_step(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let (read, write) = sides("a");
-    let heard = stage.listen(read.channel());
-    let writer = stage.writer();
-    stage.ask(Acquire::new(&write, &writer, 30_000));
-    stage.pass(1_000);
+    let heard = engine.listen(read.channel());
+    let writer = engine.writer();
+    engine.ask(Acquire::new(&write, &writer, 30_000));
+    engine.pass(1_000);
 
-    assert_eq!(stage.convert(&read, &writer, 10_000), Ok(READING));
+    assert_eq!(engine.convert(&read, &writer, 10_000), Ok(READING));
     assert_eq!(heard.channel().last_message(), Some(1));
     let reader = writer.reading();
     assert_eq!(
-        stage.left(&read.hold_key(&reader)),
+        engine.left(&read.hold_key(&reader)),
         Some(29_000),
         "no less than the write hold had"
     );
-    assert_eq!(stage.left("a"), Some(29_000));
+    assert_eq!(engine.left("a"), Some(29_000));
 
     let before = heard.channel().count();
-    assert_eq!(stage.convert(&read, &writer, 40_000), Ok(READING), "the same again");
-    assert_eq!(stage.left(&read.hold_key(&reader)), Some(40_000));
+    assert_eq!(engine.convert(&read, &writer, 40_000), Ok(READING), "the same again");
+    assert_eq!(engine.left(&read.hold_key(&reader)), Some(40_000));
     assert_eq!(heard.channel().count(), before);
 
-    assert_eq!(stage.release(&write, &writer), Ok(Released::NotThere));
-    assert_eq!(stage.ask(Acquire::new(&read, &stage.owner(), 1_000)), READING);
-    assert_eq!(stage.release(&read, &reader), Ok(Released::Freed { receivers: 0 }));
-    assert_eq!(stage.convert(&read, &writer, 1_000), NOT_HELD);
+    assert_eq!(engine.release(&write, &writer), Ok(Released::NotThere));
+    assert_eq!(engine.ask(Acquire::new(&read, &engine.owner(), 1_000)), READING);
+    assert_eq!(engine.release(&read, &reader), Ok(Released::Freed { receivers: 0 }));
+    assert_eq!(engine.convert(&read, &writer, 1_000), NOT_HELD);
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn the_only_live_reader_becomes_the_writer_in_one_step(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let (read, write) = sides("a");
-    let (one, two, dead) = (stage.owner(), stage.owner(), stage.owner());
-    stage.ask(Acquire::new(&read, &dead, 500));
+    let (one, two, dead) = (engine.owner(), engine.owner(), engine.owner());
+    engine.ask(Acquire::new(&read, &dead, 500));
     for owner in [&one, &two] {
-        stage.ask(Acquire::new(&read, owner, 10_000));
+        engine.ask(Acquire::new(&read, owner, 10_000));
     }
-    stage.pass(1_000);
+    engine.pass(1_000);
 
-    assert_eq!(stage.convert(&write, &one, 10_000), Ok(busy(9_000, None)));
-    assert_eq!(stage.convert(&write, &stage.owner(), 10_000), NOT_HELD);
-    assert_eq!(stage.convert(&write, &dead, 10_000), NOT_HELD, "its hold has expired");
+    assert_eq!(engine.convert(&write, &one, 10_000), Ok(busy(9_000, None)));
+    assert_eq!(engine.convert(&write, &engine.owner(), 10_000), NOT_HELD);
+    assert_eq!(engine.convert(&write, &dead, 10_000), NOT_HELD, "its hold has expired");
 
-    stage.release(&read, &two).unwrap();
-    let granted = stage.convert(&write, &one, 5_000).unwrap();
+    engine.release(&read, &two).unwrap();
+    let granted = engine.convert(&write, &one, 5_000).unwrap();
     assert!(matches!(
         granted,
         Acquired::Granted {
@@ -273,39 +280,39 @@ fn the_only_live_reader_becomes_the_writer_in_one_step(side: Side) {
         }
     ));
 
-    assert_eq!(stage.convert(&write, &one, 4_000), Ok(granted), "the same token");
-    assert_eq!(stage.left("a"), Some(5_000));
-    assert_eq!(stage.left(&read.hold_key(&one)), None);
+    assert_eq!(engine.convert(&write, &one, 4_000), Ok(granted), "the same token");
+    assert_eq!(engine.left("a"), Some(5_000));
+    assert_eq!(engine.left(&read.hold_key(&one)), None);
 
-    assert_eq!(stage.release(&read, &one), Ok(Released::NotThere));
+    assert_eq!(engine.release(&read, &one), Ok(Released::NotThere));
     assert_eq!(
-        stage.release(&write, &one.writing()),
+        engine.release(&write, &one.writing()),
         Ok(Released::Freed { receivers: 0 })
     );
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn each_side_is_freed_by_force_alone(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let (read, write) = sides("a");
-    let heard = stage.listen(read.channel());
-    assert_eq!(stage.force_release(&read), Ok(false));
+    let heard = engine.listen(read.channel());
+    assert_eq!(engine.force_release(&read), Ok(false));
 
-    stage.ask(Acquire::new(&read, &stage.owner(), 1_000));
-    assert_eq!(stage.force_release(&write), Ok(false));
-    assert_eq!(stage.force_release(&read), Ok(true));
+    engine.ask(Acquire::new(&read, &engine.owner(), 1_000));
+    assert_eq!(engine.force_release(&write), Ok(false));
+    assert_eq!(engine.force_release(&read), Ok(true));
     assert_eq!(heard.channel().last_message(), Some(0));
 
-    stage.ask(Acquire::new(&write, &stage.writer(), 1_000));
-    assert_eq!(stage.force_release(&read), Ok(false));
-    assert_eq!(stage.force_release(&write), Ok(true));
+    engine.ask(Acquire::new(&write, &engine.writer(), 1_000));
+    assert_eq!(engine.force_release(&read), Ok(false));
+    assert_eq!(engine.force_release(&write), Ok(true));
     assert_eq!(heard.channel().last_message(), Some(1));
 }
 
 /// From redisson/redisson#4023.
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn keys_of_other_kinds_are_refused_by_every_step(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let pair = |field: &str, value: &str| (field.to_owned(), value.to_owned());
     for (found, value) in [
         ("string", Foreign::Text("5".to_owned())),
@@ -314,17 +321,17 @@ fn keys_of_other_kinds_are_refused_by_every_step(side: Side) {
         ("hash", Foreign::Hash(vec![pair("mode", "dark"), pair("uuid:1", "1")])),
     ] {
         let (read, write) = sides("a");
-        stage.put_foreign("a", value, Some(60_000));
+        engine.put_foreign("a", value, Some(60_000));
 
         for target in [&read, &write] {
-            let owner = stage.owner();
+            let owner = engine.owner();
             let steps = [
                 Step::Acquire(Acquire {
                     ticket_role: TicketRole::Joins(samples::ticket(&owner)),
                     ..Acquire::new(target, &owner, 1_000)
                 }),
                 Step::Acquire(Acquire {
-                    from: Some(stage.owner()),
+                    from: Some(engine.owner()),
                     ..Acquire::new(target, &owner, 1_000)
                 }),
                 Step::Release(Release::new(target, &owner)),
@@ -332,57 +339,57 @@ fn keys_of_other_kinds_are_refused_by_every_step(side: Side) {
             ];
 
             for step in steps {
-                assert_eq!(stage.reply(step), Err(wrong_kind(found)));
+                assert_eq!(engine.reply(step), Err(wrong_kind(found)));
             }
             assert_eq!(
-                stage.renew(vec![renewal(target, &owner, 1_000, 1_000)]),
+                engine.renew(vec![renewal(target, &owner, 1_000, 1_000)]),
                 [Renewed::Gone]
             );
         }
 
-        assert_eq!(stage.ttls().len(), 1, "nothing beside it");
+        assert_eq!(engine.ttls().len(), 1, "nothing beside it");
     }
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_release_shortens_the_hash_only_among_few_readers(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     for (others, ttl) in [(8, 1_000), (9, 60_000)] {
         let (read, write) = sides(&format!("beside {others}"));
-        let longest = stage.owner();
-        stage.ask(Acquire::new(&read, &longest, 60_000));
+        let longest = engine.owner();
+        engine.ask(Acquire::new(&read, &longest, 60_000));
         for _ in 0..others {
-            stage.ask(Acquire::new(&read, &stage.owner(), 1_000));
+            engine.ask(Acquire::new(&read, &engine.owner(), 1_000));
         }
 
-        stage.release(&read, &longest).unwrap();
-        assert_eq!(stage.left(read.key()), Some(ttl));
-        stage.busy(&write);
+        engine.release(&read, &longest).unwrap();
+        assert_eq!(engine.left(read.key()), Some(ttl));
+        engine.busy(&write);
 
-        stage.pass(1_000);
-        stage.granted(&write, &stage.writer(), 1_000, 1);
+        engine.pass(1_000);
+        engine.granted(&write, &engine.writer(), 1_000, 1);
     }
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn the_last_live_reader_among_crashed_ones_frees_the_lock(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     for crashed in [9, 200, 1_000] {
         let (read, write) = sides(&format!("beside {crashed}"));
-        let heard = stage.listen(read.channel());
+        let heard = engine.listen(read.channel());
         let mut fields = vec![("mode".to_owned(), "read".to_owned())];
-        fields.extend((0..crashed).map(|_| (stage.owner().as_str().to_owned(), "1".to_owned())));
-        stage.put_foreign(read.key(), Foreign::Hash(fields), Some(60_000));
-        let [first, last] = [stage.owner(), stage.owner()];
+        fields.extend((0..crashed).map(|_| (engine.owner().as_str().to_owned(), "1".to_owned())));
+        engine.put_foreign(read.key(), Foreign::Hash(fields), Some(60_000));
+        let [first, last] = [engine.owner(), engine.owner()];
         for reader in [&first, &last] {
-            stage.ask(Acquire::new(&read, reader, 60_000));
+            engine.ask(Acquire::new(&read, reader, 60_000));
         }
 
-        stage.release(&read, &first).unwrap();
-        stage.busy(&write);
+        engine.release(&read, &first).unwrap();
+        engine.busy(&write);
         assert_eq!(heard.channel().messages(), 0);
 
-        stage.release(&read, &last).unwrap();
-        assert_eq!((stage.left(read.key()), heard.channel().messages()), (None, 1));
+        engine.release(&read, &last).unwrap();
+        assert_eq!((engine.left(read.key()), heard.channel().messages()), (None, 1));
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::backend::embedded::tests::Foreign;
 use crate::backend::recipes::stored::NEVER;
-use crate::backend::tests::stage::{EPOCH, Side, Stage, renewal};
+use crate::backend::tests::clocked_engine::{ClockedEngine, EPOCH, Side, renewal};
 use crate::base::kind::ObjectKind;
 use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
@@ -15,24 +15,24 @@ use crate::engine::{
     Outcome, Released, Renewed, SEMAPHORE, StepError, Target,
 };
 
-/// A stage whose steps all go to one semaphore or latch.
-struct CounterStage {
-    stage: Stage,
+/// An engine whose steps all go to one semaphore or latch.
+struct ClockedCounter {
+    engine: ClockedEngine,
     target: Arc<Target>,
 }
 
-impl Deref for CounterStage {
-    type Target = Stage;
+impl Deref for ClockedCounter {
+    type Target = ClockedEngine;
 
-    fn deref(&self) -> &Stage {
-        &self.stage
+    fn deref(&self) -> &ClockedEngine {
+        &self.engine
     }
 }
 
-impl CounterStage {
+impl ClockedCounter {
     fn on(side: Side, kind: &'static ObjectSpec) -> Self {
         Self {
-            stage: Stage::on(side),
+            engine: ClockedEngine::on(side),
             target: Arc::new(Target::new(kind, Name::new("s").unwrap())),
         }
     }
@@ -59,7 +59,7 @@ impl CounterStage {
     }
 
     fn release(&self, owner: &Owner) -> Released {
-        self.stage.release(&self.target, owner).unwrap()
+        self.engine.release(&self.target, owner).unwrap()
     }
 
     fn renew(&self, owner: &Owner, lease: u64, longest: u64) -> Renewed {
@@ -92,7 +92,7 @@ impl CounterStage {
     }
 
     fn inspect(&self) -> Inspection {
-        self.stage.inspect(&self.target)
+        self.engine.inspect(&self.target)
     }
 }
 
@@ -116,44 +116,44 @@ fn add(permits: i64) -> Action {
 /// The layout's test vector.
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn leased_permits_go_as_redissons_do(side: Side) {
-    let stage = CounterStage::on(side, &SEMAPHORE);
-    let channel = stage.listen(stage.target.channel());
+    let counter = ClockedCounter::on(side, &SEMAPHORE);
+    let channel = counter.listen(counter.target.channel());
     let said = || channel.channel().last_message();
 
-    assert_eq!(stage.operate(set(3)), 1);
+    assert_eq!(counter.operate(set(3)), 1);
     assert_eq!(said(), Some(3));
 
-    let short = stage.take(1, 200);
-    assert_eq!(stage.counts(), (2, 1));
+    let short = counter.take(1, 200);
+    assert_eq!(counter.counts(), (2, 1));
 
-    let never = stage.owners.next_permits(2);
+    let never = counter.owners.next_permits(2);
     let ids = never.permits().chain(short.permits()).map(str::to_owned);
     let end = i64::try_from(EPOCH / 1000).unwrap() + 200;
     let ends = [NEVER, NEVER, end];
-    let key = stage.target.permits_key();
-    stage.put_foreign(&key, Foreign::Permits(ids.zip(ends).collect()), None);
-    stage.operate(add(-2));
-    assert_eq!(stage.busy(1), Some(200));
+    let key = counter.target.permits_key();
+    counter.put_foreign(&key, Foreign::Permits(ids.zip(ends).collect()), None);
+    counter.operate(add(-2));
+    assert_eq!(counter.busy(1), Some(200));
 
-    stage.pass(199);
-    assert_eq!(stage.busy(1), Some(1), "it ends at its moment, not before");
+    counter.pass(199);
+    assert_eq!(counter.busy(1), Some(1), "it ends at its moment, not before");
 
-    stage.pass(1);
-    let next = stage.take(1, 30_000);
-    assert_eq!((said(), stage.counts()), (Some(1), (0, 3)));
+    counter.pass(1);
+    let next = counter.take(1, 30_000);
+    assert_eq!((said(), counter.counts()), (Some(1), (0, 3)));
     assert_eq!(
-        stage.busy(1),
+        counter.busy(1),
         Some(30_000),
         "a permit without expiry is not the next to expire"
     );
 
-    assert_eq!(stage.release(&short), Released::NotThere);
-    assert_eq!(stage.release(&next), Released::Freed { receivers: 1 });
-    assert_eq!((said(), stage.counts()), (Some(1), (1, 2)));
+    assert_eq!(counter.release(&short), Released::NotThere);
+    assert_eq!(counter.release(&next), Released::Freed { receivers: 1 });
+    assert_eq!((said(), counter.counts()), (Some(1), (1, 2)));
 
-    assert_eq!(stage.release(&never), Released::Freed { receivers: 1 });
+    assert_eq!(counter.release(&never), Released::Freed { receivers: 1 });
     assert_eq!(
-        (said(), stage.counts()),
+        (said(), counter.counts()),
         (Some(3), (3, 0)),
         "the available count, where Redisson publishes the released count"
     );
@@ -161,21 +161,21 @@ fn leased_permits_go_as_redissons_do(side: Side) {
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn the_same_ids_are_granted_once_and_never_shortened(side: Side) {
-    let stage = CounterStage::on(side, &SEMAPHORE);
-    stage.operate(set(3));
-    let held = stage.take(2, 10_000);
+    let counter = ClockedCounter::on(side, &SEMAPHORE);
+    counter.operate(set(3));
+    let held = counter.take(2, 10_000);
 
-    assert_eq!(stage.acquire(&held, 1_000, 2), GRANTED);
+    assert_eq!(counter.acquire(&held, 1_000, 2), GRANTED);
     assert_eq!(
-        stage.inspect().holders[0].time_left.map(whole_milliseconds),
+        counter.inspect().holders[0].time_left.map(whole_milliseconds),
         Some(10_000)
     );
 
-    assert_eq!(stage.acquire(&held, 20_000, 2), GRANTED);
+    assert_eq!(counter.acquire(&held, 20_000, 2), GRANTED);
     assert_eq!(
         (
-            stage.inspect().holders[0].time_left.map(whole_milliseconds),
-            stage.counts()
+            counter.inspect().holders[0].time_left.map(whole_milliseconds),
+            counter.counts()
         ),
         (Some(20_000), (1, 2))
     );
@@ -183,238 +183,238 @@ fn the_same_ids_are_granted_once_and_never_shortened(side: Side) {
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn renewal_is_for_those_who_hold_all_of_their_permits(side: Side) {
-    let stage = CounterStage::on(side, &SEMAPHORE);
-    stage.operate(set(3));
-    let held = stage.take(2, 10_000);
+    let counter = ClockedCounter::on(side, &SEMAPHORE);
+    counter.operate(set(3));
+    let held = counter.take(2, 10_000);
 
-    stage.pass(5_000);
-    assert_eq!(stage.renew(&held, 10_000, 10_000), Renewed::Held);
+    counter.pass(5_000);
+    assert_eq!(counter.renew(&held, 10_000, 10_000), Renewed::Held);
     assert_eq!(
-        stage.inspect().holders[0].time_left.map(whole_milliseconds),
+        counter.inspect().holders[0].time_left.map(whole_milliseconds),
         Some(10_000)
     );
 
-    assert_eq!(stage.renew(&held, 1_000, 10_000), Renewed::Held);
+    assert_eq!(counter.renew(&held, 1_000, 10_000), Renewed::Held);
     assert_eq!(
-        stage.inspect().holders[0].time_left.map(whole_milliseconds),
+        counter.inspect().holders[0].time_left.map(whole_milliseconds),
         Some(10_000),
         "never shortened"
     );
 
-    assert_eq!(stage.renew(&held, 1_000, 4_000), Renewed::Held);
+    assert_eq!(counter.renew(&held, 1_000, 4_000), Renewed::Held);
     assert_eq!(
-        stage.inspect().holders[0].time_left.map(whole_milliseconds),
+        counter.inspect().holders[0].time_left.map(whole_milliseconds),
         Some(4_000),
         "unless it is more than was ever asked for"
     );
 
-    stage.pass(4_000);
-    assert_eq!(stage.renew(&held, 10_000, 10_000), Renewed::Gone);
-    assert_eq!(stage.counts(), (3, 0));
-    assert_eq!(stage.release(&held), Released::NotThere);
-    assert_eq!(stage.release(&held), Released::NotThere);
-    assert_eq!(stage.counts(), (3, 0), "given back once");
+    counter.pass(4_000);
+    assert_eq!(counter.renew(&held, 10_000, 10_000), Renewed::Gone);
+    assert_eq!(counter.counts(), (3, 0));
+    assert_eq!(counter.release(&held), Released::NotThere);
+    assert_eq!(counter.release(&held), Released::NotThere);
+    assert_eq!(counter.counts(), (3, 0), "given back once");
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_batch_renews_all_permits_of_its_live_holds_alone(side: Side) {
-    let stage = CounterStage::on(side, &SEMAPHORE);
-    stage.operate(set(10));
-    let (held, ended) = (stage.take(2, 5_000), stage.take(2, 1));
-    stage.pass(1);
-    assert_eq!(stage.counts(), (8, 2));
+    let counter = ClockedCounter::on(side, &SEMAPHORE);
+    counter.operate(set(10));
+    let (held, ended) = (counter.take(2, 5_000), counter.take(2, 1));
+    counter.pass(1);
+    assert_eq!(counter.counts(), (8, 2));
 
-    let unknown = stage.owners.next_permits(1);
-    let batch = [&ended, &held, &unknown].map(|owner| renewal(&stage.target, owner, 30_000, 30_000));
+    let unknown = counter.owners.next_permits(1);
+    let batch = [&ended, &held, &unknown].map(|owner| renewal(&counter.target, owner, 30_000, 30_000));
     assert_eq!(
-        stage.stage.renew(batch.into()),
+        counter.counter.renew(batch.into()),
         [Renewed::Gone, Renewed::Held, Renewed::Gone]
     );
 
     let left = || {
-        let holders = stage.inspect().holders.into_iter();
+        let holders = counter.inspect().holders.into_iter();
         holders
             .map(|one| one.time_left.map(whole_milliseconds))
             .collect::<Vec<_>>()
     };
     assert_eq!(left(), [Some(30_000); 2]);
     for longest in [30_000, 2_000] {
-        assert_eq!(stage.renew(&held, 1_000, longest), Renewed::Held);
+        assert_eq!(counter.renew(&held, 1_000, longest), Renewed::Held);
         assert_eq!(left(), [Some(longest); 2]);
     }
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn both_keys_of_a_semaphore_with_a_ttl_expire_together(side: Side) {
-    let stage = CounterStage::on(side, &SEMAPHORE);
+    let counter = ClockedCounter::on(side, &SEMAPHORE);
     let life_ms = Some(5_000);
-    assert_eq!(stage.operate(Action::TrySetPermits { permits: 2, life_ms }), 1);
-    let held = stage.take(1, 60_000);
-    stage.operate(add(1));
+    assert_eq!(counter.operate(Action::TrySetPermits { permits: 2, life_ms }), 1);
+    let held = counter.take(1, 60_000);
+    counter.operate(add(1));
 
-    stage.pass(4_999);
-    assert_eq!(stage.counts(), (2, 1));
+    counter.pass(4_999);
+    assert_eq!(counter.counts(), (2, 1));
 
-    stage.pass(1);
-    assert_eq!(stage.counts(), (0, 0));
-    assert_eq!(stage.release(&held), Released::NotThere);
-    assert_eq!(stage.counts(), (0, 0), "nothing is made by giving back");
+    counter.pass(1);
+    assert_eq!(counter.counts(), (0, 0));
+    assert_eq!(counter.release(&held), Released::NotThere);
+    assert_eq!(counter.counts(), (0, 0), "nothing is made by giving back");
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_retried_change_is_answered_and_not_made_again(side: Side) {
-    let stage = CounterStage::on(side, &SEMAPHORE);
-    let idempotency_key = stage.owners.next();
+    let counter = ClockedCounter::on(side, &SEMAPHORE);
+    let idempotency_key = counter.owners.next();
     for _ in 0..3 {
-        assert_eq!(stage.operate_as(add(5), &idempotency_key), Ok(1));
+        assert_eq!(counter.operate_as(add(5), &idempotency_key), Ok(1));
     }
 
-    let idempotency_key = stage.owners.next();
+    let idempotency_key = counter.owners.next();
     for _ in 0..3 {
-        assert_eq!(stage.operate_as(Action::DrainPermits, &idempotency_key), Ok(5));
+        assert_eq!(counter.operate_as(Action::DrainPermits, &idempotency_key), Ok(5));
     }
-    assert_eq!(stage.counts(), (0, 0));
+    assert_eq!(counter.counts(), (0, 0));
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn numbers_stay_exact_or_are_refused(side: Side) {
-    let stage = CounterStage::on(side, &COUNTING_SEMAPHORE);
+    let counter = ClockedCounter::on(side, &COUNTING_SEMAPHORE);
     let most = (1 << 53) - 1;
-    assert_eq!(stage.operate(add(most)), 1);
+    assert_eq!(counter.operate(add(most)), 1);
 
-    let refused = stage.operate_as(add(1), &stage.owners.next()).unwrap_err();
+    let refused = counter.operate_as(add(1), &counter.owners.next()).unwrap_err();
     assert!(matches!(refused.cause, Cause::Refused(..)), "{refused:?}");
-    assert_eq!(stage.counts(), (most, 0));
+    assert_eq!(counter.counts(), (most, 0));
 
     for text in ["007", "+1", "-0", "1.5", "9007199254740992", "x", ""] {
-        stage.put_foreign("s", Foreign::Text(text.to_owned()), None);
-        let refused = stage.operate_as(add(1), &stage.owners.next()).unwrap_err();
+        counter.put_foreign("s", Foreign::Text(text.to_owned()), None);
+        let refused = counter.operate_as(add(1), &counter.owners.next()).unwrap_err();
         assert_eq!(refused.cause, Cause::WrongKind(ObjectKind::Other("string")), "{text}");
     }
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_cancelled_grant_is_returned_once(side: Side) {
-    let stage = CounterStage::on(side, &COUNTING_SEMAPHORE);
-    stage.operate(set(3));
-    let (taker, early) = (stage.owners.next(), stage.owners.next());
+    let counter = ClockedCounter::on(side, &COUNTING_SEMAPHORE);
+    counter.operate(set(3));
+    let (taker, early) = (counter.owners.next(), counter.owners.next());
 
-    assert_eq!(stage.acquire(&taker, 1000, 2), GRANTED);
-    assert_eq!(stage.acquire(&taker, 1000, 2), GRANTED);
-    assert_eq!(stage.counts(), (1, 0));
+    assert_eq!(counter.acquire(&taker, 1000, 2), GRANTED);
+    assert_eq!(counter.acquire(&taker, 1000, 2), GRANTED);
+    assert_eq!(counter.counts(), (1, 0));
 
     assert_eq!(
-        (stage.release(&taker), stage.release(&taker)),
+        (counter.release(&taker), counter.release(&taker)),
         (FREED, Released::NotThere)
     );
-    assert_eq!(stage.counts(), (3, 0));
+    assert_eq!(counter.counts(), (3, 0));
 
-    assert_eq!(stage.release(&early), Released::NotThere);
+    assert_eq!(counter.release(&early), Released::NotThere);
     for owner in [&taker, &early] {
         assert_eq!(
-            stage.acquire(owner, 1000, 2),
+            counter.acquire(owner, 1000, 2),
             Acquired::Busy(Busy::until(None)),
             "a late duplicate"
         );
     }
-    assert_eq!(stage.counts(), (3, 0));
+    assert_eq!(counter.counts(), (3, 0));
 }
 
 /// From redisson/redisson#4023.
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn leased_permits_are_no_plain_number(side: Side) {
-    let stage = CounterStage::on(side, &SEMAPHORE);
-    stage.operate(set(2));
-    let held = stage.take(1, 1000);
+    let counter = ClockedCounter::on(side, &SEMAPHORE);
+    counter.operate(set(2));
+    let held = counter.take(1, 1000);
 
-    let plain = CounterStage {
+    let plain = ClockedCounter {
         target: Arc::new(Target::new(&COUNTING_SEMAPHORE, Name::new("s").unwrap())),
-        ..stage
+        ..counter
     };
     let refused = plain.operate_as(add(1), &plain.owners.next()).unwrap_err();
     assert_eq!(refused.cause, Cause::WrongKind(ObjectKind::Semaphore));
 
-    let stage = CounterStage {
+    let counter = ClockedCounter {
         target: Arc::new(Target::new(&SEMAPHORE, Name::new("s").unwrap())),
         ..plain
     };
-    assert_eq!(stage.release(&held), FREED);
+    assert_eq!(counter.release(&held), FREED);
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_waiter_learns_how_a_latch_ended_since_its_last_poll(side: Side) {
-    let stage = CounterStage::on(side, &LATCH);
-    assert_eq!(stage.latch_since(None), LatchState::Opened);
+    let counter = ClockedCounter::on(side, &LATCH);
+    assert_eq!(counter.latch_since(None), LatchState::Opened);
 
-    stage.operate(Action::SetCount(1));
-    assert_eq!(stage.latch_since(None), LatchState::Closed(1));
+    counter.operate(Action::SetCount(1));
+    assert_eq!(counter.latch_since(None), LatchState::Closed(1));
 
-    let looked = stage.now();
-    stage.pass(1);
-    stage.operate(Action::CountDown);
-    stage.operate(Action::SetCount(7));
+    let looked = counter.now();
+    counter.pass(1);
+    counter.operate(Action::CountDown);
+    counter.operate(Action::SetCount(7));
     assert_eq!(
-        stage.latch_since(Some(looked)),
+        counter.latch_since(Some(looked)),
         LatchState::Opened,
         "though it is closed again"
     );
 
-    stage.pass(1);
+    counter.pass(1);
     assert_eq!(
-        stage.latch_since(Some(stage.now())),
+        counter.latch_since(Some(counter.now())),
         LatchState::Closed(7),
         "for a later waiter"
     );
 
-    stage.pass(1);
-    stage.operate(Action::RemoveLatch);
-    assert_eq!(stage.latch_since(Some(looked)), LatchState::Removed);
+    counter.pass(1);
+    counter.operate(Action::RemoveLatch);
+    assert_eq!(counter.latch_since(Some(looked)), LatchState::Removed);
 
-    stage.pass(1);
-    let looked = stage.now();
-    stage.put_foreign("s", Foreign::Text("1".to_owned()), None);
-    assert_eq!(stage.latch_since(Some(looked)), LatchState::Closed(1));
+    counter.pass(1);
+    let looked = counter.now();
+    counter.put_foreign("s", Foreign::Text("1".to_owned()), None);
+    assert_eq!(counter.latch_since(Some(looked)), LatchState::Closed(1));
 
-    stage.remove_key("s");
-    assert_eq!(stage.latch_since(Some(looked)), LatchState::Gone);
+    counter.remove_key("s");
+    assert_eq!(counter.latch_since(Some(looked)), LatchState::Gone);
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_latch_publishes_zero_only_when_it_opens(side: Side) {
-    let stage = CounterStage::on(side, &LATCH);
-    let channel = stage.listen(stage.target.channel());
+    let counter = ClockedCounter::on(side, &LATCH);
+    let channel = counter.listen(counter.target.channel());
     let heard = || (channel.channel().messages(), channel.channel().last_message());
 
-    stage.operate(Action::CountDown);
-    stage.operate(Action::RemoveLatch);
-    stage.operate(Action::SetCount(0));
+    counter.operate(Action::CountDown);
+    counter.operate(Action::RemoveLatch);
+    counter.operate(Action::SetCount(0));
     assert_eq!(heard(), (0, None));
 
-    stage.operate(Action::SetCount(2));
+    counter.operate(Action::SetCount(2));
     assert_eq!(heard(), (1, Some(1)));
 
-    stage.operate(Action::CountDown);
+    counter.operate(Action::CountDown);
     assert_eq!(heard(), (1, Some(1)));
 
-    stage.operate(Action::CountDown);
+    counter.operate(Action::CountDown);
     assert_eq!(heard(), (2, Some(0)));
 
-    stage.operate(Action::SetCount(2));
-    stage.operate(Action::RemoveLatch);
+    counter.operate(Action::SetCount(2));
+    counter.operate(Action::RemoveLatch);
     assert_eq!(heard(), (4, Some(1)));
 }
 
 /// The scripts do not need this rule, because time passes between two steps on a real server.
 #[test]
 fn the_ends_of_a_latch_are_told_apart_while_the_time_stands_still() {
-    let stage = CounterStage::on(Side::Embedded, &LATCH);
+    let counter = ClockedCounter::on(Side::Embedded, &LATCH);
     let version_when_closed = || {
         let step = Operation::new(
-            &stage.target,
+            &counter.target,
             Action::AwaitLatch { since: None },
             &Owner::from_text("waiter"),
         );
-        let answer = stage.embedded().perform_now(step).unwrap();
+        let answer = counter.embedded().perform_now(step).unwrap();
         match answer.reply {
             Outcome::Latch {
                 state: LatchState::Closed(1),
@@ -425,7 +425,7 @@ fn the_ends_of_a_latch_are_told_apart_while_the_time_stands_still() {
         }
     };
 
-    stage.operate(Action::SetCount(1));
+    counter.operate(Action::SetCount(1));
     for (action, end) in [
         (Action::CountDown, LatchState::Opened),
         (Action::RemoveLatch, LatchState::Removed),
@@ -433,10 +433,10 @@ fn the_ends_of_a_latch_are_told_apart_while_the_time_stands_still() {
     .repeat(2)
     {
         let since = version_when_closed();
-        assert_eq!(stage.latch_since(since), LatchState::Closed(1));
+        assert_eq!(counter.latch_since(since), LatchState::Closed(1));
 
-        stage.operate(action);
-        stage.operate(Action::SetCount(1));
-        assert_eq!(stage.latch_since(since), end);
+        counter.operate(action);
+        counter.operate(Action::SetCount(1));
+        assert_eq!(counter.latch_since(since), end);
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::rwlock::sides;
 use crate::backend::embedded::tests::Foreign;
 use crate::backend::recipes::samples;
-use crate::backend::tests::stage::{Side, Stage};
+use crate::backend::tests::clocked_engine::{ClockedEngine, Side};
 use crate::base::name::Name;
 use crate::engine::{
     Acquire, Acquired, Busy, ELECTION, FENCED_MUTEX, MUTEX, ObjectSpec, PLAIN_MUTEX, SEMAPHORE, Target, Ticket,
@@ -17,7 +17,7 @@ const TOTAL_PERMITS: u32 = 3;
 
 /// A caller that remembers its ticket's number, as a dispatcher does.
 struct Caller<'a> {
-    stage: &'a Stage,
+    engine: &'a ClockedEngine,
     target: Arc<Target>,
     ticket: Ticket,
 }
@@ -29,7 +29,7 @@ impl Caller<'_> {
             total_permits: Some(TOTAL_PERMITS),
             ..Acquire::new(&self.target, &self.ticket.id, LEASE_MS)
         };
-        match self.stage.reply(step).unwrap() {
+        match self.engine.reply(step).unwrap() {
             Acquired::Busy(busy) => Some(busy),
             _ => None,
         }
@@ -52,21 +52,21 @@ impl Caller<'_> {
     }
 
     fn releases(&self) {
-        self.stage.release(&self.target, &self.ticket.id).unwrap();
+        self.engine.release(&self.target, &self.ticket.id).unwrap();
     }
 
     fn leaves(&self) {
-        self.stage
+        self.engine
             .reply(samples::return_ticket(&self.target, &self.ticket.id))
             .unwrap();
     }
 }
 
-impl Stage {
+impl ClockedEngine {
     fn caller(&self, target: &Arc<Target>, permits: u32) -> Caller<'_> {
         let id = target.spec.owner_ids.next(&self.owners, permits);
         Caller {
-            stage: self,
+            engine: self,
             target: Arc::clone(target),
             ticket: Ticket {
                 id,
@@ -104,13 +104,13 @@ fn locks() -> [Arc<Target>; 5] {
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_free_lock_is_kept_for_the_head_against_all_but_tries(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     for lock in &locks() {
-        let holder = stage.holder(lock);
-        let [mut first, mut second, mut third] = stage.waiters([lock; 3]);
+        let holder = engine.holder(lock);
+        let [mut first, mut second, mut third] = engine.waiters([lock; 3]);
         assert_eq!(first.waits(), (1, Some(1_000)));
         assert_eq!(third.waits().0, 3);
-        assert_eq!(stage.inspect(lock).waiting[1].owner, second.ticket.id.as_str());
+        assert_eq!(engine.inspect(lock).waiting[1].owner, second.ticket.id.as_str());
 
         holder.releases();
         assert_eq!(second.waits(), (1, Some(251)));
@@ -119,44 +119,44 @@ fn a_free_lock_is_kept_for_the_head_against_all_but_tries(side: Side) {
         holder.releases();
 
         first.enters();
-        assert_eq!(stage.left(lock.tickets_key()), Some(2_000), "its turn has ended");
+        assert_eq!(engine.left(lock.tickets_key()), Some(2_000), "its turn has ended");
         first.releases();
         for next in [second, third] {
             next.enters();
             next.releases();
         }
-        assert_eq!(stage.left(lock.tickets_key()), None);
+        assert_eq!(engine.left(lock.tickets_key()), None);
     }
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn the_queue_binds_once_its_head_has_waited_for_ten_milliseconds(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let lock = &named(&FENCED_MUTEX);
-    let mut holder = stage.holder(lock);
-    stage.caller(lock, 1).waits();
+    let mut holder = engine.holder(lock);
+    engine.caller(lock, 1).waits();
 
-    stage.pass(9);
+    engine.pass(9);
     holder.releases();
     holder.enters();
 
-    stage.pass(1);
+    engine.pass(1);
     holder.releases();
     holder.waits();
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn all_dead_waiters_cost_one_turn_and_the_living_keep_their_order(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let lock = &named(&FENCED_MUTEX);
-    let holder = stage.holder(lock);
-    let [_, _, mut first, _, mut second, mut third] = stage.waiters([lock; 6]);
+    let holder = engine.holder(lock);
+    let [_, _, mut first, _, mut second, mut third] = engine.waiters([lock; 6]);
 
     holder.releases();
     assert_eq!(first.waits(), (2, Some(251)));
-    stage.pass(200);
+    engine.pass(200);
     assert_eq!(second.waits(), (4, Some(51)));
-    stage.pass(50);
+    engine.pass(50);
 
     first.enters();
     assert_eq!([third.waits().0, second.waits().0, third.waits().0], [1, 1, 2]);
@@ -164,12 +164,12 @@ fn all_dead_waiters_cost_one_turn_and_the_living_keep_their_order(side: Side) {
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn only_the_head_reserves_all_of_its_permits(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let semaphore = &named(&SEMAPHORE);
-    let holders = [(); 3].map(|()| stage.holder(semaphore));
-    let [mut head, mut pair, mut single] = [2, 2, 1].map(|permits| stage.caller(semaphore, permits));
+    let holders = [(); 3].map(|()| engine.holder(semaphore));
+    let [mut head, mut pair, mut single] = [2, 2, 1].map(|permits| engine.caller(semaphore, permits));
     assert_eq!([head.waits().0, pair.waits().0, single.waits().0], [1, 2, 3]);
-    stage.pass(10);
+    engine.pass(10);
 
     holders[0].releases();
     assert_eq!(single.waits(), (2, Some(1_991)), "the head's turn has not begun");
@@ -181,32 +181,32 @@ fn only_the_head_reserves_all_of_its_permits(side: Side) {
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_call_for_more_than_the_total_takes_no_ticket(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let semaphore = &named(&SEMAPHORE);
-    let greedy = stage.caller(semaphore, TOTAL_PERMITS + 1);
+    let greedy = engine.caller(semaphore, TOTAL_PERMITS + 1);
 
     assert_eq!(
         greedy.ask_as(TicketRole::Joins(greedy.ticket.clone())).unwrap().rank,
         None
     );
-    assert_eq!(stage.left(semaphore.tickets_key()), None);
+    assert_eq!(engine.left(semaphore.tickets_key()), None);
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_queue_key_of_another_type_stays_and_blocks_nobody(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     for lock in &locks() {
-        stage.put_foreign(lock.tickets_key(), Foreign::Text("data".to_owned()), None);
-        let holder = stage.holder(lock);
-        let waiter = stage.caller(lock, 1);
-        let before = stage.dump();
+        engine.put_foreign(lock.tickets_key(), Foreign::Text("data".to_owned()), None);
+        let holder = engine.holder(lock);
+        let waiter = engine.caller(lock, 1);
+        let before = engine.dump();
 
         assert_eq!(
             waiter.ask_as(TicketRole::Joins(waiter.ticket.clone())).unwrap().rank,
             None
         );
         waiter.leaves();
-        assert_eq!(stage.dump(), before);
+        assert_eq!(engine.dump(), before);
 
         holder.releases();
         waiter.enters();
@@ -215,13 +215,18 @@ fn a_queue_key_of_another_type_stays_and_blocks_nobody(side: Side) {
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn readers_come_after_a_writer_that_waits(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let (read, write) = &sides("a");
-    let reader = stage.holder(read);
-    let [writer, mut late] = stage.waiters([write, read]);
-    let writes: Vec<_> = stage.inspect(read).waiting.iter().map(|waiter| waiter.writes).collect();
+    let reader = engine.holder(read);
+    let [writer, mut late] = engine.waiters([write, read]);
+    let writes: Vec<_> = engine
+        .inspect(read)
+        .waiting
+        .iter()
+        .map(|waiter| waiter.writes)
+        .collect();
     assert_eq!(writes, [true, false]);
-    assert!(stage.caller(read, 1).ask_as(TicketRole::Ignores).is_some());
+    assert!(engine.caller(read, 1).ask_as(TicketRole::Ignores).is_some());
     assert_eq!(late.waits(), (2, Some(1_981)));
 
     // A current reader's retry is still granted.
@@ -232,49 +237,49 @@ fn readers_come_after_a_writer_that_waits(side: Side) {
     writer.enters();
     writer.releases();
     late.enters();
-    assert!(stage.inspect(read).waiting.is_empty());
+    assert!(engine.inspect(read).waiting.is_empty());
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn the_ticket_of_a_dead_writer_expires(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let (read, write) = &sides("a");
-    stage.holder(read);
-    let [_, mut late] = stage.waiters([write, read]);
+    engine.holder(read);
+    let [_, mut late] = engine.waiters([write, read]);
 
-    stage.pass(1_979);
+    engine.pass(1_979);
     late.waits();
-    stage.pass(1);
+    engine.pass(1);
     late.enters();
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn each_writer_and_the_last_of_a_group_of_readers_signal_when_they_leave(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let (read, write) = &sides("a");
-    let heard = stage.listen(read.channel());
-    stage.holder(read);
-    let [one, two, reader, last_reader] = stage.waiters([write, write, read, read]);
+    let heard = engine.listen(read.channel());
+    engine.holder(read);
+    let [one, two, reader, last_reader] = engine.waiters([write, write, read, read]);
 
     for (waiter, messages) in [(&reader, 0), (&last_reader, 1), (&two, 2), (&two, 2), (&one, 3)] {
         waiter.leaves();
         assert_eq!(heard.channel().messages(), messages);
     }
-    stage.holder(read);
+    engine.holder(read);
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn readers_that_wait_together_enter_together_before_the_next_writer(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let (read, write) = &sides("a");
-    let writer = stage.holder(write);
-    let [one, mut next, two] = stage.waiters([read, write, read]);
+    let writer = engine.holder(write);
+    let [one, mut next, two] = engine.waiters([read, write, read]);
     writer.releases();
     next.waits();
 
     // The group may now enter, so it takes no newcomer.
     one.enters();
-    let [mut late] = stage.waiters([read]);
+    let [mut late] = engine.waiters([read]);
     two.enters();
     one.releases();
     two.releases();
@@ -285,42 +290,42 @@ fn readers_that_wait_together_enter_together_before_the_next_writer(side: Side) 
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn readers_that_died_waiting_cost_writers_one_turn(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let (read, write) = &sides("a");
-    let writer = stage.holder(write);
-    stage.waiters([read; 3]);
+    let writer = engine.holder(write);
+    engine.waiters([read; 3]);
     writer.releases();
 
     assert_eq!(writer.ask_as(TicketRole::Respects).unwrap().time_left_ms, Some(250));
-    stage.pass(250);
+    engine.pass(250);
     writer.enters();
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_reader_that_enters_does_not_prolong_the_turn_of_a_dead_one(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let (read, write) = &sides("a");
-    let writer = stage.holder(write);
-    let [_dead, living] = stage.waiters([read; 2]);
+    let writer = engine.holder(write);
+    let [_dead, living] = engine.waiters([read; 2]);
     writer.releases();
     assert_eq!(writer.ask_as(TicketRole::Respects).unwrap().time_left_ms, Some(250));
 
     living.enters();
     living.releases();
-    stage.pass(250);
+    engine.pass(250);
 
     assert_eq!(writer.ask_as(TicketRole::Respects), None);
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_reader_keeps_its_turn_when_the_clock_has_stepped_back(side: Side) {
-    let stage = Stage::on(side);
+    let engine = ClockedEngine::on(side);
     let (read, write) = &sides("a");
-    let mut writer = stage.holder(write);
-    let mut reader = stage.caller(read, 1);
-    reader.ticket.number = Some(stage.now() + 3_600_000_000);
+    let mut writer = engine.holder(write);
+    let mut reader = engine.caller(read, 1);
+    reader.ticket.number = Some(engine.now() + 3_600_000_000);
     reader.waits();
-    stage.pass(1);
+    engine.pass(1);
 
     writer.releases();
     writer.waits();

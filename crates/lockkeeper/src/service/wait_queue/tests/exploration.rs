@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Bench, trying, waiting};
+use super::{ClockedQueue, trying, waiting};
 use crate::base::clock::Moment;
 use crate::base::token::Token;
 use crate::engine::{
@@ -69,7 +69,7 @@ enum Sent {
 }
 
 struct Model {
-    bench: Bench,
+    queue: ClockedQueue,
     subscription: Subscription,
     dispatcher: Task,
     is_woken: bool,
@@ -91,12 +91,12 @@ impl Model {
         let subscription = Arc::new(SignalTable::new(|_| {})).subscribe("releases");
         subscription.channel().set_live(true);
 
-        let mut bench = Bench::new(spec);
-        bench.settings.handoff.count = 2;
+        let mut queue = ClockedQueue::new(spec);
+        queue.settings.handoff.count = 2;
 
         Self {
-            budget_since: bench.now(),
-            bench,
+            budget_since: queue.now(),
+            queue,
             subscription,
             dispatcher: Task::Stopped,
             is_woken: false,
@@ -116,12 +116,12 @@ impl Model {
         assert!(
             holds,
             "{rule}: {} after {:?}",
-            self.bench.target.spec.kind, self.history
+            self.queue.target.spec.kind, self.history
         );
     }
 
     fn holds_mutex(&self) -> bool {
-        self.bench.target.spec != &SEMAPHORE && self.guards.iter().any(|hold| hold.is_live())
+        self.queue.target.spec != &SEMAPHORE && self.guards.iter().any(|hold| hold.is_live())
     }
 
     fn allows(&self, event: Event) -> bool {
@@ -133,7 +133,7 @@ impl Model {
                 Task::Ready => true,
                 Task::Asleep(pause, hold) => {
                     self.is_woken
-                        || pause.is_over(self.bench.now())
+                        || pause.is_over(self.queue.now())
                         || pause
                             .seen
                             .is_some_and(|seen| !self.subscription.channel().is_unchanged(seen))
@@ -155,28 +155,28 @@ impl Model {
 
     fn apply(&mut self, event: Event) {
         self.history.push(event);
-        let now = self.bench.now();
+        let now = self.queue.now();
 
         match event {
             Event::Lock | Event::TryLock => self.arrive(event == Event::Lock),
-            Event::CancelHead => _ = self.bench.state.leave(&self.waiters.pop_front().unwrap()),
+            Event::CancelHead => _ = self.queue.state.leave(&self.waiters.pop_front().unwrap()),
             Event::Dispatch => self.dispatch(),
             Event::Grant | Event::Busy | Event::Fail => self.reply(event),
             Event::Signal => self.subscription.channel().signal(),
             Event::Unlock => {
                 let hold = self.guards.pop_front().unwrap();
-                self.hand_off_or_release(&hold, self.bench.target.hands_off_locally() && hold.is_live());
+                self.hand_off_or_release(&hold, self.queue.target.hands_off_locally() && hold.is_live());
             }
             Event::ReleaseReply => {
                 self.releases -= 1;
                 let freed = Some(Released::Freed { receivers: 0 });
-                self.bench.state.released(freed, &self.bench.settings, now);
+                self.queue.state.released(freed, &self.queue.settings, now);
             }
             Event::Lose => self.guards[0].lose(LossReason::GoneOnServer),
-            Event::Tick => self.bench.now += self.tick_ms,
+            Event::Tick => self.queue.now += self.tick_ms,
         }
 
-        let commands = std::mem::take(&mut self.bench.state.commands);
+        let commands = std::mem::take(&mut self.queue.state.commands);
         self.check(commands.fail.is_empty(), "a short outage fails no waiter");
         self.is_woken |= commands.wake_dispatcher;
         if commands.start_dispatcher {
@@ -187,12 +187,12 @@ impl Model {
         let is_running = !matches!(self.dispatcher, Task::Stopped);
         self.check(is_running || self.waiters.is_empty(), "waiters have a dispatcher");
         let in_flight = (is_running || !self.sent.is_empty(), self.releases > 0);
-        let counted = (self.bench.state.is_attempting(), self.bench.state.is_releasing());
+        let counted = (self.queue.state.is_attempting(), self.queue.state.is_releasing());
         self.check(counted == in_flight, "all requests are counted");
     }
 
     fn arrive(&mut self, waits: bool) {
-        match self.bench.arrive(&if waits { waiting() } else { trying() }) {
+        match self.queue.arrive(&if waits { waiting() } else { trying() }) {
             Admission::Direct(role) => {
                 self.check(!self.holds_mutex(), "no request is sent for a held mutex");
                 self.check(!waits || self.waiters.is_empty(), "a new waiter does not overtake");
@@ -212,16 +212,16 @@ impl Model {
     fn dispatch(&mut self) {
         self.is_woken = false;
         let channel = self.subscription.channel();
-        self.dispatcher = match self.bench.next() {
+        self.dispatcher = match self.queue.next() {
             DispatcherStep::Stop(_) => Task::Stopped,
             DispatcherStep::TakeBack(_) => panic!("a guard in use is taken back after {:?}", self.history),
             DispatcherStep::Pause(pause, hold) => Task::Asleep(pause, hold),
             DispatcherStep::Subscribe(topic) => {
-                self.bench.state.subscribed(topic, channel);
+                self.queue.state.subscribed(topic, channel);
                 Task::Ready
             }
             DispatcherStep::Attempt(waiter, plan) => {
-                let is_releasing = self.bench.target.spec != &SEMAPHORE && self.releases > 0;
+                let is_releasing = self.queue.target.spec != &SEMAPHORE && self.releases > 0;
                 self.check(!self.holds_mutex() && !is_releasing, "attempts follow the release");
                 self.sent
                     .push_back(Sent::Dispatched(waiter, plan.block, channel.seen(Audience::All)));
@@ -231,19 +231,19 @@ impl Model {
     }
 
     fn reply(&mut self, event: Event) {
-        let now = self.bench.now();
+        let now = self.queue.now();
         let (waiter, seen) = match self.sent.pop_front().unwrap() {
             Sent::Direct { role, waits } => {
-                self.bench.state.end_direct(role);
+                self.queue.state.end_direct(role);
                 if event == Event::Grant {
                     let hold = self.grant(1);
-                    let token = self.bench.state.next_token(&hold);
+                    let token = self.queue.state.next_token(&hold);
                     return self.add_guard(&hold, token);
                 } else if !waits {
                     return;
                 }
 
-                let waiter = self.bench.state.enqueue_first(&waiting(), now);
+                let waiter = self.queue.state.enqueue_first(&waiting(), now);
                 self.waiters.push_front(Arc::clone(&waiter));
                 (waiter, None)
             }
@@ -257,7 +257,7 @@ impl Model {
             }
         };
 
-        let Bench { state, settings, .. } = &mut self.bench;
+        let ClockedQueue { state, settings, .. } = &mut self.queue;
         if event == Event::Busy {
             state.found_busy(&waiter, Busy::until(None), seen, settings, now);
         } else {
@@ -267,35 +267,35 @@ impl Model {
     }
 
     fn grant(&mut self, block: u32) -> Arc<Hold> {
-        self.budget_since = self.bench.now();
+        self.budget_since = self.queue.now();
         let first_token = self.last_reserved_token + 1;
         self.last_reserved_token += u64::from(block);
-        self.bench.grant_tokens(&waiting(), first_token, block)
+        self.queue.grant_tokens(&waiting(), first_token, block)
     }
 
     fn hand_off_or_release(&mut self, hold: &Arc<Hold>, may_hand_off: bool) {
-        let now = self.bench.now();
-        if may_hand_off && let Some((waiter, token)) = self.bench.state.hand_off(hold, &self.bench.settings, now) {
+        let now = self.queue.now();
+        if may_hand_off && let Some((waiter, token)) = self.queue.state.hand_off(hold, &self.queue.settings, now) {
             let head = self.waiters.pop_front().unwrap();
             self.check(Arc::ptr_eq(&head, &waiter), "waiters are served in order");
-            let is_in_budget = now.since(self.budget_since) <= self.bench.settings.handoff.time;
+            let is_in_budget = now.since(self.budget_since) <= self.queue.settings.handoff.time;
             self.check(is_in_budget, "local hand-offs stay within the budget");
             waiter.take();
             return self.add_guard(hold, token);
         }
 
         let is_known = self
-            .bench
+            .queue
             .state
             .unreleased_holds()
             .any(|other| Arc::ptr_eq(other, hold));
         self.check(is_known, "the queue knows a hold until its release");
 
         if hold.mark_released(now).is_ok() {
-            self.bench.state.release_hold(hold, now);
+            self.queue.state.release_hold(hold, now);
             self.releases += 1;
         } else {
-            self.bench.state.abandon_hold(hold, now);
+            self.queue.state.abandon_hold(hold, now);
         }
     }
 
@@ -311,7 +311,7 @@ impl Model {
         self.apply(Event::Signal);
         if self.history.contains(&Event::Fail) {
             // Skip the longest backoff.
-            self.bench.now += 1_000;
+            self.queue.now += 1_000;
         }
 
         let progress = [Event::Dispatch, Event::Unlock, Event::ReleaseReply, Event::Grant];
@@ -362,7 +362,7 @@ fn random_orders_with_local_handoffs_keep_the_rules() {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut model = Model::new(&MUTEX);
         model.tick_ms = 1;
-        model.bench.settings.handoff.count = 6;
+        model.queue.settings.handoff.count = 6;
 
         for _ in 0..120 {
             let mut events = model.allowed();

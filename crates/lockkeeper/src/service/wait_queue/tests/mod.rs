@@ -37,14 +37,14 @@ static CORE: LazyLock<Arc<Core>> = LazyLock::new(|| {
 });
 
 /// A queue state with a manual clock in milliseconds.
-struct Bench {
+struct ClockedQueue {
     state: QueueState,
     target: Arc<Target>,
     settings: Settings,
     now: u64,
 }
 
-impl Bench {
+impl ClockedQueue {
     fn new(kind: &'static ObjectSpec) -> Self {
         let target = Arc::new(Target::new(kind, Name::new("seat").unwrap()));
         Self {
@@ -127,153 +127,153 @@ fn polling(polling: Polling) -> Request {
 
 #[test]
 fn the_first_caller_asks_and_later_ones_wait_for_the_outcome() {
-    let mut bench = Bench::new(&MUTEX);
-    assert!(matches!(bench.arrive(&waiting()), Admission::Direct(DirectRole::First)));
-    assert!(matches!(bench.arrive(&waiting()), Admission::Queued(_)));
-    assert!(bench.state.commands.start_dispatcher);
-    assert!(bench.is_pausing());
+    let mut queue = ClockedQueue::new(&MUTEX);
+    assert!(matches!(queue.arrive(&waiting()), Admission::Direct(DirectRole::First)));
+    assert!(matches!(queue.arrive(&waiting()), Admission::Queued(_)));
+    assert!(queue.state.commands.start_dispatcher);
+    assert!(queue.is_pausing());
 
     // A direct attempt that is no longer polled does not block the queue.
-    bench.now += 60_000;
-    bench.attempted();
+    queue.now += 60_000;
+    queue.attempted();
 }
 
 #[test]
 fn a_try_does_not_ask_while_this_process_holds_the_lock() {
-    let mut bench = Bench::new(&MUTEX);
-    bench.grant(&waiting());
-    assert!(matches!(bench.arrive(&trying()), Admission::Busy(Some(_))));
+    let mut queue = ClockedQueue::new(&MUTEX);
+    queue.grant(&waiting());
+    assert!(matches!(queue.arrive(&trying()), Admission::Busy(Some(_))));
 
     // A doubtful hold needs a request.
-    bench.now += 15_000;
+    queue.now += 15_000;
     assert!(matches!(
-        bench.arrive(&trying()),
+        queue.arrive(&trying()),
         Admission::Direct(DirectRole::Independent)
     ));
 }
 
 #[test]
 fn a_try_does_not_overtake_waiters() {
-    let mut bench = Bench::new(&FENCED_MUTEX);
-    assert!(matches!(bench.arrive(&waiting()), Admission::Direct(_)));
-    bench.state.end_direct(DirectRole::First);
-    let hold = bench.grant(&waiting());
-    let waiter = bench.queued(&waiting());
+    let mut queue = ClockedQueue::new(&FENCED_MUTEX);
+    assert!(matches!(queue.arrive(&waiting()), Admission::Direct(_)));
+    queue.state.end_direct(DirectRole::First);
+    let hold = queue.grant(&waiting());
+    let waiter = queue.queued(&waiting());
 
-    bench.state.release_hold(&hold, bench.now());
-    bench.state.released(
+    queue.state.release_hold(&hold, queue.now());
+    queue.state.released(
         Some(Released::Freed { receivers: 0 }),
-        &bench.settings.clone(),
-        bench.now(),
+        &queue.settings.clone(),
+        queue.now(),
     );
-    assert!(Arc::ptr_eq(&bench.attempted(), &waiter));
+    assert!(Arc::ptr_eq(&queue.attempted(), &waiter));
 
-    bench.find_busy(&waiter);
-    assert!(matches!(bench.arrive(&trying()), Admission::Busy(_)));
+    queue.find_busy(&waiter);
+    assert!(matches!(queue.arrive(&trying()), Admission::Busy(_)));
 
-    bench.now += 200;
+    queue.now += 200;
     assert!(matches!(
-        bench.arrive(&trying()),
+        queue.arrive(&trying()),
         Admission::Direct(DirectRole::Independent)
     ));
 }
 
 #[test]
 fn a_busy_reply_concerns_only_the_caller_who_asked() {
-    let mut bench = Bench::new(&SEMAPHORE);
-    assert!(matches!(bench.arrive(&waiting()), Admission::Direct(_)));
-    let greedy = bench.state.enqueue_first(&waiting().with_permits(5), bench.now());
-    let modest = bench.queued(&waiting());
-    assert!(Arc::ptr_eq(&bench.attempted(), &greedy));
-    assert!(!bench.state.commands.wake_dispatcher);
+    let mut queue = ClockedQueue::new(&SEMAPHORE);
+    assert!(matches!(queue.arrive(&waiting()), Admission::Direct(_)));
+    let greedy = queue.state.enqueue_first(&waiting().with_permits(5), queue.now());
+    let modest = queue.queued(&waiting());
+    assert!(Arc::ptr_eq(&queue.attempted(), &greedy));
+    assert!(!queue.state.commands.wake_dispatcher);
 
-    bench.state.leave(&greedy);
-    assert!(bench.state.commands.wake_dispatcher);
+    queue.state.leave(&greedy);
+    assert!(queue.state.commands.wake_dispatcher);
 
-    bench.find_busy(&greedy);
+    queue.find_busy(&greedy);
     assert!(
-        Arc::ptr_eq(&bench.attempted(), &modest),
+        Arc::ptr_eq(&queue.attempted(), &modest),
         "no attempt for one permit was made yet"
     );
 }
 
 #[test]
 fn the_last_attempt_of_one_caller_is_no_pause_for_the_next() {
-    let mut bench = Bench::new(&SEMAPHORE);
+    let mut queue = ClockedQueue::new(&SEMAPHORE);
     let once_more = polling(Polling::every(Duration::from_secs(30)).attempts(2));
-    let first = bench.state.enqueue_first(&once_more, bench.now());
-    let next = bench.queued(&waiting());
-    assert!(Arc::ptr_eq(&bench.attempted(), &first));
+    let first = queue.state.enqueue_first(&once_more, queue.now());
+    let next = queue.queued(&waiting());
+    assert!(Arc::ptr_eq(&queue.attempted(), &first));
 
-    bench.state.begin_last_attempt(&first);
-    bench.find_busy(&first);
+    queue.state.begin_last_attempt(&first);
+    queue.find_busy(&first);
     assert!(
-        matches!(&bench.state.commands.fail[..], [(waiter, Error::AttemptsExhausted { attempts: 2, .. })] if Arc::ptr_eq(waiter, &first))
+        matches!(&queue.state.commands.fail[..], [(waiter, Error::AttemptsExhausted { attempts: 2, .. })] if Arc::ptr_eq(waiter, &first))
     );
-    assert!(Arc::ptr_eq(&bench.attempted(), &next));
+    assert!(Arc::ptr_eq(&queue.attempted(), &next));
 }
 
 #[test]
 fn the_pause_of_a_polling_waiter_is_not_inherited() {
-    let mut bench = Bench::new(&MUTEX);
+    let mut queue = ClockedQueue::new(&MUTEX);
     let rarely = polling(Polling::every(Duration::from_secs(30)));
-    let first = bench.state.enqueue_first(&rarely, bench.now());
-    let next = bench.queued(&waiting());
-    assert!(Arc::ptr_eq(&bench.attempted(), &first));
+    let first = queue.state.enqueue_first(&rarely, queue.now());
+    let next = queue.queued(&waiting());
+    assert!(Arc::ptr_eq(&queue.attempted(), &first));
 
-    bench.find_busy(&first);
-    assert!(bench.is_pausing());
+    queue.find_busy(&first);
+    assert!(queue.is_pausing());
 
-    bench.state.leave(&first);
-    assert!(Arc::ptr_eq(&bench.attempted(), &next));
+    queue.state.leave(&first);
+    assert!(Arc::ptr_eq(&queue.attempted(), &next));
 }
 
 #[test]
 fn an_equal_waiter_resumes_the_pause_of_one_that_left() {
-    let mut bench = Bench::new(&MUTEX);
-    let first = bench.state.enqueue_first(&waiting(), bench.now());
-    bench.queued(&waiting());
-    bench.attempted();
-    bench.find_busy(&first);
-    bench.state.leave(&first);
-    assert!(bench.is_pausing(), "short waits must not make many requests");
+    let mut queue = ClockedQueue::new(&MUTEX);
+    let first = queue.state.enqueue_first(&waiting(), queue.now());
+    queue.queued(&waiting());
+    queue.attempted();
+    queue.find_busy(&first);
+    queue.state.leave(&first);
+    assert!(queue.is_pausing(), "short waits must not make many requests");
 }
 
 #[test]
 fn an_outage_counts_from_the_arrival_of_each_waiter() {
-    let mut bench = Bench::new(&MUTEX);
+    let mut queue = ClockedQueue::new(&MUTEX);
     let silent = || StepError::possible(Cause::no_reply("reply", "host", Duration::from_secs(2)));
-    let old = bench.state.enqueue_first(&waiting(), bench.now());
-    let fail = |bench: &mut Bench, waiter: &Arc<LocalWaiter>| {
-        let began = bench.now();
-        let settings = bench.settings.clone();
-        bench.now += 2_000;
+    let old = queue.state.enqueue_first(&waiting(), queue.now());
+    let fail = |queue: &mut ClockedQueue, waiter: &Arc<LocalWaiter>| {
+        let began = queue.now();
+        let settings = queue.settings.clone();
+        queue.now += 2_000;
         let failures = FailureStreak::of(silent(), began);
-        bench.state.failed(waiter, failures, &settings, bench.now());
+        queue.state.failed(waiter, failures, &settings, queue.now());
     };
 
-    fail(&mut bench, &old);
-    bench.now += 7_500;
-    let new = bench.queued(&waiting());
-    fail(&mut bench, &old);
+    fail(&mut queue, &old);
+    queue.now += 7_500;
+    let new = queue.queued(&waiting());
+    fail(&mut queue, &old);
     assert!(
-        matches!(&bench.state.commands.fail[..], [(waiter, Error::Unreachable { .. })] if Arc::ptr_eq(waiter, &old))
+        matches!(&queue.state.commands.fail[..], [(waiter, Error::Unreachable { .. })] if Arc::ptr_eq(waiter, &old))
     );
-    assert!(Arc::ptr_eq(&bench.state.commands.fail[0].0, &old) && !Arc::ptr_eq(&old, &new));
-    assert!(bench.state.has_waiters());
+    assert!(Arc::ptr_eq(&queue.state.commands.fail[0].0, &old) && !Arc::ptr_eq(&old, &new));
+    assert!(queue.state.has_waiters());
 }
 
 #[test]
 fn a_waiter_behind_an_unanswered_release_learns_the_name_and_the_server() {
-    let mut bench = Bench::new(&MUTEX);
-    bench.settings.servers = "host:6379".into();
-    let hold = bench.grant(&waiting());
-    bench.queued(&waiting());
-    bench.state.release_hold(&hold, bench.now());
+    let mut queue = ClockedQueue::new(&MUTEX);
+    queue.settings.servers = "host:6379".into();
+    let hold = queue.grant(&waiting());
+    queue.queued(&waiting());
+    queue.state.release_hold(&hold, queue.now());
 
-    bench.now += 60_000;
-    assert!(bench.is_pausing());
-    let (_, error) = &bench.state.commands.fail[0];
+    queue.now += 60_000;
+    assert!(queue.is_pausing());
+    let (_, error) = &queue.state.commands.fail[0];
     assert_eq!(
         error.to_string(),
         "the server could not be reached while waiting for \"seat\": timed out after 60s with no reply from host:6379"
@@ -282,19 +282,19 @@ fn a_waiter_behind_an_unanswered_release_learns_the_name_and_the_server() {
 
 #[test]
 fn an_outage_counts_from_an_answer_to_others_in_the_middle_of_an_attempt() {
-    let mut bench = Bench::new(&MUTEX);
-    let waiter = bench.state.enqueue_first(&waiting(), bench.now());
+    let mut queue = ClockedQueue::new(&MUTEX);
+    let waiter = queue.state.enqueue_first(&waiting(), queue.now());
     let silence = StepError::possible(Cause::no_reply("reply", "host", Duration::from_secs(2)));
-    let settings = bench.settings.clone();
+    let settings = queue.settings.clone();
     let mut answered = Moment::ZERO;
 
     // Each request times out. The flag says whether the server has just answered another one.
     let mut outlasts = |requests: &[bool]| {
         let mut failures = None;
         for &is_busy in requests {
-            let sent = bench.now();
-            bench.now += 2_000;
-            answered = if is_busy { bench.now() } else { answered };
+            let sent = queue.now();
+            queue.now += 2_000;
+            answered = if is_busy { queue.now() } else { answered };
             failures = Some(
                 FailureStreak::of(silence.clone(), sent)
                     .beside_answer(answered)
@@ -302,8 +302,8 @@ fn an_outage_counts_from_an_answer_to_others_in_the_middle_of_an_attempt() {
             );
         }
 
-        bench.state.failed(&waiter, failures.unwrap(), &settings, bench.now());
-        bench.state.has_waiters()
+        queue.state.failed(&waiter, failures.unwrap(), &settings, queue.now());
+        queue.state.has_waiters()
     };
 
     assert!(outlasts(&[false; 3]));
@@ -314,53 +314,53 @@ fn an_outage_counts_from_an_answer_to_others_in_the_middle_of_an_attempt() {
 
 #[test]
 fn a_guard_that_is_not_picked_up_is_taken_back() {
-    let mut bench = Bench::new(&MUTEX);
-    let waiter = bench.state.enqueue_first(&waiting(), bench.now());
-    bench.attempted();
+    let mut queue = ClockedQueue::new(&MUTEX);
+    let waiter = queue.state.enqueue_first(&waiting(), queue.now());
+    queue.attempted();
 
-    let hold = bench.grant(&waiting());
-    let settings = bench.settings.clone();
-    let (next, token) = bench.state.hand_off(&hold, &settings, bench.now()).unwrap();
+    let hold = queue.grant(&waiting());
+    let settings = queue.settings.clone();
+    let (next, token) = queue.state.hand_off(&hold, &settings, queue.now()).unwrap();
     assert!(Arc::ptr_eq(&next, &waiter) && token.get() == 7);
-    assert!(bench.is_pausing());
+    assert!(queue.is_pausing());
 
-    bench.now += 1_000;
-    assert!(matches!(bench.next(), DispatcherStep::TakeBack(late) if Arc::ptr_eq(&late, &waiter)));
+    queue.now += 1_000;
+    assert!(matches!(queue.next(), DispatcherStep::TakeBack(late) if Arc::ptr_eq(&late, &waiter)));
 
     // The queue is empty, so the keeper can close.
-    bench.state.release_hold(&hold, bench.now());
-    assert!(matches!(bench.next(), DispatcherStep::Stop(None)));
+    queue.state.release_hold(&hold, queue.now());
+    assert!(matches!(queue.next(), DispatcherStep::Stop(None)));
 }
 
 #[test]
 fn a_hold_is_released_once() {
-    let mut bench = Bench::new(&COUNTING_SEMAPHORE);
-    let hold = bench.grant(&waiting());
-    hold.interrupt(LossReason::KeeperClosed, bench.now());
-    assert_eq!(hold.mark_released(bench.now()), Err(LossReason::KeeperClosed));
+    let mut queue = ClockedQueue::new(&COUNTING_SEMAPHORE);
+    let hold = queue.grant(&waiting());
+    hold.interrupt(LossReason::KeeperClosed, queue.now());
+    assert_eq!(hold.mark_released(queue.now()), Err(LossReason::KeeperClosed));
     assert!(hold.users.begin_wait() && !hold.users.begin_wait());
 }
 
 #[test]
 fn revoking_a_waiter_does_not_hide_a_release() {
-    let mut bench = Bench::new(&WRITER);
-    let settings = bench.settings.clone();
+    let mut queue = ClockedQueue::new(&WRITER);
+    let settings = queue.settings.clone();
     for reply in [Some(Released::Freed { receivers: 1 }), Some(Released::NotThere)] {
-        bench.state.begin_release(bench.now());
-        bench.state.released(reply, &settings, bench.now());
+        queue.state.begin_release(queue.now());
+        queue.state.released(reply, &settings, queue.now());
     }
-    assert_eq!(bench.state.last_release, Some(super::ReleaseOutcome::Freed));
+    assert_eq!(queue.state.last_release, Some(super::ReleaseOutcome::Freed));
 }
 
 #[test]
 fn only_a_semaphore_asks_for_as_many_waiters_as_were_just_granted_or_released() {
     for (spec, expected) in [(&SEMAPHORE, [0, 3, 0, 2, 0, 5]), (&WRITER, [0; 6])] {
-        let mut bench = Bench::new(spec);
-        let head = bench.state.enqueue_first(&waiting(), bench.now());
+        let mut queue = ClockedQueue::new(spec);
+        let head = queue.state.enqueue_first(&waiting(), queue.now());
         let mut requests = vec![waiting(); 8];
         requests[5] = waiting().with_permits(2);
         for request in &requests {
-            bench.queued(request);
+            queue.queued(request);
         }
 
         let mut found = Vec::new();
@@ -374,21 +374,21 @@ fn only_a_semaphore_asks_for_as_many_waiters_as_were_just_granted_or_released() 
             (9, false, 0),
         ] {
             for _ in 0..grants {
-                bench.grant(&waiting());
+                queue.grant(&waiting());
             }
             if is_busy {
-                bench
+                queue
                     .state
-                    .found_busy(&head, Busy::until(None), None, &bench.settings, bench.now());
+                    .found_busy(&head, Busy::until(None), None, &queue.settings, queue.now());
             }
             for _ in 0..releases {
                 let freed = Some(Released::Freed { receivers: 0 });
-                bench.state.released(freed, &bench.settings, bench.now());
+                queue.state.released(freed, &queue.settings, queue.now());
             }
 
-            let subscription = crate::engine::Engine::subscribe(&*CORE.engine, &bench.target, &Topic::CHANGE);
-            bench.state.subscribed(Topic::CHANGE, subscription.channel());
-            if let DispatcherStep::Attempt(_, plan) = bench.next() {
+            let subscription = crate::engine::Engine::subscribe(&*CORE.engine, &queue.target, &Topic::CHANGE);
+            queue.state.subscribed(Topic::CHANGE, subscription.channel());
+            if let DispatcherStep::Attempt(_, plan) = queue.next() {
                 found.push(plan.followers);
             }
         }

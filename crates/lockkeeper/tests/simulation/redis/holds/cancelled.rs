@@ -7,7 +7,7 @@ use lockkeeper::{Layout, Lease, Mutex};
 use tokio::time::{sleep, timeout};
 
 use crate::fixture::{
-    Bed, Client, LAYOUTS, ROUND_TRIP, acquires, locking, ms, releases, renewals, secs, succeeding, timed,
+    Client, LAYOUTS, ROUND_TRIP, SimulatedRedis, acquires, locking, ms, releases, renewals, secs, succeeding, timed,
 };
 
 const NAME: &str = "held";
@@ -55,10 +55,10 @@ enum Sending {
 /// Drops each call while the network holds its first request or the reply.
 async fn drop_while_held(layout: Layout, held: Held) {
     use Sending::{Extend, Lock, Run, TryLock, Unlock};
-    let bed = Bed::new(layout);
-    let other = bed.client().mutex(NAME);
+    let redis = SimulatedRedis::new(layout);
+    let other = redis.client().mutex(NAME);
     for call in [Lock, TryLock, Run, Unlock, Extend] {
-        let client = bed.client_within(RESPONSE_TIMEOUT);
+        let client = redis.client_within(RESPONSE_TIMEOUT);
         let mutex = client.mutex(NAME);
         let (guard, request) = match call {
             Unlock => (mutex.lock().await.ok(), releases(NAME)),
@@ -88,7 +88,7 @@ async fn drop_while_held(layout: Layout, held: Held) {
         is_free(&other, &call).await;
         is_free(&mutex, &call).await;
         sleep(RESPONSE_TIMEOUT).await;
-        bed.nothing_left().await;
+        redis.assert_nothing_left().await;
         let (report, took) = timed(client.close()).await;
         assert_eq!((report.unconfirmed, took), (vec![], Duration::ZERO), "{call:?}");
     }
@@ -107,15 +107,15 @@ async fn a_call_dropped_before_its_held_request_leaves_nothing(layout: Layout) {
 /// The waiter is dropped while the network holds its acquire request or the reply.
 #[test(paused, model = LAYOUTS)]
 async fn a_waiter_dropped_as_it_is_granted_leaves_nothing(layout: Layout) {
-    let bed = Bed::new(layout);
-    let other = bed.client().mutex(NAME);
+    let redis = SimulatedRedis::new(layout);
+    let other = redis.client().mutex(NAME);
     for held in [Held::Request, Held::Reply] {
-        let client = bed.client_within(RESPONSE_TIMEOUT);
+        let client = redis.client_within(RESPONSE_TIMEOUT);
         // A fixed lease makes the waiter send a request even after a remote hand-off.
         let mutex = client.mutex(NAME).lease(Lease::fixed(secs(30)));
         let guard = other.lock().await.unwrap();
         let waiting = locking(&mutex);
-        bed.somebody_listens(NAME).await;
+        redis.wait_for_subscriber(NAME).await;
         let rule = held.first_of(&client, acquires(NAME));
         guard.unlock().await.unwrap();
         rule.fired().await;
@@ -125,7 +125,7 @@ async fn a_waiter_dropped_as_it_is_granted_leaves_nothing(layout: Layout) {
         rule.release();
         sleep(TWO_RETRIES).await;
         is_free(&mutex, &held).await;
-        bed.nothing_left().await;
+        redis.assert_nothing_left().await;
         assert_eq!(client.close().await.unconfirmed, [""; 0]);
     }
 }
@@ -137,15 +137,15 @@ async fn a_waiter_dropped_at_any_time_leaves_nothing(layout: Layout) {
         .into_iter()
         .flat_map(|freed| (0..12).map(move |dropped| (freed, dropped)))
     {
-        let bed = Bed::new(layout);
-        let (mutex, other) = (bed.client().mutex(NAME), bed.client().mutex(NAME));
+        let redis = SimulatedRedis::new(layout);
+        let (mutex, other) = (redis.client().mutex(NAME), redis.client().mutex(NAME));
         let guard = other.lock().await.unwrap();
         let freeing = async {
             sleep(ms(freed)).await;
             guard.unlock().await.unwrap();
         };
         tokio::join!(biased; async { drop(timeout(ms(dropped), mutex.lock()).await) }, freeing);
-        bed.nothing_left().await;
+        redis.assert_nothing_left().await;
         is_free(&other, &(freed, dropped)).await;
         is_free(&mutex, &(freed, dropped)).await;
     }

@@ -5,17 +5,19 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, Unlocked};
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{Bed, Client, LAYOUTS, ROUND_TRIP, SteeredClock, locking, ms, secs, spawn, succeeding, timed};
+use crate::fixture::{
+    Client, LAYOUTS, ROUND_TRIP, SimulatedRedis, SteeredClock, locking, ms, secs, spawn, succeeding, timed,
+};
 
-fn steered(bed: &Bed, clock: &SteeredClock) -> Client {
-    bed.client_from(Keeper::builder().clock(clock.clone()))
+fn steered(redis: &SimulatedRedis, clock: &SteeredClock) -> Client {
+    redis.client_from(Keeper::builder().clock(clock.clone()))
 }
 
 #[test(paused, model = LAYOUTS)]
 async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
-    let bed = Bed::new(layout);
+    let redis = SimulatedRedis::new(layout);
     let clock = SteeredClock::running();
-    let client = steered(&bed, &clock);
+    let client = steered(&redis, &clock);
     let renewed = client.mutex("renewed").lock().await.unwrap();
     let fixed = client.mutex("fixed").lease(Lease::fixed(secs(600)));
     let fixed = fixed.lock().await.unwrap();
@@ -39,18 +41,18 @@ async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
     assert_eq!(woken.elapsed(), ms(900) - ROUND_TRIP, "the clock is read once a second");
     assert_lost!(renewed.unlock().await, LossReason::DeadlinePassed);
     drop(fixed);
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }
 
 #[test(paused, model = LAYOUTS)]
 async fn a_restored_machine_learns_that_its_hold_expired(layout: Layout) {
-    let bed = Bed::new(layout);
+    let redis = SimulatedRedis::new(layout);
     let clock = SteeredClock::running();
-    let mutex = steered(&bed, &clock).mutex("restored");
+    let mutex = steered(&redis, &clock).mutex("restored");
     let guard = mutex.lease(Lease::renewed(ms(900))).lock().await.unwrap();
     // Simulate a VM snapshot: the client's clock stops while the server's continues.
     clock.stop();
-    let next = timed(bed.client().mutex("restored").lock()).await.0.unwrap();
+    let next = timed(redis.client().mutex("restored").lock()).await.0.unwrap();
     assert_eq!(guard.state(), HoldState::Held, "only the token protects here");
     assert!(next.token() > guard.token());
     clock.go_on();
@@ -63,12 +65,12 @@ async fn a_restored_machine_learns_that_its_hold_expired(layout: Layout) {
 
 #[test(paused, model = LAYOUTS)]
 async fn a_slow_clock_stays_inside_the_servers_interval(layout: Layout) {
-    let bed = Bed::new(layout);
+    let redis = SimulatedRedis::new(layout);
     // Any latency would only make the key outlast the deadline by more.
-    bed.network.set_latency(Duration::ZERO);
+    redis.network.set_latency(Duration::ZERO);
     // The drift allowance covers a 1 % difference in clock rate. The margin covers more.
     for (pace, margin) in [(980_000, None), (990_000, Some(Duration::ZERO))] {
-        let client = steered(&bed, &SteeredClock::with_pace(pace));
+        let client = steered(&redis, &SteeredClock::with_pace(pace));
         for lease in [ms(100), secs(1), secs(9)] {
             let mut mutex = client.mutex("drift").lease(Lease::fixed(lease));
             if let Some(margin) = margin {
@@ -76,7 +78,7 @@ async fn a_slow_clock_stays_inside_the_servers_interval(layout: Layout) {
             }
             let guard = mutex.lock().await.unwrap();
             sleep(lease - ms(1)).await;
-            assert_eq!(bed.server().ttl("drift"), Some(ms(1)));
+            assert_eq!(redis.server().ttl("drift"), Some(ms(1)));
             let lost = HoldState::Lost(LossReason::DeadlinePassed);
             assert_eq!(guard.state(), lost, "{lease:?} at {pace}");
             sleep(ms(1)).await;
@@ -87,12 +89,12 @@ async fn a_slow_clock_stays_inside_the_servers_interval(layout: Layout) {
 /// From lukas-krecan/ShedLock#231.
 #[test(paused, model = LAYOUTS)]
 async fn clocks_of_clients_may_differ_by_hours(layout: Layout) {
-    let bed = Bed::new(layout);
+    let redis = SimulatedRedis::new(layout);
     let late = SteeredClock::running();
     late.put_forward(secs(180));
-    let first = bed.client().mutex("hours").lease(Lease::renewed(secs(120)));
+    let first = redis.client().mutex("hours").lease(Lease::renewed(secs(120)));
     let guard = first.lock().await.unwrap();
-    let second = steered(&bed, &late).mutex("hours");
+    let second = steered(&redis, &late).mutex("hours");
     for hours in [0, 1, 24] {
         late.put_forward(secs(hours * 3600));
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use lockkeeper::Layout;
 use tokio::time::sleep;
 
-use crate::fixture::{Bed, Client, acquires, ms, secs, spawn, timed};
+use crate::fixture::{Client, SimulatedRedis, acquires, ms, secs, spawn, timed};
 
 const TICKETS: &str = "lockkeeper_tickets:{a}";
 
@@ -19,18 +19,18 @@ enum Place {
 impl Place {
     const ALL: [Self; 2] = [Self::PlainLayout, Self::Quorum];
 
-    fn bed(self) -> Bed {
+    fn redis(self) -> SimulatedRedis {
         match self {
-            Self::PlainLayout => Bed::new(Layout::Plain),
-            Self::Quorum => Bed::quorum(3, Layout::Redisson),
+            Self::PlainLayout => SimulatedRedis::new(Layout::Plain),
+            Self::Quorum => SimulatedRedis::quorum(3, Layout::Redisson),
         }
     }
 }
 
 /// Starts processes near the server that keep holding "a" for `work`.
-fn contend(bed: &Bed, processes: usize, work: Duration) {
+fn contend(redis: &SimulatedRedis, processes: usize, work: Duration) {
     for _ in 0..processes {
-        let client = bed.client();
+        let client = redis.client();
         spawn(async move {
             for _ in 0..10_000 {
                 let guard = client.mutex("a").lock().await.unwrap();
@@ -41,17 +41,17 @@ fn contend(bed: &Bed, processes: usize, work: Duration) {
     }
 }
 
-fn far_client(bed: &Bed) -> Client {
-    let client = bed.client();
+fn far_client(redis: &SimulatedRedis) -> Client {
+    let client = redis.client();
     client.link.set_latency(ms(60));
     client
 }
 
 #[test(paused, model = Place::ALL)]
 async fn a_far_process_is_served_beside_six_near_ones(place: Place) {
-    let bed = place.bed();
-    contend(&bed, 6, ms(400));
-    let far = far_client(&bed);
+    let redis = place.redis();
+    contend(&redis, 6, ms(400));
+    let far = far_client(&redis);
     for _ in 0..5 {
         sleep(secs(3)).await;
         let (guard, took) = timed(far.mutex("a").max_wait(secs(60)).lock()).await;
@@ -62,23 +62,23 @@ async fn a_far_process_is_served_beside_six_near_ones(place: Place) {
 
 #[test(paused, model = Place::ALL)]
 async fn far_processes_are_all_served(place: Place) {
-    let bed = place.bed();
-    contend(&bed, 2, ms(100));
+    let redis = place.redis();
+    contend(&redis, 2, ms(100));
     let use_once = async |client: Client| {
         let guard = client.mutex("a").max_wait(secs(60)).lock().await.unwrap();
         guard.unlock().await.unwrap();
     };
-    let (_, took) = timed(join_all((0..10).map(|_| use_once(far_client(&bed))))).await;
+    let (_, took) = timed(join_all((0..10).map(|_| use_once(far_client(&redis))))).await;
     assert!(took < secs(15), "{took:?}");
 }
 
 /// The older process is so far away that each of its turns passes unused. The fenced mutex never yields.
 #[test(paused)]
 async fn a_process_that_misses_its_turns_delays_each_hold_by_one_turn() {
-    let bed = Bed::new(Layout::Redisson);
-    let near = bed.client().redisson_fenced_mutex("a");
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let near = redis.client().redisson_fenced_mutex("a");
     let mut guard = near.lock().await.unwrap();
-    let too_far = bed.client();
+    let too_far = redis.client();
     too_far.link.set_latency(ms(200));
     let older = spawn(async move { too_far.redisson_fenced_mutex("a").lock().await.map(drop) });
     sleep(secs(1)).await;
@@ -95,9 +95,9 @@ async fn a_process_that_misses_its_turns_delays_each_hold_by_one_turn() {
 
 #[test(paused)]
 async fn a_wait_for_too_many_permits_holds_up_the_queue_until_it_times_out() {
-    let bed = Bed::new(Layout::Redisson);
+    let redis = SimulatedRedis::new(Layout::Redisson);
     let [near, greedy, far] =
-        [bed.client(), bed.client(), far_client(&bed)].map(|client| client.semaphore("a").permits(2));
+        [redis.client(), redis.client(), far_client(&redis)].map(|client| client.semaphore("a").permits(2));
     let _one = near.acquire().await.unwrap();
     spawn(async move {
         for _ in 0..10_000 {
@@ -116,11 +116,11 @@ async fn a_wait_for_too_many_permits_holds_up_the_queue_until_it_times_out() {
 /// They begin to wait together, so each node sees another of them as the oldest.
 #[test(paused)]
 async fn processes_that_are_each_near_another_node_are_served() {
-    let bed = Place::Quorum.bed();
-    contend(&bed, 1, ms(400));
+    let redis = Place::Quorum.redis();
+    contend(&redis, 1, ms(400));
     sleep(ms(100)).await;
     let waits = [0, 1, 2].map(async |home| {
-        let client = bed.client();
+        let client = redis.client();
         client.link.set_latency(ms(10));
         let abroad = acquires("a").when(move |call| call.node != home);
         let _delay = client.link.on(abroad).delay_requests(ms(80));
@@ -134,11 +134,11 @@ async fn processes_that_are_each_near_another_node_are_served() {
 /// The fenced mutex never yields, so only turns delay its callers.
 #[test(paused)]
 async fn dead_waiters_cost_one_turn_together() {
-    let bed = Bed::new(Layout::Redisson);
-    let near = bed.client();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let near = redis.client();
     let mutex = near.redisson_fenced_mutex("a");
     let mut guard = mutex.lock().await.unwrap();
-    let far = [far_client(&bed), far_client(&bed)];
+    let far = [far_client(&redis), far_client(&redis)];
     for client in far.clone() {
         spawn(async move { client.redisson_fenced_mutex("a").lock().await });
         sleep(ms(300)).await;
@@ -157,26 +157,26 @@ async fn dead_waiters_cost_one_turn_together() {
         sleep(ms(600)).await;
     }
     assert_eq!(delays, [250, 0, 0]);
-    assert!(!bed.server().exists(TICKETS));
+    assert!(!redis.server().exists(TICKETS));
 }
 
 #[test(paused)]
 async fn waiting_for_one_long_term_writes_nothing() {
-    let bed = Bed::new(Layout::Redisson);
-    let (leader, candidate) = (bed.client(), bed.client());
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let (leader, candidate) = (redis.client(), redis.client());
     let _term = leader.election("a").campaign().await.unwrap();
     spawn(async move { candidate.election("a").campaign().await });
     for _ in 0..100 {
         sleep(secs(1)).await;
-        assert!(!bed.server().exists(TICKETS));
+        assert!(!redis.server().exists(TICKETS));
     }
 }
 
 #[test(paused)]
 async fn readers_wait_longer_than_a_turn_for_a_distant_writer() {
-    let bed = Bed::new(Layout::Redisson);
+    let redis = SimulatedRedis::new(Layout::Redisson);
     for _ in 0..3 {
-        let lock = bed.client().rwlock("a");
+        let lock = redis.client().rwlock("a");
         spawn(async move {
             for _ in 0..10_000 {
                 let _guard = lock.read().await.unwrap();
@@ -186,7 +186,7 @@ async fn readers_wait_longer_than_a_turn_for_a_distant_writer() {
         sleep(ms(10)).await;
     }
 
-    let writer = bed.client();
+    let writer = redis.client();
     writer.link.set_latency(ms(200));
     drop(writer.rwlock("a").max_wait(secs(4)).write().await.unwrap());
 }

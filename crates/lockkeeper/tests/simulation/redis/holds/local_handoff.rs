@@ -12,7 +12,9 @@ use lockkeeper::{
 use tokio::time::{sleep, timeout};
 
 use super::trusted;
-use crate::fixture::{Bed, Client, LAYOUTS, ROUND_TRIP, SteeredClock, acquires, ms, releases, secs, soon, timed};
+use crate::fixture::{
+    Client, LAYOUTS, ROUND_TRIP, SimulatedRedis, SteeredClock, acquires, ms, releases, secs, soon, timed,
+};
 
 type Locking<'a> = Pin<Box<dyn Future<Output = Result<MutexGuard, Error>> + 'a>>;
 
@@ -26,7 +28,7 @@ fn queued(mutex: &Mutex) -> Locking<'_> {
 
 /// A keeper with a stopped clock, whose hold has reserved a block of tokens for waiting callers.
 struct Turns {
-    bed: Bed,
+    redis: SimulatedRedis,
     keeper: Client,
     clock: SteeredClock,
     mutex: Mutex,
@@ -34,13 +36,13 @@ struct Turns {
 
 impl Turns {
     fn new(layout: Layout, builder: KeeperBuilder, lease: Lease) -> Self {
-        let bed = Bed::new(layout);
+        let redis = SimulatedRedis::new(layout);
         let clock = SteeredClock::running();
         clock.stop();
-        let keeper = bed.client_from(builder.clock(clock.clone()));
+        let keeper = redis.client_from(builder.clock(clock.clone()));
         let mutex = keeper.mutex("turns").lease(lease);
         Self {
-            bed,
+            redis,
             keeper,
             clock,
             mutex,
@@ -60,8 +62,8 @@ impl Turns {
 
     /// Last token, first token and size of the block on the server.
     fn block(&self) -> (u64, u64, u64) {
-        let server = self.bed.server();
-        let record = match self.bed.layout {
+        let server = self.redis.server();
+        let record = match self.redis.layout {
             Layout::Plain => server.text("lockkeeper_token:{turns}"),
             _ => server
                 .fields("turns")
@@ -171,7 +173,7 @@ async fn each_local_guard_has_its_whole_fixed_lease(layout: Layout) {
         assert_eq!(remaining, started - ms(15) * index, "a hand-off moves no deadline");
     }
     // The TTL includes the clock drift allowed during the hand-off budget.
-    assert_eq!(turns.bed.server().ttl("turns"), Some(ms(5051) - ROUND_TRIP / 2));
+    assert_eq!(turns.redis.server().ttl("turns"), Some(ms(5051) - ROUND_TRIP / 2));
 }
 
 /// The reply and the first guard each use less than the budget, but together they exceed it.
@@ -181,8 +183,8 @@ async fn a_slow_reply_uses_up_the_budget_of_a_fixed_lease_only(layout: Layout) {
         (Lease::fixed(secs(5)), Unlocked::Freed),
         (Lease::renewed(secs(5)), Unlocked::HandedOff),
     ] {
-        let bed = Bed::new(layout);
-        let keeper = bed.client_from(Keeper::builder().handoff_budget(ms(50), 100));
+        let redis = SimulatedRedis::new(layout);
+        let keeper = redis.client_from(Keeper::builder().handoff_budget(ms(50), 100));
         keeper.link.on(acquires("turns")).delay_replies(ms(30));
         let mutex = keeper.mutex("turns").lease(lease);
         let holder = mutex.lock().await.unwrap();
@@ -211,7 +213,7 @@ async fn a_hold_lost_by_deadline_is_not_handed_off(layout: Layout) {
         assert_ne!(second.owner(), owner, "a new hold, asked for anew");
         assert!(second.token() > token);
         assert_eq!(second.state(), HoldState::Held);
-        assert_eq!(turns.bed.server().holder("turns").as_deref(), Some(second.owner()));
+        assert_eq!(turns.redis.server().holder("turns").as_deref(), Some(second.owner()));
     }
 }
 
@@ -221,14 +223,14 @@ async fn a_hold_gone_on_the_server_is_not_handed_off(layout: Layout) {
     let turns = Turns::new(layout, builder, Lease::renewed(ms(900)));
     let (first, mut queue) = turns.begin(1).await;
     let owner = first.owner().to_owned();
-    turns.bed.server().remove("turns");
+    turns.redis.server().remove("turns");
     // Advance to the next renewal.
     turns.clock.put_forward(ms(301));
     assert_eq!(soon("the loss", first.lost()).await, LossReason::GoneOnServer);
     assert_lost!(first.unlock().await, LossReason::GoneOnServer);
     let second = soon("the second", queue.remove(0)).await.unwrap();
     assert_ne!(second.owner(), owner);
-    assert_eq!(turns.bed.server().holder("turns").as_deref(), Some(second.owner()));
+    assert_eq!(turns.redis.server().holder("turns").as_deref(), Some(second.owner()));
 }
 
 #[test(paused, model = LAYOUTS)]
@@ -238,13 +240,13 @@ async fn a_doubtful_hold_is_not_handed_off(layout: Layout) {
     let (first, mut queue) = turns.begin(1).await;
     let owner = first.owner().to_owned();
     // Advance until the renewal is overdue.
-    turns.bed.network.freeze(0);
+    turns.redis.network.freeze(0);
     turns.clock.put_forward(secs(35));
     assert_eq!(first.state(), HoldState::Doubtful);
     let unlocking = first.unlock();
     let thawing = async {
         sleep(ms(100)).await;
-        turns.bed.network.thaw(0);
+        turns.redis.network.thaw(0);
     };
     let (unlocked, ()) = tokio::join!(biased; unlocking, thawing);
     assert_eq!(unlocked.unwrap(), Unlocked::Freed);
@@ -256,9 +258,9 @@ async fn a_doubtful_hold_is_not_handed_off(layout: Layout) {
 async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
     const HOLD: Duration = ms(1);
     for (time, count, run) in [(ms(20), 1_000_000, ms(20)), (secs(10), 200, HOLD * 200)] {
-        let bed = Bed::new(layout);
-        let hot = bed.client_from(Keeper::builder().handoff_budget(time, count));
-        let (hot, other) = (hot.mutex("hot"), bed.client().mutex("hot"));
+        let redis = SimulatedRedis::new(layout);
+        let hot = redis.client_from(Keeper::builder().handoff_budget(time, count));
+        let (hot, other) = (hot.mutex("hot"), redis.client().mutex("hot"));
         let (is_over, handoffs) = (Cell::new(false), Cell::new(0));
         let hot_task = async |_| {
             while !is_over.get() {
@@ -296,8 +298,8 @@ async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
 
 #[test(paused, model = LAYOUTS)]
 async fn a_try_after_a_drop_waits_for_the_slow_release(layout: Layout) {
-    let bed = Bed::new(layout);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(layout);
+    let client = redis.client();
     let mutex = client.mutex("tried");
     client.link.on(releases("tried")).delay_requests(ms(40));
     drop(mutex.try_lock().await.unwrap());
@@ -313,10 +315,10 @@ async fn a_try_after_a_drop_waits_for_the_slow_release(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
     for first_waits in [true, false] {
-        let bed = Bed::new(layout);
-        let client = bed.client();
+        let redis = SimulatedRedis::new(layout);
+        let client = redis.client();
         let mutex = client.mutex("queue");
-        let guard = bed.client().mutex("queue").lock().await.unwrap();
+        let guard = redis.client().mutex("queue").lock().await.unwrap();
         let held = client.link.on(acquires("queue")).nth(1).hold_replies();
         let single_attempt = mutex.clone().polling(Polling::every(ms(10)).attempts(1));
         let first = queued(if first_waits { &mutex } else { &single_attempt });
@@ -335,14 +337,14 @@ async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
             );
         }
         assert!(timeout(ms(20), &mut queue[0]).await.is_err());
-        assert_ne!(bed.server().channels(), [""; 0], "the dispatcher has subscribed");
+        assert_ne!(redis.server().channels(), [""; 0], "the dispatcher has subscribed");
         guard.unlock().await.unwrap();
         for turn in queue {
             let (guard, waited) = timed(turn).await;
             assert!(waited <= ROUND_TRIP, "{waited:?} is more than one acquire");
             guard.unwrap().unlock().await.unwrap();
         }
-        bed.nothing_left().await;
+        redis.assert_nothing_left().await;
     }
 }
 

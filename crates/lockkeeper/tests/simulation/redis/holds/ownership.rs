@@ -8,13 +8,13 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::trusted;
-use crate::fixture::{Bed, LAYOUTS, ROUND_TRIP, locking, ms, secs, spawn, succeeding, timed};
+use crate::fixture::{LAYOUTS, ROUND_TRIP, SimulatedRedis, locking, ms, secs, spawn, succeeding, timed};
 
 /// Two tasks on one thread are two callers. From redisson/redisson#4467.
 #[test(paused, model = LAYOUTS)]
 async fn tasks_of_one_thread_exclude_each_other(layout: Layout) {
-    let bed = Bed::new(layout);
-    let mutex = bed.client().mutex("one-thread");
+    let redis = SimulatedRedis::new(layout);
+    let mutex = redis.client().mutex("one-thread");
     let (first, _) = locking(&mutex).await.unwrap().unwrap();
     assert!(matches!(mutex.try_lock().await, Err(Error::Busy { .. })));
     let (timed_out, took) = timed(mutex.clone().max_wait(ms(100)).lock()).await;
@@ -33,10 +33,10 @@ async fn tasks_of_one_thread_exclude_each_other(layout: Layout) {
 /// From bsm/redislock#74.
 #[test(paused, model = LAYOUTS)]
 async fn a_wait_may_be_longer_than_its_lease(layout: Layout) {
-    let bed = Bed::new(layout);
-    let guard = bed.client().mutex("patient").lock().await.unwrap();
+    let redis = SimulatedRedis::new(layout);
+    let guard = redis.client().mutex("patient").lock().await.unwrap();
     let lease = ms(400);
-    let waiter = bed.client().mutex("patient").lease(Lease::fixed(lease));
+    let waiter = redis.client().mutex("patient").lease(Lease::fixed(lease));
     let waiting = locking(&waiter.max_wait(secs(20)));
     sleep(lease * 3).await;
     assert!(!waiting.is_finished(), "a wait is not cut by its lease");
@@ -48,9 +48,14 @@ async fn a_wait_may_be_longer_than_its_lease(layout: Layout) {
 /// From hexcowboy/rslock#30.
 #[test(paused, model = LAYOUTS)]
 async fn a_task_that_ends_early_frees_at_once(layout: Layout) {
-    let bed = Bed::new(layout);
-    ends_early(&bed.client().mutex("early"), &bed.client().mutex("early"), ROUND_TRIP).await;
-    bed.nothing_left().await;
+    let redis = SimulatedRedis::new(layout);
+    ends_early(
+        &redis.client().mutex("early"),
+        &redis.client().mutex("early"),
+        ROUND_TRIP,
+    )
+    .await;
+    redis.assert_nothing_left().await;
 }
 
 /// From hexcowboy/rslock#30.

@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::trusted;
-use crate::fixture::{Bed, Client, ROUND_TRIP, acquires, locking, ms, secs, spawn, timed};
+use crate::fixture::{Client, ROUND_TRIP, SimulatedRedis, acquires, locking, ms, secs, spawn, timed};
 
 const NAME: &str = "baton";
 
@@ -20,22 +20,22 @@ const RESERVATION: Duration = ms(2_762);
 
 type Waiter = JoinHandle<Result<(MutexGuard, Instant), Error>>;
 
-fn queue_length(bed: &Bed) -> usize {
-    bed.server().members(&format!("lockkeeper_queue:{{{NAME}}}")).len()
+fn queue_length(redis: &SimulatedRedis) -> usize {
+    redis.server().members(&format!("lockkeeper_queue:{{{NAME}}}")).len()
 }
 
 /// Starts a waiter, which is queued after a busy reply, a subscription and a second busy reply.
-async fn enqueue(bed: &Bed, mutex: &Mutex) -> Waiter {
-    let (ahead, waiter) = (queue_length(bed), locking(mutex));
+async fn enqueue(redis: &SimulatedRedis, mutex: &Mutex) -> Waiter {
+    let (ahead, waiter) = (queue_length(redis), locking(mutex));
     sleep(ROUND_TRIP * 4).await;
-    assert_eq!(queue_length(bed), ahead + 1);
+    assert_eq!(queue_length(redis), ahead + 1);
     waiter
 }
 
-async fn held() -> (Bed, MutexGuard) {
-    let bed = Bed::new(Layout::Redisson);
-    let guard = bed.lock_after_waiting(NAME).await;
-    (bed, guard)
+async fn held() -> (SimulatedRedis, MutexGuard) {
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let guard = redis.lock_after_waiting(NAME).await;
+    (redis, guard)
 }
 
 /// Unlocks, and returns the waiter's guard and how long after the start of the unlock it came.
@@ -51,21 +51,21 @@ async fn pass(guard: MutexGuard, waiter: Waiter) -> (MutexGuard, Duration) {
 #[test(paused)]
 async fn a_release_is_the_only_script_of_a_turn() {
     const PROCESSES: usize = 20;
-    let (bed, mut guard) = held().await;
+    let (redis, mut guard) = held().await;
     let mut waiters = Vec::new();
     for _ in 0..PROCESSES {
-        waiters.push(enqueue(&bed, &bed.client().mutex(NAME)).await);
+        waiters.push(enqueue(&redis, &redis.client().mutex(NAME)).await);
     }
-    bed.network.clear_log();
+    redis.network.clear_log();
     for waiter in waiters {
         let (next, took) = pass(guard, waiter).await;
         assert_eq!(took, ROUND_TRIP);
         guard = next;
     }
     guard.unlock().await.unwrap();
-    let kinds = Vec::from_iter(bed.network.calls(&Matcher::requests()).iter().map(|call| call.kind));
+    let kinds = Vec::from_iter(redis.network.calls(&Matcher::requests()).iter().map(|call| call.kind));
     assert_eq!(kinds, [CallKind::Release; PROCESSES + 1]);
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }
 
 /// A hand-off grants a short lease at first. The first renewal extends it to the full lease.
@@ -73,15 +73,15 @@ async fn a_release_is_the_only_script_of_a_turn() {
 async fn a_handed_off_lock_is_soon_held_for_its_whole_lease() {
     // A fixed lease is never renewed, so it must be complete from the start.
     for (lease, whole_after) in [(Lease::renewed(secs(30)), ms(22)), (Lease::fixed(secs(20)), ms(0))] {
-        let (bed, guard) = held().await;
-        let waiter = enqueue(&bed, &bed.client().mutex(NAME).lease(lease)).await;
+        let (redis, guard) = held().await;
+        let waiter = enqueue(&redis, &redis.client().mutex(NAME).lease(lease)).await;
         let (guard, _) = pass(guard, waiter).await;
         assert_eq!(guard.remaining() < lease.duration() / 2, lease.is_renewed());
         sleep(whole_after + ms(1)).await;
         assert_eq!(guard.remaining(), trusted(lease.duration()) - ROUND_TRIP - ms(1));
-        assert_eq!(bed.server().ttl(NAME), Some(lease.duration() - ROUND_TRIP));
+        assert_eq!(redis.server().ttl(NAME), Some(lease.duration() - ROUND_TRIP));
         guard.unlock().await.unwrap();
-        bed.nothing_left().await;
+        redis.assert_nothing_left().await;
     }
 }
 
@@ -90,12 +90,12 @@ async fn a_handed_off_lock_is_soon_held_for_its_whole_lease() {
 async fn a_handed_off_lock_is_relied_on_for_less_than_its_reservation() {
     let (wait, margin) = (ms(500), LEASE / 10 + ms(2));
     for step in [Duration::ZERO, ms(200)] {
-        let (bed, guard) = held().await;
-        let client = bed.client();
-        let waiter = enqueue(&bed, &client.mutex(NAME).lease(Lease::renewed(LEASE))).await;
+        let (redis, guard) = held().await;
+        let client = redis.client();
+        let waiter = enqueue(&redis, &client.mutex(NAME).lease(Lease::renewed(LEASE))).await;
         let asked = client.link.calls(&acquires(NAME)).last().unwrap().at;
-        sleep(asked + wait - bed.network.now()).await;
-        bed.server().step_clock_forward(step);
+        sleep(asked + wait - redis.network.now()).await;
+        redis.server().step_clock_forward(step);
         let (guard, _) = pass(guard, waiter).await;
         let lasts = if step.is_zero() {
             RESERVATION - (wait + RESERVATION) / 100 - ROUND_TRIP
@@ -109,10 +109,10 @@ async fn a_handed_off_lock_is_relied_on_for_less_than_its_reservation() {
 /// The release script skips a disconnected waiter, so it causes no delay.
 #[test(paused)]
 async fn a_dead_waiter_costs_nothing() {
-    let (bed, guard) = held().await;
-    let (dead, last) = (bed.client(), bed.client());
-    let _buried = enqueue(&bed, &dead.mutex(NAME)).await;
-    let waiter = enqueue(&bed, &last.mutex(NAME)).await;
+    let (redis, guard) = held().await;
+    let (dead, last) = (redis.client(), redis.client());
+    let _buried = enqueue(&redis, &dead.mutex(NAME)).await;
+    let waiter = enqueue(&redis, &last.mutex(NAME)).await;
     dead.link.crash();
     sleep(ROUND_TRIP).await;
     let listed = last.inspect(NAME).await.unwrap().waiting;
@@ -123,11 +123,11 @@ async fn a_dead_waiter_costs_nothing() {
 /// Each connected but unresponsive waiter delays the queue by a third of its lease.
 #[test(paused, model = [1_usize, 2])]
 async fn frozen_waiters_cost_a_third_of_their_lease_each(frozen: usize) {
-    let (bed, guard) = held().await;
-    let clients = Vec::from_iter((0..=frozen).map(|_| bed.client()));
+    let (redis, guard) = held().await;
+    let clients = Vec::from_iter((0..=frozen).map(|_| redis.client()));
     let mut waiters = Vec::new();
     for client in &clients {
-        waiters.push(enqueue(&bed, &client.mutex(NAME).lease(Lease::renewed(LEASE))).await);
+        waiters.push(enqueue(&redis, &client.mutex(NAME).lease(Lease::renewed(LEASE))).await);
     }
     clients[..frozen].iter().for_each(|client| client.link.partition());
     let (guard, took) = pass(guard, waiters.remove(frozen)).await;
@@ -137,7 +137,7 @@ async fn frozen_waiters_cost_a_third_of_their_lease_each(frozen: usize) {
     assert!(took <= most, "{took:?}");
     guard.unlock().await.unwrap();
     let freed = Instant::now();
-    bed.network.heal_all();
+    redis.network.heal_all();
     // The frozen waiters never received a guard. Now they get the lock, in any order.
     let turns = waiters.into_iter().map(async |waiter| waiter.await.unwrap().unwrap().1);
     assert!(timed(join_all(turns)).await.0.iter().all(|got| *got >= freed));
@@ -145,10 +145,10 @@ async fn frozen_waiters_cost_a_third_of_their_lease_each(frozen: usize) {
 
 #[test(paused, model = [Lease::renewed(secs(600)), Lease::fixed(secs(600))])]
 async fn a_frozen_waiter_with_a_long_lease_costs_at_most_the_default_lease(lease: Lease) {
-    let (bed, guard) = held().await;
-    let (frozen, live) = (bed.client(), bed.client());
-    let _frozen = enqueue(&bed, &frozen.mutex(NAME).lease(lease)).await;
-    let waiter = enqueue(&bed, &live.mutex(NAME).lease(lease)).await;
+    let (redis, guard) = held().await;
+    let (frozen, live) = (redis.client(), redis.client());
+    let _frozen = enqueue(&redis, &frozen.mutex(NAME).lease(lease)).await;
+    let waiter = enqueue(&redis, &live.mutex(NAME).lease(lease)).await;
     frozen.link.partition();
     let (_, took) = pass(guard, waiter).await;
     assert!(took <= secs(30) + ms(5), "{took:?}");
@@ -157,23 +157,23 @@ async fn a_frozen_waiter_with_a_long_lease_costs_at_most_the_default_lease(lease
 /// The provisional lease is too short for the pauses that the caller wants to survive.
 #[test(paused)]
 async fn a_long_lease_is_confirmed_before_its_guard_is_returned() {
-    let ((bed, guard), lease) = (held().await, secs(600));
-    let waiter = enqueue(&bed, &bed.client().mutex(NAME).lease(Lease::renewed(lease))).await;
+    let ((redis, guard), lease) = (held().await, secs(600));
+    let waiter = enqueue(&redis, &redis.client().mutex(NAME).lease(Lease::renewed(lease))).await;
     let (guard, took) = pass(guard, waiter).await;
     assert_eq!(took, ROUND_TRIP * 2);
     assert!(guard.remaining() > trusted(lease) - secs(1), "{:?}", guard.remaining());
-    assert!(bed.server().ttl(NAME).unwrap() > lease - secs(1));
+    assert!(redis.server().ttl(NAME).unwrap() > lease - secs(1));
 }
 
 /// Users choose a lease to survive pauses. That must hold right after a hand-off too.
 #[test(paused)]
 async fn a_pause_right_after_a_handoff_costs_no_lock() {
-    let (bed, guard) = held().await;
-    let (guard, _) = pass(guard, enqueue(&bed, &bed.client().mutex(NAME)).await).await;
-    bed.network.freeze(0);
+    let (redis, guard) = held().await;
+    let (guard, _) = pass(guard, enqueue(&redis, &redis.client().mutex(NAME)).await).await;
+    redis.network.freeze(0);
     sleep(secs(10)).await;
     assert_eq!(guard.state(), HoldState::Doubtful, "after a third of the lease");
-    bed.network.thaw(0);
+    redis.network.thaw(0);
     sleep(ms(100)).await;
     assert_eq!(guard.state(), HoldState::Held);
     assert!(guard.remaining() > secs(25), "{:?}", guard.remaining());
@@ -183,10 +183,10 @@ async fn a_pause_right_after_a_handoff_costs_no_lock() {
 /// Order matters most when holds are long.
 #[test(paused)]
 async fn holds_of_more_than_a_second_are_handed_off_in_order() {
-    let (bed, mut guard) = held().await;
+    let (redis, mut guard) = held().await;
     let mut waiters = Vec::new();
     for _ in 0..4 {
-        waiters.push(enqueue(&bed, &bed.client().mutex(NAME)).await);
+        waiters.push(enqueue(&redis, &redis.client().mutex(NAME)).await);
     }
     for waiter in waiters {
         sleep(ms(1_100)).await;
@@ -197,21 +197,21 @@ async fn holds_of_more_than_a_second_are_handed_off_in_order() {
 }
 
 /// Unlocks with a waiter that misses the hand-off message. Returns the owner id for which the lock is reserved.
-async fn miss_a_handoff(bed: &Bed, guard: MutexGuard, client: &Client) -> (Waiter, String) {
-    let waiter = enqueue(bed, &client.mutex(NAME)).await;
+async fn miss_a_handoff(redis: &SimulatedRedis, guard: MutexGuard, client: &Client) -> (Waiter, String) {
+    let waiter = enqueue(redis, &client.mutex(NAME)).await;
     let lost = client.link.on(Matcher::signals()).black_hole();
     guard.unlock().await.unwrap();
-    assert_eq!((lost.times_fired(), queue_length(bed)), (1, 0));
-    bed.network.clear_log();
-    (waiter, bed.server().holder(NAME).expect("it is kept for the next"))
+    assert_eq!((lost.times_fired(), queue_length(redis)), (1, 0));
+    redis.network.clear_log();
+    (waiter, redis.server().holder(NAME).expect("it is kept for the next"))
 }
 
 /// The waiter's next poll has the same owner id, and gets the reserved lock.
 #[test(paused)]
 async fn a_lost_handoff_message_costs_one_retry() {
-    let (bed, guard) = held().await;
-    let client = bed.client();
-    let (waiter, reserved_for) = miss_a_handoff(&bed, guard, &client).await;
+    let (redis, guard) = held().await;
+    let client = redis.client();
+    let (waiter, reserved_for) = miss_a_handoff(&redis, guard, &client).await;
     let (granted, took) = timed(waiter).await;
     let (guard, _) = granted.unwrap().unwrap();
     assert_eq!((guard.owner(), client.traffic(NAME)), (&*reserved_for, [1, 0, 0]));
@@ -220,46 +220,47 @@ async fn a_lost_handoff_message_costs_one_retry() {
         "{took:?} is more than a poll interval with its jitter"
     );
     guard.unlock().await.unwrap();
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }
 
 /// A waiter without a subscription revokes its queue entry, which frees the reserved lock for its next attempt.
 #[test(paused)]
 async fn a_handoff_message_lost_with_its_connection_costs_two_round_trips() {
-    let (bed, guard) = held().await;
-    let client = bed.client();
-    let (waiter, reserved_for) = miss_a_handoff(&bed, guard, &client).await;
-    bed.server().drop_subscribers();
+    let (redis, guard) = held().await;
+    let client = redis.client();
+    let (waiter, reserved_for) = miss_a_handoff(&redis, guard, &client).await;
+    redis.server().drop_subscribers();
     let (granted, took) = timed(waiter).await;
     let (guard, _) = granted.unwrap().unwrap();
     assert_eq!((took, client.traffic(NAME)), (ROUND_TRIP * 2, [2, 0, 1]));
     assert_ne!(guard.owner(), reserved_for);
     guard.unlock().await.unwrap();
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }
 
 /// A hand-off message that arrives after another client got the lock is ignored.
 #[test(paused)]
 async fn a_stale_handoff_message_is_ignored() {
-    let (bed, guard) = held().await;
-    let client = bed.client();
+    let (redis, guard) = held().await;
+    let client = redis.client();
     // The waiter asks again when the lease that it has seen ends.
-    bed.server().expire(NAME, Some(ms(50)));
-    let waiter = enqueue(&bed, &client.mutex(NAME)).await;
+    redis.server().expire(NAME, Some(ms(50)));
+    let waiter = enqueue(&redis, &client.mutex(NAME)).await;
     let slow = client.link.on(Matcher::signals().containing("granted")).hold_replies();
     guard.unlock().await.unwrap();
     // An operator frees the lock, and another client acquires it at once.
-    bed.server().remove(NAME);
-    bed.server()
+    redis.server().remove(NAME);
+    redis
+        .server()
         .set_field(NAME, "0a1b2c3d-0000-4000-8000-000000000000:7", "1");
-    bed.server().expire(NAME, Some(secs(60)));
-    bed.network.clear_log();
+    redis.server().expire(NAME, Some(secs(60)));
+    redis.network.clear_log();
     sleep(ms(60)).await;
     assert_eq!((slow.times_fired(), client.traffic(NAME)), (1, [1, 0, 0]));
     slow.release();
     sleep(secs(1)).await;
     assert!(!waiter.is_finished(), "a peer has it");
-    assert!(bed.client().force_unlock(NAME).await.unwrap());
+    assert!(redis.client().force_unlock(NAME).await.unwrap());
     let (guard, _) = timed(waiter).await.0.unwrap().unwrap();
     guard.unlock().await.unwrap();
 }
@@ -267,15 +268,15 @@ async fn a_stale_handoff_message_is_ignored() {
 /// By the server's clock, the busy reply then seems older than the hand-off that has expired before it.
 #[test(paused)]
 async fn an_expired_handoff_is_ignored_although_the_clock_has_stepped_back() {
-    let (bed, guard) = held().await;
-    let client = bed.client();
-    let waiter = enqueue(&bed, &client.mutex(NAME).lease(Lease::renewed(LEASE))).await;
+    let (redis, guard) = held().await;
+    let client = redis.client();
+    let waiter = enqueue(&redis, &client.mutex(NAME).lease(Lease::renewed(LEASE))).await;
     let message = client.link.on(Matcher::signals().containing("granted")).hold_replies();
     let poll = client.link.on(acquires(NAME)).hold_requests();
     guard.unlock().await.unwrap();
     sleep(RESERVATION + ms(10)).await;
-    let other = bed.client().mutex(NAME).try_lock().await.unwrap();
-    bed.server().step_clock_back(secs(4));
+    let other = redis.client().mutex(NAME).try_lock().await.unwrap();
+    redis.server().step_clock_back(secs(4));
     for held_back in [poll, message] {
         held_back.fired().await;
         held_back.release();
@@ -289,8 +290,8 @@ async fn an_expired_handoff_is_ignored_although_the_clock_has_stepped_back() {
 /// waiter that is gone.
 #[test(paused)]
 async fn a_late_request_leaves_no_entry_in_the_queue() {
-    let (bed, guard) = held().await;
-    let client = bed.client();
+    let (redis, guard) = held().await;
+    let client = redis.client();
     // The request that makes the entry loses its connection, and stays in the network.
     let slow = client.link.on(acquires(NAME)).nth(2).hold_requests();
     client.link.on(acquires(NAME)).nth(2).cut_after_request();
@@ -298,21 +299,21 @@ async fn a_late_request_leaves_no_entry_in_the_queue() {
     slow.fired().await;
     let (guard, _) = pass(guard, waiter).await;
     guard.unlock().await.unwrap();
-    let guard = bed.client().mutex(NAME).lock().await.unwrap();
+    let guard = redis.client().mutex(NAME).lock().await.unwrap();
     slow.release();
     sleep(ROUND_TRIP).await;
-    assert_eq!(queue_length(&bed), 1, "the late request has run");
+    assert_eq!(queue_length(&redis), 1, "the late request has run");
     sleep(ms(20)).await;
-    assert_eq!(queue_length(&bed), 0, "the release was retried");
+    assert_eq!(queue_length(&redis), 0, "the release was retried");
     guard.unlock().await.unwrap();
 }
 
 /// A caller that is cancelled during its hand-off does not block the next waiter.
 #[test(paused, model = [0_u64, 1, 2, 3])]
 async fn a_handoff_to_a_departed_caller_reaches_the_next_waiter(departs_after_ms: u64) {
-    let (bed, guard) = held().await;
-    let gone = enqueue(&bed, &bed.client().mutex(NAME)).await;
-    let waiter = enqueue(&bed, &bed.client().mutex(NAME)).await;
+    let (redis, guard) = held().await;
+    let gone = enqueue(&redis, &redis.client().mutex(NAME)).await;
+    let waiter = enqueue(&redis, &redis.client().mutex(NAME)).await;
     let handoff_task = spawn(pass(guard, waiter));
     sleep(ms(departs_after_ms)).await;
     gone.abort();
@@ -321,22 +322,22 @@ async fn a_handoff_to_a_departed_caller_reaches_the_next_waiter(departs_after_ms
     let (guard, took) = handoff_task.await.unwrap();
     assert_eq!(took, ms(departs_after_ms) + ROUND_TRIP);
     guard.unlock().await.unwrap();
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }
 
 /// By Redisson's rule, `{baton}` has the queue of `baton`. A release of one was handed to a waiter of the other.
 #[test(paused)]
 async fn a_name_cannot_share_the_queue_of_another() {
-    let (bed, _guard) = held().await;
-    let rejected = bed.client().mutex(&format!("{{{NAME}}}")).lock().await;
+    let (redis, _guard) = held().await;
+    let rejected = redis.client().mutex(&format!("{{{NAME}}}")).lock().await;
     lockkeeper_testkit::assert_invalid(rejected, "would share the queue");
 }
 
 /// Nothing renews a grant that its caller has not picked up, so the silence says nothing about the server.
 #[test(paused)]
 async fn a_wait_behind_a_stalled_receiver_is_no_outage() {
-    let (bed, guard) = held().await;
-    let mutex = bed.client().mutex(NAME).lease(Lease::renewed(secs(2)));
+    let (redis, guard) = held().await;
+    let mutex = redis.client().mutex(NAME).lease(Lease::renewed(secs(2)));
     let mut stalled = Box::pin(mutex.lock());
     tokio::time::timeout(ms(20), &mut stalled).await.unwrap_err();
     guard.unlock().await.unwrap();
@@ -347,10 +348,10 @@ async fn a_wait_behind_a_stalled_receiver_is_no_outage() {
 /// The server keeps a queue entry much longer than a lease, and would hand the lock off to it for nothing.
 #[test(paused)]
 async fn an_entry_is_removed_after_an_outage_that_outlasts_its_lease() {
-    let (bed, guard) = held().await;
-    let client = bed.client();
+    let (redis, guard) = held().await;
+    let client = redis.client();
     let mutex = client.mutex(NAME).lease(Lease::renewed(LEASE));
-    let waiter = enqueue(&bed, &mutex).await;
+    let waiter = enqueue(&redis, &mutex).await;
     client.link.partition();
     assert!(waiter.await.unwrap().unwrap_err().is_unreachable());
     sleep(LEASE * 10).await;
@@ -360,5 +361,5 @@ async fn an_entry_is_removed_after_an_outage_that_outlasts_its_lease() {
     let (guard, took) = pass(guard, waiter).await;
     assert!(took <= ROUND_TRIP * 2, "{took:?}");
     guard.unlock().await.unwrap();
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }

@@ -9,7 +9,7 @@ use lockkeeper::{Error, HoldState, Layout, Lease, LossReason, Mutex, MutexGuard,
 use tokio::time::{Instant, sleep};
 
 use super::trusted;
-use crate::fixture::{Bed, Client, LAYOUTS, ROUND_TRIP, locking, ms, renewals, secs, spawn, timed};
+use crate::fixture::{Client, LAYOUTS, ROUND_TRIP, SimulatedRedis, locking, ms, renewals, secs, spawn, timed};
 
 const LEASE: Duration = ms(1500);
 const PERIOD: Duration = ms(500);
@@ -32,8 +32,8 @@ async fn hold(client: &Client, name: &str, lease: Duration) -> MutexGuard {
 /// From redisson/redisson#775.
 #[test(paused, model = LAYOUTS)]
 async fn a_stalled_renewal_is_retried_within_the_lease(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (client, other) = (bed.client_within(ms(150)), bed.client().mutex("stalled"));
+    let redis = SimulatedRedis::new(layout);
+    let (client, other) = (redis.client_within(ms(150)), redis.client().mutex("stalled"));
     let guard = hold(&client, "stalled", LEASE).await;
     let stall = client.link.on(renewals("stalled")).hold_requests();
     stall.fired().await;
@@ -43,7 +43,7 @@ async fn a_stalled_renewal_is_retried_within_the_lease(layout: Layout) {
     assert_eq!(stall.times_fired(), 2);
     stall.release();
     sleep(ROUND_TRIP * 2).await;
-    bed.network.clear_log();
+    redis.network.clear_log();
     stays(HoldState::Held, &guard, &other, LEASE * 2).await;
     assert_eq!(client.traffic("stalled"), [0, 6, 0], "renewal goes on");
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
@@ -52,8 +52,8 @@ async fn a_stalled_renewal_is_retried_within_the_lease(layout: Layout) {
 /// From redisson/redisson#775.
 #[test(paused, model = LAYOUTS)]
 async fn a_black_hole_within_the_lease_does_not_end_the_hold(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (client, other) = (bed.client_within(ms(100)), bed.client().mutex("hole"));
+    let redis = SimulatedRedis::new(layout);
+    let (client, other) = (redis.client_within(ms(100)), redis.client().mutex("hole"));
     let guard = hold(&client, "hole", LEASE).await;
     let hole = client.link.on(Matcher::any()).black_hole();
     hole.fired().await;
@@ -68,9 +68,9 @@ async fn a_black_hole_within_the_lease_does_not_end_the_hold(layout: Layout) {
 }
 
 /// Asserts that no owner id was renewed after its release was sent, and returns the number of renewed owner ids.
-fn renewed_only_while_held(bed: &Bed) -> usize {
+fn renewed_only_while_held(redis: &SimulatedRedis) -> usize {
     let (mut released, mut renewed) = (BTreeSet::new(), BTreeSet::new());
-    for call in bed.network.log() {
+    for call in redis.network.log() {
         if call.kind == CallKind::Release {
             released.extend(call.owners.clone());
         } else if call.kind == CallKind::Renew {
@@ -84,8 +84,8 @@ fn renewed_only_while_held(bed: &Bed) -> usize {
 /// From redisson/redisson#7272.
 #[test(paused, model = LAYOUTS)]
 async fn a_released_lock_is_never_renewed(layout: Layout) {
-    let bed = Bed::new(layout);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(layout);
+    let client = redis.client();
     let hold_and_release = async |round: u32| {
         let mutex = client.mutex(&format!("short:{round}")).lease(Lease::renewed(LEASE));
         let scope = Scope::new();
@@ -105,16 +105,16 @@ async fn a_released_lock_is_never_renewed(layout: Layout) {
         }
     };
     join_all((0..12).map(hold_and_release)).await;
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
     sleep(LEASE * 3).await;
-    assert_eq!(renewed_only_while_held(&bed), 6);
-    bed.nothing_left().await;
+    assert_eq!(renewed_only_while_held(&redis), 6);
+    redis.assert_nothing_left().await;
 }
 
 #[test(paused, model = LAYOUTS)]
 async fn nothing_is_renewed_after_many_fast_cycles(layout: Layout) {
-    let bed = Bed::new(layout);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(layout);
+    let client = redis.client();
     let cycles = async |task: u64| {
         let mutex = client.mutex(&format!("fast:{task}"));
         let mutex = mutex.lease(Lease::renewed(ms(90))).margin(ms(2));
@@ -130,25 +130,25 @@ async fn nothing_is_renewed_after_many_fast_cycles(layout: Layout) {
         }
     };
     timed(join_all((0..8).map(cycles))).await;
-    bed.nothing_left().await;
-    assert!(renewed_only_while_held(&bed) >= 8 * 4, "the holds of 30 ms or more");
-    assert_eq!(bed.network.count(&Matcher::kind(CallKind::Acquire)), 8 * 36);
-    bed.network.clear_log();
+    redis.assert_nothing_left().await;
+    assert!(renewed_only_while_held(&redis) >= 8 * 4, "the holds of 30 ms or more");
+    assert_eq!(redis.network.count(&Matcher::kind(CallKind::Acquire)), 8 * 36);
+    redis.network.clear_log();
     sleep(secs(60)).await;
-    assert_eq!(bed.network.count(&Matcher::kind(CallKind::Renew)), 0);
+    assert_eq!(redis.network.count(&Matcher::kind(CallKind::Renew)), 0);
 }
 
 #[test(paused, model = LAYOUTS)]
 async fn a_deleted_key_is_reported_and_never_made_again(layout: Layout) {
-    let bed = Bed::new(layout);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(layout);
+    let client = redis.client();
     let guard = hold(&client, "deleted", LEASE).await;
     sleep(PERIOD).await;
-    bed.server().remove("deleted");
+    redis.server().remove("deleted");
     assert_eq!(timed(guard.lost()).await, (LossReason::GoneOnServer, PERIOD));
     assert_eq!(guard.state(), HoldState::Lost(LossReason::GoneOnServer));
     assert_lost!(guard.extend(LEASE).await, LossReason::GoneOnServer);
-    assert!(!bed.server().exists("deleted"), "a renewal made it again");
+    assert!(!redis.server().exists("deleted"), "a renewal made it again");
     sleep(LEASE * 2).await;
     assert_eq!(client.traffic("deleted")[..2], [1, 2], "a lost hold is not renewed");
     assert_lost!(guard.unlock().await, LossReason::GoneOnServer);
@@ -157,12 +157,12 @@ async fn a_deleted_key_is_reported_and_never_made_again(layout: Layout) {
 
 #[test(paused, model = LAYOUTS)]
 async fn a_far_too_long_ttl_is_cut_by_the_next_renewal(layout: Layout) {
-    let bed = Bed::new(layout);
-    let guard = hold(&bed.client(), "stepped", LEASE).await;
+    let redis = SimulatedRedis::new(layout);
+    let guard = hold(&redis.client(), "stepped", LEASE).await;
     let ttl_after_a_step_and_a_renewal = async || {
-        bed.server().step_clock_back(secs(3600));
+        redis.server().step_clock_back(secs(3600));
         sleep(PERIOD).await;
-        bed.server().ttl("stepped").unwrap()
+        redis.server().ttl("stepped").unwrap()
     };
     assert_eq!(ttl_after_a_step_and_a_renewal().await, LEASE - ms(1));
     guard.extend(secs(5)).await.unwrap();
@@ -174,11 +174,11 @@ async fn a_far_too_long_ttl_is_cut_by_the_next_renewal(layout: Layout) {
 /// A waiter does not sleep for the hour that a dead holder's key seems to have.
 #[test(paused, model = LAYOUTS)]
 async fn a_far_too_long_ttl_delays_a_waiter_by_one_recheck(layout: Layout) {
-    let bed = Bed::new(layout);
-    bed.server().occupy("stepped", layout, Some(secs(3600)));
-    let waiting = locking(&bed.client().mutex("stepped"));
-    bed.somebody_listens("stepped").await;
-    bed.server().remove("stepped");
+    let redis = SimulatedRedis::new(layout);
+    redis.server().occupy("stepped", layout, Some(secs(3600)));
+    let waiting = locking(&redis.client().mutex("stepped"));
+    redis.wait_for_subscriber("stepped").await;
+    redis.server().remove("stepped");
     let (guard, waited) = timed(waiting).await;
     drop(guard.unwrap().unwrap());
     // A waiter with a queue entry asks again every five seconds. The pause has up to a tenth of jitter.
@@ -192,13 +192,13 @@ async fn a_far_too_long_ttl_delays_a_waiter_by_one_recheck(layout: Layout) {
 /// From hashicorp/consul#18271.
 #[test(paused, model = LAYOUTS)]
 async fn a_disconnected_holder_notices_the_loss_before_the_next_grant(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (client, lease, began) = (bed.client_within(ms(300)), secs(3), Instant::now());
+    let redis = SimulatedRedis::new(layout);
+    let (client, lease, began) = (redis.client_within(ms(300)), secs(3), Instant::now());
     let guard = hold(&client, "cut", lease).await;
     client.link.partition();
     let lost = guard.lost();
     let reported = spawn(async move { (lost.await, began.elapsed()) });
-    let next = timed(bed.client().mutex("cut").lock()).await.0.unwrap();
+    let next = timed(redis.client().mutex("cut").lock()).await.0.unwrap();
     assert!(began.elapsed() > lease);
     let (reason, reported) = reported.await.unwrap();
     assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
@@ -214,18 +214,18 @@ async fn a_disconnected_holder_notices_the_loss_before_the_next_grant(layout: La
 /// From mike-marcacci/node-redlock#103.
 #[test(paused, model = LAYOUTS)]
 async fn one_guard_is_extended_any_number_of_times(layout: Layout) {
-    let bed = Bed::new(layout);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(layout);
+    let client = redis.client();
     let mutex = client.mutex("extended").lease(Lease::fixed(secs(5)));
     let guard = mutex.lock().await.unwrap();
     let (owner, token) = (guard.owner().to_owned(), guard.token());
     for lease in (6..=45).map(secs) {
         guard.extend(lease).await.unwrap();
         assert_eq!(guard.remaining(), trusted(lease) - ROUND_TRIP);
-        assert_eq!(bed.server().ttl("extended"), Some(lease - ms(1)));
+        assert_eq!(redis.server().ttl("extended"), Some(lease - ms(1)));
     }
     assert_eq!((guard.owner(), guard.token()), (owner.as_str(), token));
-    assert_eq!(bed.server().holder("extended"), Some(owner));
+    assert_eq!(redis.server().holder("extended"), Some(owner));
     assert_eq!(client.traffic("extended"), [1, 40, 0], "taken once");
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
@@ -233,10 +233,10 @@ async fn one_guard_is_extended_any_number_of_times(layout: Layout) {
 /// The retries speed up towards the deadline, so that a short recovery of the server is enough.
 #[test(paused)]
 async fn a_failed_renewal_is_retried_within_an_eighth_of_the_time_left() {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
     let guard = client.mutex("a").lease(Lease::renewed(secs(3))).lock().await.unwrap();
-    let deadline = bed.network.now() + guard.remaining();
+    let deadline = redis.network.now() + guard.remaining();
     client.link.on(renewals("a")).inject(Fault::ResetInsteadOfReply);
     sleep(guard.remaining() - ms(200)).await;
     let calls = client.link.calls(&renewals("a"));

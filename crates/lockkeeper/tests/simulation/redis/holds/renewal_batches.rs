@@ -7,7 +7,7 @@ use lockkeeper::simulation::{CallKind, Matcher};
 use lockkeeper::{HoldState, Layout, Lease, LossReason, MutexGuard, Unlocked};
 use tokio::time::sleep;
 
-use crate::fixture::{Bed, Client, LAYOUTS, ms, secs, timed};
+use crate::fixture::{Client, LAYOUTS, SimulatedRedis, ms, secs, timed};
 
 const LEASE: Duration = ms(1500);
 
@@ -28,37 +28,37 @@ async fn all_stay_held_but(guards: &[MutexGuard], lost: &[usize]) {
     }
 }
 
-fn batch_sizes(bed: &Bed) -> Vec<usize> {
-    let batches = bed.network.calls(&Matcher::kind(CallKind::Renew));
+fn batch_sizes(redis: &SimulatedRedis) -> Vec<usize> {
+    let batches = redis.network.calls(&Matcher::kind(CallKind::Renew));
     batches.iter().map(|call| call.owners.len()).collect()
 }
 
 /// From redisson/redisson#6883.
 #[test(paused, model = LAYOUTS)]
 async fn a_bad_entry_does_not_hurt_the_batch(layout: Layout) {
-    let bed = Bed::new(layout);
-    let guards = hold_many(&bed.client(), 50).await;
+    let redis = SimulatedRedis::new(layout);
+    let guards = hold_many(&redis.client(), 50).await;
     // One key is deleted, one gets another type, and one gets another owner.
-    bed.server().remove("batch:7");
-    bed.server().remove("batch:8");
-    bed.server().set_score("batch:8", "x", 1);
-    bed.server().occupy("batch:9", layout, Some(secs(60)));
+    redis.server().remove("batch:7");
+    redis.server().remove("batch:8");
+    redis.server().set_score("batch:8", "x", 1);
+    redis.server().occupy("batch:9", layout, Some(secs(60)));
     assert_eq!(timed(guards[7].lost()).await, (LossReason::GoneOnServer, LEASE / 3));
     for guard in &guards[7..10] {
         assert_eq!(guard.state(), HoldState::Lost(LossReason::GoneOnServer));
     }
     all_stay_held_but(&guards, &[7, 8, 9]).await;
-    assert_eq!(batch_sizes(&bed), [50, 47, 47, 47, 47, 47, 47]);
+    assert_eq!(batch_sizes(&redis), [50, 47, 47, 47, 47, 47, 47]);
     drop(guards);
     sleep(ms(2)).await;
-    assert_eq!(bed.leftovers(), ["batch:8", "batch:9"]);
+    assert_eq!(redis.leftovers(), ["batch:8", "batch:9"]);
 }
 
 /// From redisson/redisson#6883.
 #[test(paused, model = LAYOUTS)]
 async fn a_lost_reply_of_a_batch_hurts_nobody(layout: Layout) {
-    let bed = Bed::new(layout);
-    let client = bed.client_within(ms(300));
+    let redis = SimulatedRedis::new(layout);
+    let client = redis.client_within(ms(300));
     let guards = hold_many(&client, 20).await;
     let renewals = || client.link.on(Matcher::kind(CallKind::Renew));
     let faults = [
@@ -67,7 +67,7 @@ async fn a_lost_reply_of_a_batch_hurts_nobody(layout: Layout) {
     ];
     all_stay_held_but(&guards, &[]).await;
     assert_eq!(faults.map(|fault| fault.times_fired()), [1, 1]);
-    assert_eq!(batch_sizes(&bed)[0], 20);
+    assert_eq!(batch_sizes(&redis)[0], 20);
     for guard in guards {
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     }

@@ -4,13 +4,13 @@ use futures_util::poll;
 use lockkeeper::{Error, Layout, Polling, Unlocked};
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{Bed, ROUND_TRIP, acquires, locking, ms, releases, secs, timed};
+use crate::fixture::{ROUND_TRIP, SimulatedRedis, acquires, locking, ms, releases, secs, timed};
 
 /// Only the unlocking task can finish the release, so `try_lock` in that task must not wait for it forever.
 #[test(paused)]
 async fn a_try_ends_although_an_unlock_is_not_polled() {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
     let mutex = client.mutex("seat");
     let guard = mutex.lock().await.unwrap();
     let slow = client.link.on(releases("seat")).times(1).hold_requests();
@@ -27,9 +27,9 @@ async fn a_try_ends_although_an_unlock_is_not_polled() {
 /// The polling pause of a direct attempt must not delay the callers that have queued behind it.
 #[test(paused)]
 async fn an_exhausted_direct_attempt_wakes_the_queue() {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client();
-    let held = bed.client().mutex("seat").lock().await.unwrap();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
+    let held = redis.client().mutex("seat").lock().await.unwrap();
     let slow = client.link.on(acquires("seat")).times(1).hold_requests();
     let polling = locking(&client.mutex("seat").polling(Polling::every(secs(3600)).attempts(1)));
     slow.fired().await;
@@ -50,15 +50,15 @@ async fn an_exhausted_direct_attempt_wakes_the_queue() {
 
 #[test(paused)]
 async fn a_frozen_server_does_not_withhold_the_result() {
-    let bed = Bed::new(Layout::Redisson);
-    let mutex = bed.client().mutex("a");
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let mutex = redis.client().mutex("a");
     let carried = mutex.carry(|_| {
-        bed.network.freeze(0);
+        redis.network.freeze(0);
         async { Ok::<_, Error>(7) }
     });
     // The release gets one response timeout.
     let (result, took) = timed(carried).await;
     assert_eq!((result.unwrap(), took), (7, ROUND_TRIP + secs(2)));
-    bed.network.thaw(0);
-    bed.nothing_left().await;
+    redis.network.thaw(0);
+    redis.assert_nothing_left().await;
 }

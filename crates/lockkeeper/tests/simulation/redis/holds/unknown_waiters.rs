@@ -9,7 +9,7 @@ use lockkeeper::simulation::Matcher;
 use lockkeeper::{Keeper, Layout, Mutex, Unlocked};
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{Bed, ROUND_TRIP, locking, ms, releases, secs, soon, spawn};
+use crate::fixture::{ROUND_TRIP, SimulatedRedis, locking, ms, releases, secs, soon, spawn};
 
 const NAME: &str = "row";
 
@@ -36,8 +36,8 @@ impl Waiter {
 #[test(paused, model = WAITERS)]
 async fn a_holder_that_locks_again_at_once_starves_nobody(waiter: Waiter) {
     const HOLD: Duration = ms(200);
-    let bed = Bed::new(Layout::Redisson);
-    let (mutex, client) = (bed.client().mutex(NAME), bed.client());
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let (mutex, client) = (redis.client().mutex(NAME), redis.client());
     let _far = client.link.on(Matcher::requests()).delay_requests(ms(1));
     let _holder = spawn(async move {
         for _ in 0..1_000 {
@@ -56,8 +56,8 @@ async fn a_holder_that_locks_again_at_once_starves_nobody(waiter: Waiter) {
 #[test(paused, model = WAITERS)]
 async fn no_lost_request_or_reply_keeps_the_lock_from_a_waiter(waiter: Waiter) {
     for (request, has_run) in [(1, false), (1, true), (2, false), (2, true)] {
-        let bed = Bed::new(Layout::Redisson);
-        let (holder, client) = (bed.client(), bed.client());
+        let redis = SimulatedRedis::new(Layout::Redisson);
+        let (holder, client) = (redis.client(), redis.client());
         let guard = holder.mutex(NAME).lock().await.unwrap();
         let (token, waiting) = (guard.token(), locking(&waiter.of(&client)));
         sleep(ms(200)).await;
@@ -86,9 +86,9 @@ async fn no_lost_request_or_reply_keeps_the_lock_from_a_waiter(waiter: Waiter) {
 /// Two messages would end this process's own yield. A fenced mutex has no queue entry that shows its wait.
 #[test(paused)]
 async fn a_holder_that_has_waited_releases_in_one_request() {
-    let bed = Bed::new(Layout::Redisson);
-    let (holder, client) = (bed.client(), bed.client());
-    bed.server().occupy(NAME, Layout::Redisson, Some(ms(20)));
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let (holder, client) = (redis.client(), redis.client());
+    redis.server().occupy(NAME, Layout::Redisson, Some(ms(20)));
     let guard = holder.redisson_fenced_mutex(NAME).lock().await.unwrap();
     let _waiting = locking(&client.fair_mutex(NAME));
     sleep(ROUND_TRIP * 4).await;
@@ -98,8 +98,8 @@ async fn a_holder_that_has_waited_releases_in_one_request() {
 
 #[test(paused)]
 async fn a_cancelled_unlock_is_retried_in_one_request() {
-    let bed = Bed::new(Layout::Redisson);
-    let holder = bed.client();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let holder = redis.client();
     let guard = holder.mutex(NAME).lock().await.unwrap();
     assert!(tokio::time::timeout(ROUND_TRIP / 2, guard.unlock()).await.is_err());
     sleep(secs(1)).await;

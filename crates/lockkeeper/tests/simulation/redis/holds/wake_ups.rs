@@ -7,16 +7,16 @@ use lockkeeper::simulation::Matcher;
 use lockkeeper::{Layout, Lease};
 use tokio::time::Instant;
 
-use crate::fixture::{Bed, LAYOUTS, ROUND_TRIP, ms, soon, timed};
+use crate::fixture::{LAYOUTS, ROUND_TRIP, SimulatedRedis, ms, soon, timed};
 
 /// A waiter that loses a race waits for the next signal instead of sleeping. From hashicorp/consul#1006.
 #[test(paused, model = LAYOUTS)]
 async fn short_holds_are_handed_off_in_milliseconds(layout: Layout) {
     const KEEPERS: usize = 8;
     const ROUNDS: usize = 6;
-    let bed = Bed::new(layout);
+    let redis = SimulatedRedis::new(layout);
     let turns = async |_| {
-        let (mutex, mut hold_times) = (bed.client().mutex("hands"), Vec::new());
+        let (mutex, mut hold_times) = (redis.client().mutex("hands"), Vec::new());
         for _ in 0..ROUNDS {
             let guard = mutex.lock().await.unwrap();
             let got = Instant::now();
@@ -38,59 +38,63 @@ async fn short_holds_are_handed_off_in_milliseconds(layout: Layout) {
     assert_eq!(gaps[gaps.len() / 2], usual, "{gaps:?}");
     // The longest gap is a yield to outside waiters.
     assert!(gaps[gaps.len() - 1] <= ms(5) + ROUND_TRIP * 2, "{gaps:?}");
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }
 
 /// Asserts that a waiter retries in the millisecond after the current TTL expires.
-async fn owns_when_the_lease_ends(bed: &Bed, name: &str) {
-    let left = bed.server().ttl(name).expect("still locked");
-    let (guard, waited) = timed(bed.client().mutex(name).lock()).await;
+async fn owns_when_the_lease_ends(redis: &SimulatedRedis, name: &str) {
+    let left = redis.server().ttl(name).expect("still locked");
+    let (guard, waited) = timed(redis.client().mutex(name).lock()).await;
     // The TTL in a busy reply is half a round trip old.
     let timed_retry = left + ROUND_TRIP / 2 + ms(1) + ROUND_TRIP;
     // In the plain layout, a regular poll may happen to arrive first.
-    let earliest = if bed.layout == Layout::Plain { left } else { timed_retry };
+    let earliest = if redis.layout == Layout::Plain {
+        left
+    } else {
+        timed_retry
+    };
     assert!((earliest..=timed_retry).contains(&waited), "{waited:?} of {left:?}");
     guard.unwrap().unlock().await.unwrap();
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }
 
 /// A dead holder neither signals nor renews. The waiter needs no keyspace notification.
 #[test(paused, model = LAYOUTS)]
 async fn a_dead_holder_costs_its_lease_and_no_more(layout: Layout) {
-    let bed = Bed::new(layout);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(layout);
+    let client = redis.client();
     let mutex = client.mutex("died").lease(Lease::renewed(ms(1200)));
     let _guard = mutex.lock().await.unwrap();
     client.link.crash();
-    owns_when_the_lease_ends(&bed, "died").await;
+    owns_when_the_lease_ends(&redis, "died").await;
 }
 
 /// The holder is another library, which neither renews nor signals.
 #[test(paused, model = LAYOUTS)]
 async fn a_foreign_holder_that_died_costs_its_lease_and_no_more(layout: Layout) {
-    let bed = Bed::new(layout);
-    bed.server().occupy("foreign", layout, Some(ms(1200)));
-    owns_when_the_lease_ends(&bed, "foreign").await;
+    let redis = SimulatedRedis::new(layout);
+    redis.server().occupy("foreign", layout, Some(ms(1200)));
+    owns_when_the_lease_ends(&redis, "foreign").await;
 }
 
 /// Only one of a process's 500 waiters sends requests after a signal.
 #[test(paused, model = LAYOUTS)]
 async fn a_release_before_hundreds_of_waiters_is_no_herd(layout: Layout) {
     const WAITERS: usize = 500;
-    let bed = Bed::new(layout);
-    let held = bed.lock_after_waiting("herd").await;
-    let mutex = bed.client().mutex("herd");
+    let redis = SimulatedRedis::new(layout);
+    let held = redis.lock_after_waiting("herd").await;
+    let mutex = redis.client().mutex("herd");
     let mut waiters: Vec<_> = (0..WAITERS).map(|_| Box::pin(mutex.lock())).collect();
     for waiter in &mut waiters {
         assert!(poll_immediate(waiter).await.is_none(), "it is held");
     }
     // The first caller must read the busy reply to its direct attempt.
     assert!(tokio::time::timeout(ms(20), &mut waiters[0]).await.is_err());
-    bed.network.clear_log();
+    redis.network.clear_log();
     held.unlock().await.unwrap();
     let (first, index, others) = soon("the first of them", select_all(waiters)).await;
     // The release hands the lock off directly. In the plain layout, one acquire follows it.
-    let requests = bed.network.count(&Matcher::requests());
+    let requests = redis.network.count(&Matcher::requests());
     assert_eq!((index, requests), (0, if layout == Layout::Plain { 2 } else { 1 }));
     drop(others);
     first.unwrap().unlock().await.unwrap();

@@ -5,7 +5,7 @@ use std::ops::Range;
 use lockkeeper::{Layout, Mutex};
 use tokio::time::sleep;
 
-use crate::fixture::{Bed, ms, secs, spawn};
+use crate::fixture::{SimulatedRedis, ms, secs, spawn};
 
 const NAME: &str = "row";
 
@@ -14,10 +14,10 @@ const FREE_FOR_NOBODY: Range<u32> = 10..30;
 const FREE_FOR_OUTSIDER: Range<u32> = 80..170;
 
 /// Starts four processes that lock again at once.
-async fn contended() -> Bed {
-    let bed = Bed::new(Layout::Redisson);
+async fn contended() -> SimulatedRedis {
+    let redis = SimulatedRedis::new(Layout::Redisson);
     for _ in 0..4 {
-        let mutex = bed.client().mutex(NAME);
+        let mutex = redis.client().mutex(NAME);
         spawn(async move {
             for _ in 0..10_000 {
                 let guard = mutex.lock().await.unwrap();
@@ -27,23 +27,23 @@ async fn contended() -> Bed {
         });
     }
     sleep(secs(3)).await;
-    bed
+    redis
 }
 
 /// Watches the lock for three seconds.
-async fn assert_free(bed: &Bed, thousandths: Range<u32>) {
+async fn assert_free(redis: &SimulatedRedis, thousandths: Range<u32>) {
     let mut free = 0;
     for _ in 0..3_000 {
-        free += u32::from(!bed.server().exists(NAME));
+        free += u32::from(!redis.server().exists(NAME));
         sleep(ms(1)).await;
     }
     assert!(thousandths.contains(&(free / 3)), "free for {free} ms");
 }
 
 /// Waits for the next moment at which the lock is held, or at which it is free.
-async fn until_held_is(bed: &Bed, wanted: bool) {
+async fn until_held_is(redis: &SimulatedRedis, wanted: bool) {
     for _ in 0..1_000 {
-        if bed.server().exists(NAME) == wanted {
+        if redis.server().exists(NAME) == wanted {
             return;
         }
         sleep(ms(1)).await;
@@ -70,41 +70,42 @@ const VISITS: [Visit; 5] = [
 
 #[test(paused, model = VISITS)]
 async fn an_outside_waiter_gets_long_yields_for_five_seconds(visit: Visit) {
-    let bed = contended().await;
-    let client = bed.client();
+    let redis = contended().await;
+    let client = redis.client();
     let fail = async |mutex: Mutex| {
-        until_held_is(&bed, true).await;
+        until_held_is(&redis, true).await;
         assert!(mutex.try_lock().await.unwrap_err().is_busy());
     };
-    until_held_is(&bed, false).await;
+    until_held_is(&redis, false).await;
     match visit {
         Visit::Try => fail(client.mutex(NAME)).await,
         Visit::FairTry => fail(client.fair_mutex(NAME)).await,
         Visit::FencedTry => fail(client.redisson_fenced_mutex(NAME)).await,
         Visit::ShortWait => {
-            until_held_is(&bed, true).await;
+            until_held_is(&redis, true).await;
             assert!(client.mutex(NAME).max_wait(ms(15)).lock().await.unwrap_err().is_busy());
         }
-        Visit::ForeignHold => bed.server().occupy(NAME, Layout::Redisson, Some(ms(20))),
+        Visit::ForeignHold => redis.server().occupy(NAME, Layout::Redisson, Some(ms(20))),
     }
-    assert_free(&bed, FREE_FOR_OUTSIDER).await;
+    assert_free(&redis, FREE_FOR_OUTSIDER).await;
     sleep(secs(3)).await;
-    assert_free(&bed, FREE_FOR_NOBODY).await;
+    assert_free(&redis, FREE_FOR_NOBODY).await;
 }
 
 #[test(paused)]
 async fn a_subscriber_gets_long_yields_while_it_listens() {
-    let bed = contended().await;
-    let java = bed.server().idle_subscriber("redisson_lock__channel:{row}");
-    assert_free(&bed, FREE_FOR_OUTSIDER).await;
+    let redis = contended().await;
+    let java = redis.server().idle_subscriber("redisson_lock__channel:{row}");
+    assert_free(&redis, FREE_FOR_OUTSIDER).await;
     drop(java);
-    assert_free(&bed, FREE_FOR_NOBODY).await;
+    assert_free(&redis, FREE_FOR_NOBODY).await;
 }
 
 #[test(paused)]
 async fn a_fair_waiter_gets_long_yields() {
-    let bed = contended().await;
-    bed.server()
+    let redis = contended().await;
+    redis
+        .server()
         .set_items("redisson_lock_queue:{row}", vec!["a-java-service:17".to_owned()]);
-    assert_free(&bed, FREE_FOR_OUTSIDER).await;
+    assert_free(&redis, FREE_FOR_OUTSIDER).await;
 }

@@ -6,7 +6,7 @@ use lockkeeper::{Error, Lease};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::{bed, operations};
+use super::{new_redis, operations};
 use crate::fixture::{Client, ROUND_TRIP, ms, secs, soon, spawn};
 
 const LEASE: Duration = ms(1_500);
@@ -23,20 +23,20 @@ async fn arrive(client: &Client, lease: Duration) -> JoinHandle<Result<u64, Erro
 /// The call must still report its own timeout.
 #[test(paused)]
 async fn a_lost_reply_to_a_leave_still_reports_the_timeout() {
-    let bed = bed();
+    let redis = new_redis();
     let leaves = operations("left").containing("Leave");
-    let lost = bed.network.on(leaves.clone()).swallow_reply_then_reset();
-    let barrier = bed.client().barrier("left", 2);
+    let lost = redis.network.on(leaves.clone()).swallow_reply_then_reset();
+    let barrier = redis.client().barrier("left", 2);
     let left = barrier.clone().max_wait(ms(50)).wait().await;
     assert!(matches!(left, Err(Error::TimedOut { .. })), "{left:?}");
-    assert_eq!((lost.times_fired(), bed.network.count(&leaves)), (1, 2));
+    assert_eq!((lost.times_fired(), redis.network.count(&leaves)), (1, 2));
     assert!(barrier.is_broken().await.unwrap());
 }
 
 #[test(paused)]
 async fn a_dead_participant_breaks_the_round_when_its_lease_ends() {
-    let bed = bed();
-    let (living, dead) = (bed.client(), bed.client());
+    let redis = new_redis();
+    let (living, dead) = (redis.client(), redis.client());
     let began = Instant::now();
     let _dead = arrive(&dead, LEASE).await;
     let waiting = arrive(&living, secs(60)).await;
@@ -49,8 +49,8 @@ async fn a_dead_participant_breaks_the_round_when_its_lease_ends() {
 
 #[test(paused)]
 async fn living_participants_outlast_their_leases() {
-    let bed = bed();
-    let clients = [bed.client(), bed.client(), bed.client()];
+    let redis = new_redis();
+    let clients = [redis.client(), redis.client(), redis.client()];
     let early = [arrive(&clients[0], LEASE).await, arrive(&clients[1], LEASE).await];
     sleep(LEASE * 10).await;
     let round = arrive(&clients[2], LEASE).await.await.unwrap().unwrap();

@@ -4,7 +4,7 @@ use lockkeeper::simulation::{Matcher, ModelOptions};
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Scope, Unlocked};
 use tokio::time::sleep;
 
-use super::{bed, nothing_is_left_of};
+use super::{assert_nothing_left_of, new_redis};
 use crate::fixture::{ROUND_TRIP, acquires, ms, renewals, secs, soon, spawn};
 
 #[derive(Clone, Copy, Debug)]
@@ -25,8 +25,8 @@ impl Conversion {
 /// timeout. Converting back meanwhile must not reuse that id.
 #[test(paused)]
 async fn a_hold_that_is_converted_back_survives_the_revocation_of_its_predecessor() {
-    let bed = bed();
-    let (client, other) = (bed.client(), bed.client().rwlock("a"));
+    let redis = new_redis();
+    let (client, other) = (redis.client(), redis.client().rwlock("a"));
     let reader = client.rwlock("a").read().await.unwrap();
     let lost = client.link.on(Upgrade.requests()).swallow_reply_then_reset();
     let writer = reader.try_upgrade().await.unwrap();
@@ -41,13 +41,13 @@ async fn a_hold_that_is_converted_back_survives_the_revocation_of_its_predecesso
         sleep(ms(10)).await;
     }
     assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
-    nothing_is_left_of(&bed, "a").await;
+    assert_nothing_left_of(&redis, "a").await;
 }
 
 #[test(paused, model = [Upgrade, Downgrade])]
 async fn a_conversion_outlasts_an_outage_that_its_hold_survives(conversion: Conversion) {
-    let bed = bed();
-    let client = bed.client();
+    let redis = new_redis();
+    let client = redis.client();
     let lock = client.rwlock("a").lease(Lease::renewed(secs(9)));
     let _lost = client.link.on(conversion.requests()).times(2).lose_replies();
     let state = match conversion {
@@ -60,12 +60,12 @@ async fn a_conversion_outlasts_an_outage_that_its_hold_survives(conversion: Conv
 /// Without a reply the client cannot know which hold it has. It relies on neither and releases both.
 #[test(paused, model = [Upgrade, Downgrade])]
 async fn an_unanswered_conversion_leaves_nothing(conversion: Conversion) {
-    let bed = bed();
+    let redis = new_redis();
     let options = ModelOptions {
         response_timeout: ms(200),
         ..ModelOptions::default()
     };
-    let client = bed.client_with(Keeper::builder().unreachable_after(ms(600)), options);
+    let client = redis.client_with(Keeper::builder().unreachable_after(ms(600)), options);
     let lock = client.rwlock("a");
     let unanswered = client.link.on(conversion.requests()).hold_replies();
     let error = match conversion {
@@ -78,7 +78,7 @@ async fn an_unanswered_conversion_leaves_nothing(conversion: Conversion) {
     };
     assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
     unanswered.release();
-    nothing_is_left_of(&bed, "a").await;
+    assert_nothing_left_of(&redis, "a").await;
     let report = soon("all clean-up", client.close()).await;
     assert!(report.unconfirmed.is_empty() && !report.timed_out, "{report:?}");
 }
@@ -86,10 +86,10 @@ async fn an_unanswered_conversion_leaves_nothing(conversion: Conversion) {
 /// The first request may still arrive and end the read hold, so `Busy` would promise too much.
 #[test(paused)]
 async fn an_upgrade_that_is_busy_after_an_unanswered_request_reports_the_loss() {
-    let bed = bed();
-    let client = bed.client();
+    let redis = new_redis();
+    let client = redis.client();
     let reader = client.rwlock("a").read().await.unwrap();
-    let _other_reader = bed.client().rwlock("a").read().await.unwrap();
+    let _other_reader = redis.client().rwlock("a").read().await.unwrap();
     client.link.on(Upgrade.requests()).times(1).cut_after_request();
 
     let failed = reader.try_upgrade().await.unwrap_err();
@@ -100,8 +100,8 @@ async fn an_upgrade_that_is_busy_after_an_unanswered_request_reports_the_loss() 
 
 #[test(paused)]
 async fn an_upgrade_that_is_refused_until_the_deadline_reports_the_loss() {
-    let bed = bed();
-    let client = bed.client();
+    let redis = new_redis();
+    let client = redis.client();
     let lock = client.rwlock("a").lease(Lease::fixed(secs(3)));
     let reader = lock.read().await.unwrap();
     client.link.on(Upgrade.requests()).refuse_connections();
@@ -115,10 +115,10 @@ async fn an_upgrade_that_is_refused_until_the_deadline_reports_the_loss() {
 /// The caller is cancelled while the request or its reply is in flight.
 #[test(paused, model = [Upgrade, Downgrade])]
 async fn a_cancelled_conversion_leaves_nothing(conversion: Conversion) {
-    let bed = bed();
-    let lock = bed.client().rwlock("a");
+    let redis = new_redis();
+    let lock = redis.client().rwlock("a");
     for has_run in [true, false] {
-        let faults = bed.network.on(conversion.requests());
+        let faults = redis.network.on(conversion.requests());
         let held_back = if has_run {
             faults.hold_replies()
         } else {
@@ -135,9 +135,9 @@ async fn a_cancelled_conversion_leaves_nothing(conversion: Conversion) {
         call.abort();
         assert!(call.await.unwrap_err().is_cancelled());
         // The release does not wait for the delayed traffic. A late request finds nothing to convert.
-        nothing_is_left_of(&bed, "a").await;
+        assert_nothing_left_of(&redis, "a").await;
         held_back.release();
-        nothing_is_left_of(&bed, "a").await;
+        assert_nothing_left_of(&redis, "a").await;
     }
     assert_eq!(lock.try_write().await.unwrap().unlock().await.unwrap(), Unlocked::Freed);
 }
@@ -145,13 +145,13 @@ async fn a_cancelled_conversion_leaves_nothing(conversion: Conversion) {
 /// A read renewal that fails because the hold was just upgraded is not a loss.
 #[test(paused)]
 async fn a_renewal_on_its_way_does_not_spoil_an_upgrade() {
-    let bed = bed();
-    let lock = bed.client().rwlock("a").lease(Lease::renewed(secs(3)));
+    let redis = new_redis();
+    let lock = redis.client().rwlock("a").lease(Lease::renewed(secs(3)));
     let reader = lock.read().await.unwrap();
     let stale = reader.view();
-    let crossing = bed.network.on(renewals("a")).nth(1).hold_requests();
+    let crossing = redis.network.on(renewals("a")).nth(1).hold_requests();
     crossing.fired().await;
-    let answers = bed.network.on(Upgrade.requests()).hold_replies();
+    let answers = redis.network.on(Upgrade.requests()).hold_replies();
     let upgrading = spawn(reader.try_upgrade());
     answers.fired().await;
     // Now the renewal finds no reader, while the upgrade is not answered yet.
@@ -162,16 +162,16 @@ async fn a_renewal_on_its_way_does_not_spoil_an_upgrade() {
     let writer = upgrading.await.unwrap().unwrap();
     assert_eq!(writer.state(), HoldState::Held);
     assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
-    nothing_is_left_of(&bed, "a").await;
+    assert_nothing_left_of(&redis, "a").await;
 }
 
 /// The upgrade ends the read hold, so no other guard may join that hold meanwhile.
 #[test(paused)]
 async fn a_scope_does_not_re_enter_a_hold_during_its_upgrade() {
-    let bed = bed();
-    let (lock, scope) = (bed.client().rwlock("a"), Scope::new());
+    let redis = new_redis();
+    let (lock, scope) = (redis.client().rwlock("a"), Scope::new());
     let reader = scope.read(&lock).await.unwrap();
-    let answers = bed.network.on(Upgrade.requests()).hold_replies();
+    let answers = redis.network.on(Upgrade.requests()).hold_replies();
     let upgrading = spawn(reader.try_upgrade());
     answers.fired().await;
     let rejected = scope.read(&lock).await.unwrap_err();

@@ -9,7 +9,7 @@ use lockkeeper_testkit::is_thorough;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{Bed, Client, acquires, ms, secs, soon, spawn, timed};
+use crate::fixture::{Client, SimulatedRedis, acquires, ms, secs, soon, spawn, timed};
 
 const WORK: Duration = ms(5);
 
@@ -63,7 +63,7 @@ impl Subject {
 
 /// Processes that keep holding one object.
 struct Crowd {
-    bed: Bed,
+    redis: SimulatedRedis,
     size: u32,
     /// The time and the process of each grant.
     grants: Arc<Mutex<Vec<(Instant, u32)>>>,
@@ -80,18 +80,18 @@ struct Figures {
 
 impl Crowd {
     async fn start(subject: Subject, size: u32) -> Self {
-        let bed = match subject {
-            Subject::Quorum => Bed::quorum(3, Layout::Redisson),
-            _ => Bed::new(Layout::Plain),
+        let redis = match subject {
+            Subject::Quorum => SimulatedRedis::quorum(3, Layout::Redisson),
+            _ => SimulatedRedis::new(Layout::Plain),
         };
         if subject == Subject::CountingSemaphore {
-            bed.client().counting_semaphore("a").try_set_permits(2).await.unwrap();
+            redis.client().counting_semaphore("a").try_set_permits(2).await.unwrap();
         }
 
         let grants = Arc::new(Mutex::new(Vec::new()));
         let mut tasks = JoinSet::new();
         for index in 0..size {
-            let client = bed.client();
+            let client = redis.client();
             let grants = Arc::clone(&grants);
             tasks.spawn(async move {
                 for _ in 0..10_000 {
@@ -105,7 +105,7 @@ impl Crowd {
         }
 
         Self {
-            bed,
+            redis,
             size,
             grants,
             _tasks: tasks,
@@ -114,7 +114,7 @@ impl Crowd {
 
     async fn measure(&self, length: Duration) -> Figures {
         self.grants.lock().unwrap().clear();
-        self.bed.network.clear_log();
+        self.redis.network.clear_log();
         let began = Instant::now();
         sleep(length).await;
 
@@ -130,7 +130,7 @@ impl Crowd {
         Figures {
             gap: longest_gap(began, grants.iter()),
             wait: waits.max().unwrap(),
-            requests_per_hold: self.bed.network.count(&Matcher::kinds(scripts).on_node(0)) / grants.len(),
+            requests_per_hold: self.redis.network.count(&Matcher::kinds(scripts).on_node(0)) / grants.len(),
         }
     }
 }
@@ -171,7 +171,7 @@ async fn a_crowd_takes_turns_without_timers_and_with_few_requests((subject, size
 async fn everybody_is_served_although_a_third_of_the_signals_is_lost(subject: Subject) {
     let crowd = Crowd::start(subject, 16).await;
     crowd
-        .bed
+        .redis
         .network
         .choose(|call| (call.kind == CallKind::Signal && fastrand::u32(..3) == 0).then_some(Fault::Lose));
 
@@ -185,7 +185,7 @@ async fn a_clock_that_steps_back_starves_nobody(subject: Subject) {
     let crowd = Crowd::start(subject, 8).await;
     sleep(ms(500)).await;
 
-    for server in crowd.bed.model.servers() {
+    for server in crowd.redis.model.servers() {
         server.step_clock_back(secs(3_600));
     }
     let length = if is_thorough() { secs(3) } else { ms(1_200) };
@@ -197,7 +197,7 @@ async fn a_clock_that_steps_back_starves_nobody(subject: Subject) {
 #[test(paused)]
 async fn a_slow_poller_is_served_beside_a_crowd() {
     let crowd = Crowd::start(Subject::Writers, 32).await;
-    let lock = crowd.bed.client().rwlock("a").polling(Polling::every(secs(1)));
+    let lock = crowd.redis.client().rwlock("a").polling(Polling::every(secs(1)));
     sleep(ms(100)).await;
 
     assert!(timed(lock.read()).await.1 < secs(2));
@@ -207,7 +207,7 @@ async fn a_slow_poller_is_served_beside_a_crowd() {
 #[test(paused)]
 async fn a_waiter_that_cannot_subscribe_is_served_beside_a_crowd() {
     let crowd = Crowd::start(Subject::Writers, 32).await;
-    let client = crowd.bed.client();
+    let client = crowd.redis.client();
     let subscriptions = Matcher::kind(CallKind::Subscribe);
     client.link.on(subscriptions).refuse(Refusal::Permission);
     sleep(ms(100)).await;
@@ -219,11 +219,17 @@ async fn a_waiter_that_cannot_subscribe_is_served_beside_a_crowd() {
 
 #[test(paused)]
 async fn a_release_of_many_permits_wakes_as_many_processes() {
-    let bed = Bed::new(Layout::Redisson);
-    let all = bed.client().semaphore("a").permits(40).acquire_many(40).await.unwrap();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let all = redis
+        .client()
+        .semaphore("a")
+        .permits(40)
+        .acquire_many(40)
+        .await
+        .unwrap();
     let mut waiters = JoinSet::new();
     for _ in 0..40 {
-        let semaphore = bed.client().semaphore("a");
+        let semaphore = redis.client().semaphore("a");
         waiters.spawn(async move { semaphore.acquire().await.unwrap() });
     }
     sleep(ms(100)).await;
@@ -236,9 +242,9 @@ async fn a_release_of_many_permits_wakes_as_many_processes() {
 
 #[test(paused)]
 async fn a_waiter_has_one_ticket_after_its_requests_have_failed() {
-    let bed = Bed::new(Layout::Redisson);
-    let _guard = bed.client().rwlock("a").write().await.unwrap();
-    let client = bed.client();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let _guard = redis.client().rwlock("a").write().await.unwrap();
+    let client = redis.client();
     let lock = client.rwlock("a");
     spawn(async move { lock.write().await });
     sleep(ms(100)).await;
@@ -255,7 +261,7 @@ async fn a_waiter_has_one_ticket_after_its_requests_have_failed() {
 #[test(paused)]
 async fn a_call_for_several_counted_permits_blocks_nobody() {
     let crowd = Crowd::start(Subject::CountingSemaphore, 4).await;
-    let greedy = crowd.bed.client().counting_semaphore("a");
+    let greedy = crowd.redis.client().counting_semaphore("a");
     spawn(async move { greedy.acquire_many(3).await });
 
     assert!(crowd.measure(secs(1)).await.gap < SIGNAL_TIMEOUT);
@@ -263,25 +269,25 @@ async fn a_call_for_several_counted_permits_blocks_nobody() {
 
 #[test(paused)]
 async fn after_a_change_of_leader_only_one_candidate_polls() {
-    let bed = Bed::new(Layout::Redisson);
-    let term = bed.client().election("a").campaign().await.unwrap();
-    let _candidacies: Vec<_> = (0..20).map(|_| bed.client().election("a").stand().unwrap()).collect();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let term = redis.client().election("a").campaign().await.unwrap();
+    let _candidacies: Vec<_> = (0..20).map(|_| redis.client().election("a").stand().unwrap()).collect();
     sleep(secs(1)).await;
     drop(term);
     sleep(secs(10)).await;
 
-    bed.network.clear_log();
+    redis.network.clear_log();
     sleep(secs(60)).await;
 
     // The others ask when the leader's lease would expire, which is at least 20 seconds away.
-    assert!(bed.network.count(&acquires("a")) <= 60 + 18 * 3);
+    assert!(redis.network.count(&acquires("a")) <= 60 + 18 * 3);
 }
 
 #[test(paused, model = Subject::ALL)]
 async fn a_keeper_returns_its_ticket_before_it_has_closed(subject: Subject) {
     let crowd = Crowd::start(subject, 16).await;
     sleep(ms(100)).await;
-    let client = crowd.bed.client();
+    let client = crowd.redis.client();
     let leaving = client.clone();
     let waiter = spawn(async move { subject.hold(&client, 1, async {}).await });
     sleep(ms(30)).await;
@@ -295,8 +301,8 @@ async fn a_keeper_returns_its_ticket_before_it_has_closed(subject: Subject) {
 
 #[test(paused)]
 async fn overlapping_calls_for_too_many_permits_block_nobody_for_longer_than_they_wait() {
-    let bed = Bed::new(Layout::Redisson);
-    let [modest, greedy] = [(); 2].map(|()| bed.client().semaphore("a").permits(3));
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let [modest, greedy] = [(); 2].map(|()| redis.client().semaphore("a").permits(3));
     let _kept = modest.acquire().await.unwrap();
     for start in 0..60 {
         let greedy = greedy.clone().max_wait(secs(2));
@@ -312,8 +318,8 @@ async fn overlapping_calls_for_too_many_permits_block_nobody_for_longer_than_the
 
 #[test(paused)]
 async fn the_next_waiter_goes_on_as_soon_as_a_call_for_many_permits_gives_up() {
-    let bed = Bed::new(Layout::Redisson);
-    let [modest, greedy] = [(); 2].map(|()| bed.client().semaphore("a").permits(100));
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let [modest, greedy] = [(); 2].map(|()| redis.client().semaphore("a").permits(100));
     let _kept = modest.acquire_many(97).await.unwrap();
     spawn(async move { greedy.max_wait(ms(300)).acquire_many(100).await });
     sleep(ms(100)).await;

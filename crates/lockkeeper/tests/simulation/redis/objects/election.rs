@@ -4,13 +4,13 @@ use lockkeeper::simulation::Matcher;
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Unlocked};
 use tokio::time::{Instant, sleep};
 
-use super::{bed, nothing_is_left_of};
+use super::{assert_nothing_left_of, new_redis};
 use crate::fixture::{RECHECK, ROUND_TRIP, acquires, ms, releases, soon, spawn, timed};
 
 #[test(paused)]
 async fn a_lost_reply_costs_no_term() {
-    let bed = bed();
-    let (client, other) = (bed.client_within(ms(200)), bed.client());
+    let redis = new_redis();
+    let (client, other) = (redis.client_within(ms(200)), redis.client());
     let mut observation = other.election("lost").observe();
     assert_eq!(observation.changed().await.unwrap(), None);
     client.link.on(acquires("lost")).swallow_reply_then_reset();
@@ -28,13 +28,13 @@ async fn a_lost_reply_costs_no_term() {
     let (result, took) = timed(observation.changed()).await;
     assert_eq!((result.unwrap(), took), (None, ROUND_TRIP));
     drop(observation);
-    nothing_is_left_of(&bed, "lost").await;
+    assert_nothing_left_of(&redis, "lost").await;
 }
 
 #[test(paused)]
 async fn a_campaign_that_nobody_waits_for_is_withdrawn() {
-    let bed = bed();
-    let (client, other) = (bed.client(), bed.client().election("gone"));
+    let redis = new_redis();
+    let (client, other) = (redis.client(), redis.client().election("gone"));
     let held_back = client.link.on(acquires("gone")).hold_replies();
     let election = client.election("gone");
     let call = spawn(async move { election.campaign().await.map(drop) });
@@ -48,15 +48,15 @@ async fn a_campaign_that_nobody_waits_for_is_withdrawn() {
         other.try_campaign().await.unwrap().unlock().await.unwrap(),
         Unlocked::Freed
     );
-    nothing_is_left_of(&bed, "gone").await;
+    assert_nothing_left_of(&redis, "gone").await;
 }
 
 #[test(paused)]
 async fn a_lost_message_costs_one_recheck() {
-    let bed = bed();
-    let client = bed.client();
+    let redis = new_redis();
+    let client = redis.client();
     // The observer would also ask again when the lease ends.
-    let election = bed.client().election("unheard").lease(Lease::fixed(RECHECK * 10));
+    let election = redis.client().election("unheard").lease(Lease::fixed(RECHECK * 10));
     let leadership = election.campaign().await.unwrap();
     let mut observation = client.election("unheard").observe();
     assert_eq!(
@@ -64,8 +64,8 @@ async fn a_lost_message_costs_one_recheck() {
         Some(leadership.token())
     );
     let observing = spawn(async move { observation.changed().await });
-    bed.somebody_listens("unheard").await;
-    bed.server().remove("unheard");
+    redis.wait_for_subscriber("unheard").await;
+    redis.server().remove("unheard");
     assert_eq!(timed(observing).await.0.unwrap().unwrap(), None);
     let [.., before, last] = &*client.link.calls(&Matcher::requests()) else {
         panic!("fewer than two queries")
@@ -77,15 +77,15 @@ async fn a_lost_message_costs_one_recheck() {
 
 #[test(paused)]
 async fn an_observation_outlives_an_outage_and_reports_it() {
-    let bed = bed();
-    let client = bed.client_from(Keeper::builder().unreachable_after(ms(800)));
+    let redis = new_redis();
+    let client = redis.client_from(Keeper::builder().unreachable_after(ms(800)));
     let mut observation = client.election("outage").observe();
     assert_eq!(observation.changed().await.unwrap(), None);
     let refusing = client.link.on(Matcher::any()).refuse_connections();
-    bed.server().drop_subscribers();
+    redis.server().drop_subscribers();
     let error = soon("the outage", observation.changed()).await.unwrap_err();
     assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
-    let leadership = bed.client().election("outage").campaign().await.unwrap();
+    let leadership = redis.client().election("outage").campaign().await.unwrap();
     refusing.remove();
     let missed = soon("what was missed", observation.changed()).await;
     assert_eq!(missed.unwrap().unwrap().term, Some(leadership.token()));
@@ -94,8 +94,8 @@ async fn an_observation_outlives_an_outage_and_reports_it() {
 /// A leader that is cut off stops by its own clock before the next one leads.
 #[test(paused)]
 async fn a_cut_leader_stops_before_the_next_one_leads() {
-    let (bed, lease, began) = (bed(), ms(1_500), Instant::now());
-    let (client, other) = (bed.client(), bed.client().election("cut"));
+    let (redis, lease, began) = (new_redis(), ms(1_500), Instant::now());
+    let (client, other) = (redis.client(), redis.client().election("cut"));
     let election = client.election("cut").lease(Lease::renewed(lease));
     let leadership = election.campaign().await.unwrap();
     let campaigning = spawn(async move { other.campaign().await });

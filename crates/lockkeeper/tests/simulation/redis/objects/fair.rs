@@ -9,8 +9,10 @@ use lockkeeper::{Error, Keeper, Lease, Mutex, MutexGuard, Unlocked};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::bed;
-use crate::fixture::{Bed, Client, ROUND_TRIP, acquires, locking, ms, releases, secs, soon, spawn, timed, until};
+use super::new_redis;
+use crate::fixture::{
+    Client, ROUND_TRIP, SimulatedRedis, acquires, locking, ms, releases, secs, soon, spawn, timed, wait_until,
+};
 
 /// The shortest grace period allowed.
 const GRACE: Duration = secs(2);
@@ -28,43 +30,44 @@ const JAVA: &str = "1b1c2d3e-0000-4000-8000-00000000cafe:47";
 const QUEUE: &str = "redisson_lock_queue:{f}";
 const ENDS: &str = "redisson_lock_timeout:{f}";
 
-fn client(bed: &Bed) -> Client {
-    bed.client_from(Keeper::builder().fair_grace(GRACE))
+fn client(redis: &SimulatedRedis) -> Client {
+    redis.client_from(Keeper::builder().fair_grace(GRACE))
 }
 
-async fn held(bed: &Bed) -> (Mutex, MutexGuard) {
-    let mutex = client(bed).fair_mutex("f");
+async fn held(redis: &SimulatedRedis) -> (Mutex, MutexGuard) {
+    let mutex = client(redis).fair_mutex("f");
     let guard = mutex.lock().await.unwrap();
     (mutex, guard)
 }
 
 /// Appends a queue entry that expires after the given time.
-fn enqueue(bed: &Bed, owner: &str, ttl: Duration) {
-    let server = bed.server();
+fn enqueue(redis: &SimulatedRedis, owner: &str, ttl: Duration) {
+    let server = redis.server();
     server.set_items(QUEUE, [server.members(QUEUE), vec![owner.to_owned()]].concat());
     server.set_score(ENDS, owner, (server.time() + ttl).as_millis().try_into().unwrap());
 }
 
 /// The time until a queue entry expires.
-fn time_left(bed: &Bed, owner: &str) -> Duration {
-    let end = bed.server().score(ENDS, owner).unwrap();
-    ms(end.try_into().unwrap()).saturating_sub(bed.server().time())
+fn time_left(redis: &SimulatedRedis, owner: &str) -> Duration {
+    let end = redis.server().score(ENDS, owner).unwrap();
+    ms(end.try_into().unwrap()).saturating_sub(redis.server().time())
 }
 
 /// Subscribes to a waiter's channel and ignores its messages.
-fn idle_subscriber(bed: &Bed, owner: &str) -> impl Send + use<> {
-    bed.server()
+fn idle_subscriber(redis: &SimulatedRedis, owner: &str) -> impl Send + use<> {
+    redis
+        .server()
         .idle_subscriber(&format!("redisson_lock__channel:{{f}}:{owner}"))
 }
 
 /// Waits for this many queue entries, and until their callers have subscribed.
-async fn queued(bed: &Bed, count: usize) {
-    until("the queue", || bed.server().members(QUEUE).len() == count).await;
+async fn queued(redis: &SimulatedRedis, count: usize) {
+    wait_until("the queue", || redis.server().members(QUEUE).len() == count).await;
     sleep(ROUND_TRIP * 3).await;
 }
 
-fn assert_no_queue(bed: &Bed) {
-    assert!(!bed.server().exists(QUEUE) && !bed.server().exists(ENDS));
+fn assert_no_queue(redis: &SimulatedRedis) {
+    assert!(!redis.server().exists(QUEUE) && !redis.server().exists(ENDS));
 }
 
 /// Starts callers that each take one turn. They arrive in order, since those with the same time would all poll.
@@ -100,60 +103,62 @@ async fn all_served(callers: Vec<JoinHandle<Result<Unlocked, Error>>>) -> Durati
 /// From redisson/redisson#1104 and redisson/redisson#3730.
 #[test(paused, model = [(1, false), (1, true), (2, false)])]
 async fn each_dead_waiter_costs_one_grace((count, stays_subscribed): (u32, bool)) {
-    let bed = bed();
-    let (mutex, guard) = held(&bed).await;
-    let _idle = stays_subscribed.then(|| idle_subscriber(&bed, DEAD));
+    let redis = new_redis();
+    let (mutex, guard) = held(&redis).await;
+    let _idle = stays_subscribed.then(|| idle_subscriber(&redis, DEAD));
     for (_, owner) in (0..count).zip([DEAD, ALSO_DEAD]) {
-        enqueue(&bed, owner, HOUR);
+        enqueue(&redis, owner, HOUR);
     }
     let behind = turns(&mutex, 1).await;
     sleep(ROUND_TRIP * 4).await;
     guard.unlock().await.unwrap();
     assert_graces(all_served(behind).await, count);
-    assert_no_queue(&bed);
+    assert_no_queue(&redis);
 }
 
 #[test(paused)]
 async fn a_dead_process_costs_one_grace_however_many_waiters_it_had() {
-    let bed = bed();
-    let (mutex, guard) = held(&bed).await;
+    let redis = new_redis();
+    let (mutex, guard) = held(&redis).await;
     let mut live = Vec::new();
     for number in 1..=30 {
-        enqueue(&bed, &format!("{}{number:02}:10000", &DEAD[..DEAD.len() - 2]), HOUR);
+        enqueue(&redis, &format!("{}{number:02}:10000", &DEAD[..DEAD.len() - 2]), HOUR);
         live.extend(turns(&mutex, 1).await);
-        queued(&bed, 2 * number).await;
+        queued(&redis, 2 * number).await;
     }
     guard.unlock().await.unwrap();
     // Each living waiter takes a round trip.
     assert_graces(all_served(live).await - ROUND_TRIP * 30, 1);
-    assert_no_queue(&bed);
+    assert_no_queue(&redis);
 }
 
 /// The holder and all waiters died. A new caller gets the lock within a lease plus a grace period.
 /// From redisson/redisson#3730.
 #[test(paused)]
 async fn a_queue_of_only_dead_waiters_is_no_obstacle() {
-    let (bed, lease) = (bed(), ms(800));
-    let dead = client(&bed);
+    let (redis, lease) = (new_redis(), ms(800));
+    let dead = client(&redis);
     let _guard = dead.fair_mutex("f").lease(Lease::fixed(lease)).lock().await.unwrap();
-    enqueue(&bed, DEAD, secs(300));
+    enqueue(&redis, DEAD, secs(300));
     dead.link.crash();
-    let took = all_served(turns(&client(&bed).fair_mutex("f"), 1).await).await;
+    let took = all_served(turns(&client(&redis).fair_mutex("f"), 1).await).await;
     assert_graces(took - lease, 1);
 }
 
 /// A Redisson head times out silently while the lock is free. Redisson's own waiters would keep sleeping.
 #[test(paused)]
 async fn a_peer_that_gives_up_in_silence_strands_nobody() {
-    let bed = bed();
-    let _java = idle_subscriber(&bed, JAVA);
-    let (mutex, guard) = held(&bed).await;
-    enqueue(&bed, JAVA, secs(330));
+    let redis = new_redis();
+    let _java = idle_subscriber(&redis, JAVA);
+    let (mutex, guard) = held(&redis).await;
+    enqueue(&redis, JAVA, secs(330));
     let behind = locking(&mutex);
-    queued(&bed, 2).await;
+    queued(&redis, 2).await;
     guard.unlock().await.unwrap();
-    bed.server().set_items(QUEUE, bed.server().members(QUEUE).split_off(1));
-    bed.server().remove_score(ENDS, JAVA);
+    redis
+        .server()
+        .set_items(QUEUE, redis.server().members(QUEUE).split_off(1));
+    redis.server().remove_score(ENDS, JAVA);
     let (granted, took) = timed(behind).await;
     let _next = granted.unwrap().unwrap();
     assert!(took <= POLL, "{took:?}");
@@ -162,15 +167,15 @@ async fn a_peer_that_gives_up_in_silence_strands_nobody() {
 /// On a grant, Redisson subtracts five minutes from every entry's expiry. Our entries must survive that.
 #[test(paused)]
 async fn an_entry_behind_a_peer_survives_the_peers_grant() {
-    let bed = bed();
-    let (mutex, _guard) = held(&bed).await;
+    let redis = new_redis();
+    let (mutex, _guard) = held(&redis).await;
     // This Redisson entry expires soon, since Redisson does not extend it while waiting.
-    enqueue(&bed, JAVA, secs(40));
+    enqueue(&redis, JAVA, secs(40));
     let _behind = locking(&mutex);
-    queued(&bed, 2).await;
-    let ours = &bed.server().members(QUEUE)[1];
+    queued(&redis, 2).await;
+    let ours = &redis.server().members(QUEUE)[1];
     for _ in 0..30 {
-        assert!(time_left(&bed, ours) > secs(300) + GRACE);
+        assert!(time_left(&redis, ours) > secs(300) + GRACE);
         sleep(secs(1)).await;
     }
 }
@@ -178,14 +183,14 @@ async fn an_entry_behind_a_peer_survives_the_peers_grant() {
 /// A waiter times out while the server is slow to answer its request to leave. From redisson/redisson#7223.
 #[test(paused)]
 async fn giving_up_in_a_slow_moment_leaves_no_ghost() {
-    let bed = bed();
-    let ((near, guard), far) = (held(&bed).await, client(&bed));
+    let redis = new_redis();
+    let ((near, guard), far) = (held(&redis).await, client(&redis));
     let slow = far.link.on(releases("f")).times(1).delay_replies(secs(3));
     let (ended, took) = timed(far.fair_mutex("f").max_wait(ms(500)).lock()).await;
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
     assert_eq!(took, ms(500));
     slow.fired().await;
-    assert_no_queue(&bed);
+    assert_no_queue(&redis);
     guard.unlock().await.unwrap();
     assert_eq!(all_served(turns(&near, 1).await).await, ROUND_TRIP * 2);
 }
@@ -193,34 +198,34 @@ async fn giving_up_in_a_slow_moment_leaves_no_ghost() {
 /// The caller gives up before its enqueue request is answered. Its entry must be removed. From redisson/redisson#7223.
 #[test(paused)]
 async fn an_entry_whose_reply_was_lost_is_removed() {
-    let bed = bed();
-    let (_held, far) = (held(&bed).await, client(&bed));
+    let redis = new_redis();
+    let (_held, far) = (held(&redis).await, client(&redis));
     let held_back = far.link.on(acquires("f")).times(1).hold_replies();
     let caller = locking(&far.fair_mutex("f"));
     held_back.fired().await;
-    assert_eq!(bed.server().members(QUEUE).len(), 1);
+    assert_eq!(redis.server().members(QUEUE).len(), 1);
     caller.abort();
     sleep(ROUND_TRIP).await;
-    assert_no_queue(&bed);
+    assert_no_queue(&redis);
     held_back.release();
     sleep(secs(3)).await;
-    assert_no_queue(&bed);
+    assert_no_queue(&redis);
 }
 
 #[test(paused)]
 async fn nobody_polls_fast_in_any_state() {
-    let bed = bed();
-    let _java = idle_subscriber(&bed, JAVA);
-    let ((_near, guard), far) = (held(&bed).await, client(&bed));
-    enqueue(&bed, JAVA, secs(330));
+    let redis = new_redis();
+    let _java = idle_subscriber(&redis, JAVA);
+    let ((_near, guard), far) = (held(&redis).await, client(&redis));
+    enqueue(&redis, JAVA, secs(330));
     let behind = turns(&far.fair_mutex("f"), 3).await;
-    queued(&bed, 4).await;
-    bed.network.clear_log();
+    queued(&redis, 4).await;
+    redis.network.clear_log();
     // Behind a Redisson waiter, one of the three polls once a second.
     sleep(POLL * 5).await;
     assert_eq!(far.traffic("f")[0], 5);
     guard.unlock().await.unwrap();
-    bed.network.clear_log();
+    redis.network.clear_log();
     all_served(behind).await;
     // These expire the frozen head. The others get the lock by hand-offs.
     assert_eq!(far.traffic("f")[0], 5);
@@ -229,11 +234,11 @@ async fn nobody_polls_fast_in_any_state() {
 /// Only one waiter polls, and the others get no message.
 #[test(paused)]
 async fn all_waiters_are_served_after_the_server_lost_the_queue() {
-    let bed = bed();
-    let (mutex, _guard) = held(&bed).await;
+    let redis = new_redis();
+    let (mutex, _guard) = held(&redis).await;
     let callers = turns(&mutex, 50).await;
-    queued(&bed, 50).await;
-    bed.server().flush();
+    queued(&redis, 50).await;
+    redis.server().flush();
     // Each waiter needs one attempt and one release, and no poll of its own.
     let took = all_served(callers).await;
     assert!(took <= POLL * 2 + ROUND_TRIP * 2 * 50, "{took:?}");
@@ -241,11 +246,11 @@ async fn all_waiters_are_served_after_the_server_lost_the_queue() {
 
 #[test(paused)]
 async fn every_waiter_reports_an_error_that_the_polling_one_gets() {
-    let bed = bed();
-    let (mutex, _guard) = held(&bed).await;
+    let redis = new_redis();
+    let (mutex, _guard) = held(&redis).await;
     let callers = turns(&mutex, 400).await;
-    queued(&bed, 400).await;
-    bed.server().set_text("f", "data", None);
+    queued(&redis, 400).await;
+    redis.server().set_text("f", "data", None);
     let (results, took) = timed(join_all(callers)).await;
     for result in results {
         assert!(matches!(result, Ok(Err(Error::WrongKind { .. }))), "{result:?}");
@@ -256,26 +261,26 @@ async fn every_waiter_reports_an_error_that_the_polling_one_gets() {
 /// A new Redisson waiter sleeps until the last waiter's timeout, or without a timer if that has passed.
 #[test(paused)]
 async fn polls_keep_the_last_timeout_in_the_future() {
-    let bed = bed();
-    let (mutex, _guard) = held(&bed).await;
+    let redis = new_redis();
+    let (mutex, _guard) = held(&redis).await;
     let _callers = turns(&mutex, 2).await;
-    queued(&bed, 2).await;
-    enqueue(&bed, DEAD, Duration::ZERO);
+    queued(&redis, 2).await;
+    enqueue(&redis, DEAD, Duration::ZERO);
     for _ in 0..10 {
         sleep(POLL).await;
-        assert_ne!(time_left(&bed, DEAD), Duration::ZERO);
+        assert_ne!(time_left(&redis, DEAD), Duration::ZERO);
     }
 }
 
 /// Redisson waits for the whole timeout of a dead head, even if the lock is released early.
 #[test(paused)]
 async fn a_long_lease_does_not_extend_a_dead_waiter() {
-    let bed = bed();
-    let (mutex, guard) = held(&bed).await;
+    let redis = new_redis();
+    let (mutex, guard) = held(&redis).await;
     let next = locking(&mutex.lease(Lease::fixed(HOUR)));
-    queued(&bed, 1).await;
-    enqueue(&bed, DEAD, Duration::ZERO);
+    queued(&redis, 1).await;
+    enqueue(&redis, DEAD, Duration::ZERO);
     guard.unlock().await.unwrap();
     let _next = soon("the next turn", next).await.unwrap().unwrap();
-    assert_eq!(time_left(&bed, DEAD), secs(5) - ROUND_TRIP / 2);
+    assert_eq!(time_left(&redis, DEAD), secs(5) - ROUND_TRIP / 2);
 }

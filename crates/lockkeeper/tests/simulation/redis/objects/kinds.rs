@@ -6,8 +6,8 @@ use lockkeeper::{Error, Keeper, Layout, Mutex, ObjectKind, Polling};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::bed;
-use crate::fixture::{Bed, LAYOUTS, ROUND_TRIP, ms, secs, soon, spawn, timed, until};
+use super::new_redis;
+use crate::fixture::{LAYOUTS, ROUND_TRIP, SimulatedRedis, ms, secs, soon, spawn, timed, wait_until};
 
 const NAME: &str = "shared";
 
@@ -38,8 +38,8 @@ impl Kind {
 #[test(paused, model = KINDS)]
 async fn a_release_wakes_waiters_of_every_kind(held: Kind) {
     for wanted in KINDS {
-        let bed = bed();
-        let (holder, waiter) = (bed.client(), bed.client());
+        let redis = new_redis();
+        let (holder, waiter) = (redis.client(), redis.client());
         let guard = held.lock(holder.keeper.clone()).await;
         let waiting = spawn(wanted.lock(waiter.keeper.clone()));
         sleep(ms(20)).await;
@@ -62,9 +62,9 @@ async fn a_release_wakes_waiters_of_every_kind(held: Kind) {
 /// From redisson/redisson#4023.
 #[test(paused, model = LAYOUTS)]
 async fn a_key_of_another_kind_is_not_waited_for(layout: Layout) {
-    let bed = Bed::new(layout);
-    bed.server().set_items(NAME, vec!["data".to_owned()]);
-    let mutex = bed.client().mutex(NAME);
+    let redis = SimulatedRedis::new(layout);
+    redis.server().set_items(NAME, vec!["data".to_owned()]);
+    let mutex = redis.client().mutex(NAME);
     for mutex in [mutex.clone().max_wait(ms(300)), mutex] {
         let (rejected, took) = timed(mutex.lock()).await;
         let Err(Error::WrongKind { wanted, .. }) = rejected else {
@@ -75,10 +75,10 @@ async fn a_key_of_another_kind_is_not_waited_for(layout: Layout) {
 }
 
 /// Processes that hold the lock for 20 ms each in turn, until the set is dropped.
-async fn crowd(bed: &Bed, processes: usize) -> JoinSet<()> {
-    let holding = (0..processes).map(|_| hold_again_and_again(bed.client().mutex(NAME), ms(20)));
+async fn crowd(redis: &SimulatedRedis, processes: usize) -> JoinSet<()> {
+    let holding = (0..processes).map(|_| hold_again_and_again(redis.client().mutex(NAME), ms(20)));
     let crowd = holding.collect();
-    bed.somebody_listens(NAME).await;
+    redis.wait_for_subscriber(NAME).await;
     crowd
 }
 
@@ -93,9 +93,9 @@ async fn hold_again_and_again(mutex: Mutex, hold: Duration) {
 /// A polling waiter gets the lock although the queue is never empty.
 #[test(paused)]
 async fn a_waiter_that_polls_has_its_turns_beside_a_queue() {
-    let bed = bed();
-    let _crowd = crowd(&bed, 5).await;
-    let client = bed.client();
+    let redis = new_redis();
+    let _crowd = crowd(&redis, 5).await;
+    let client = redis.client();
     for (way, mutex) in [
         ("a spin mutex", client.spin_mutex(NAME)),
         ("a mutex that polls", client.mutex(NAME).polling(Polling::every(ms(40)))),
@@ -119,12 +119,12 @@ async fn a_waiter_that_polls_has_its_turns_beside_a_queue() {
 /// Without yields the lock would be free only for a round trip, because each release wakes a waiter.
 #[test(paused)]
 async fn a_foreign_poller_gets_its_turn_and_may_release_in_silence() {
-    let bed = Bed::new(Layout::Plain);
-    let _crowd = crowd(&bed, 4).await;
-    let server = bed.server();
+    let redis = SimulatedRedis::new(Layout::Plain);
+    let _crowd = crowd(&redis, 4).await;
+    let server = redis.server();
     for _ in 0..3 {
         let mut free_for = Duration::ZERO;
-        until("a yield", || {
+        wait_until("a yield", || {
             free_for = if server.exists(NAME) {
                 Duration::ZERO
             } else {
@@ -136,7 +136,7 @@ async fn a_foreign_poller_gets_its_turn_and_may_release_in_silence() {
         server.occupy(NAME, Layout::Plain, Some(secs(60)));
         sleep(ms(20)).await;
         server.remove(NAME);
-        let ((), took) = timed(until("a waiter's hold", || server.exists(NAME))).await;
+        let ((), took) = timed(wait_until("a waiter's hold", || server.exists(NAME))).await;
         // Waiters in this layout poll ten times a second, with a tenth of jitter.
         assert!(took <= ms(110) + ROUND_TRIP, "{took:?}");
     }

@@ -5,8 +5,8 @@ use lockkeeper::{CountDownLatch, Error, LatchEnd, Refusal};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{bed, operations};
-use crate::fixture::{Bed, ROUND_TRIP, ms, secs, soon, spawn, timed};
+use super::{new_redis, operations};
+use crate::fixture::{ROUND_TRIP, SimulatedRedis, ms, secs, soon, spawn, timed};
 
 /// The channel of the latch "java".
 const CHANNEL: &str = "redisson_countdownlatch__channel__{java}";
@@ -16,28 +16,28 @@ fn waiting(latch: CountDownLatch) -> JoinHandle<Result<LatchEnd, Error>> {
 }
 
 /// Sets the latch as Redisson does, and starts a waiter that has checked it after subscribing.
-async fn waiting_for_a_peer(bed: &Bed, latch: CountDownLatch) -> JoinHandle<Result<LatchEnd, Error>> {
-    bed.server().set_text("java", "1", None);
+async fn waiting_for_a_peer(redis: &SimulatedRedis, latch: CountDownLatch) -> JoinHandle<Result<LatchEnd, Error>> {
+    redis.server().set_text("java", "1", None);
     let waiting = waiting(latch);
-    bed.somebody_listens(CHANNEL).await;
-    assert_eq!(bed.network.count(&operations("java")), 2);
+    redis.wait_for_subscriber(CHANNEL).await;
+    assert_eq!(redis.network.count(&operations("java")), 2);
     waiting
 }
 
 /// A waiter that may not subscribe learns the latch's result at its next re-check.
 #[test(paused, model = [LatchEnd::Open, LatchEnd::Removed, LatchEnd::Vanished])]
 async fn a_lost_message_only_delays_the_result(ended: LatchEnd) {
-    let bed = bed();
+    let redis = new_redis();
     let subscriptions = Matcher::kind(CallKind::Subscribe);
-    bed.network.on(subscriptions).refuse(Refusal::Permission);
-    let there = bed.client().latch("a");
+    redis.network.on(subscriptions).refuse(Refusal::Permission);
+    let there = redis.client().latch("a");
     there.try_set_count(1).await.unwrap();
-    let waiting = waiting(bed.client().latch("a"));
+    let waiting = waiting(redis.client().latch("a"));
     sleep(secs(5)).await;
     match ended {
         LatchEnd::Open => drop(there.count_down().await.unwrap()),
         LatchEnd::Removed => drop(there.remove().await.unwrap()),
-        _ => bed.server().remove("a"),
+        _ => redis.server().remove("a"),
     }
     let (reported, took) = timed(waiting).await;
     assert_eq!(reported.unwrap().unwrap(), ended);
@@ -49,9 +49,9 @@ async fn a_lost_message_only_delays_the_result(ended: LatchEnd) {
 /// A waiter sets its timer by the latch's TTL, as it does for a lock.
 #[test(paused)]
 async fn a_latch_that_expires_is_noticed_at_once() {
-    let bed = bed();
-    bed.server().set_text("java", "1", Some(secs(2)));
-    let (ended, took) = timed(bed.client().latch("java").wait()).await;
+    let redis = new_redis();
+    redis.server().set_text("java", "1", Some(secs(2)));
+    let (ended, took) = timed(redis.client().latch("java").wait()).await;
     // The waiter allows one second for a last message.
     assert_eq!((ended.unwrap(), took), (LatchEnd::Vanished, secs(3) + ROUND_TRIP * 2));
 }
@@ -60,14 +60,14 @@ async fn a_latch_that_expires_is_noticed_at_once() {
 /// before the opening message arrives.
 #[test(paused)]
 async fn a_count_that_was_set_is_taken_for_no_removal() {
-    let bed = bed();
-    let waiting = waiting_for_a_peer(&bed, bed.client().latch("java")).await;
+    let redis = new_redis();
+    let waiting = waiting_for_a_peer(&redis, redis.client().latch("java")).await;
     // Deliver the "count set" message, so that the next check overtakes the opening message.
-    bed.server().remove("java");
-    bed.server().publish(CHANNEL, "1");
+    redis.server().remove("java");
+    redis.server().publish(CHANNEL, "1");
     sleep(ms(900)).await;
-    assert_eq!(bed.network.count(&operations("java")), 3);
-    bed.server().publish(CHANNEL, "0");
+    assert_eq!(redis.network.count(&operations("java")), 3);
+    redis.server().publish(CHANNEL, "0");
     let (ended, took) = timed(waiting).await;
     assert_eq!((ended.unwrap().unwrap(), took), (LatchEnd::Open, ROUND_TRIP / 2));
 }
@@ -75,12 +75,12 @@ async fn a_count_that_was_set_is_taken_for_no_removal() {
 /// An opened latch is reported as open, even if it is set again before the waiter returns.
 #[test(paused)]
 async fn an_opening_is_not_covered_by_the_next_message() {
-    let bed = bed();
-    let waiting = waiting_for_a_peer(&bed, bed.client().latch("java")).await;
+    let redis = new_redis();
+    let waiting = waiting_for_a_peer(&redis, redis.client().latch("java")).await;
     // Both messages arrive before the reply that the latch is gone.
-    bed.server().remove("java");
-    bed.server().publish(CHANNEL, "0");
-    bed.server().publish(CHANNEL, "1");
+    redis.server().remove("java");
+    redis.server().publish(CHANNEL, "0");
+    redis.server().publish(CHANNEL, "1");
     let (ended, took) = timed(waiting).await;
     assert_eq!((ended.unwrap().unwrap(), took), (LatchEnd::Open, ROUND_TRIP * 3 / 2));
 }
@@ -88,13 +88,13 @@ async fn an_opening_is_not_covered_by_the_next_message() {
 /// A wait that expires during its last check reports a timeout, because the server was reachable.
 #[test(paused)]
 async fn a_last_check_without_time_left_is_no_outage() {
-    let (bed, timeout, began) = (bed(), secs(2), Instant::now());
-    let latch = bed.client().latch("java");
-    let waiting = waiting_for_a_peer(&bed, latch.clone().max_wait(timeout)).await;
-    let held = bed.network.on(operations("java")).hold_replies();
+    let (redis, timeout, began) = (new_redis(), secs(2), Instant::now());
+    let latch = redis.client().latch("java");
+    let waiting = waiting_for_a_peer(&redis, latch.clone().max_wait(timeout)).await;
+    let held = redis.network.on(operations("java")).hold_replies();
     // Wake the waiter in time to send a check, but too late for the reply.
     sleep_until(began + timeout - ms(100)).await;
-    bed.server().publish(CHANNEL, "1");
+    redis.server().publish(CHANNEL, "1");
     let ended = soon("the end", waiting).await.unwrap();
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
     assert_eq!((held.times_fired(), began.elapsed()), (1, timeout));

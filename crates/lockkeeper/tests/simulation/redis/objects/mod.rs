@@ -17,11 +17,11 @@ use lockkeeper::Layout;
 use lockkeeper::simulation::{CallKind, Matcher};
 use tokio::time::sleep;
 
-use crate::fixture::{Bed, ROUND_TRIP};
+use crate::fixture::{ROUND_TRIP, SimulatedRedis};
 
 /// Most objects have only this layout.
-fn bed() -> Bed {
-    Bed::new(Layout::Redisson)
+fn new_redis() -> SimulatedRedis {
+    SimulatedRedis::new(Layout::Redisson)
 }
 
 /// Requests on `name` that neither acquire nor release.
@@ -30,9 +30,9 @@ fn operations(name: &str) -> Matcher {
 }
 
 /// Asserts that after a few round trips `name` is free, no subscription remains, and each other key expires.
-async fn nothing_is_left_of(bed: &Bed, name: &str) {
+async fn assert_nothing_left_of(redis: &SimulatedRedis, name: &str) {
     sleep(ROUND_TRIP * 3).await;
-    let server = bed.server();
+    let server = redis.server();
     assert_eq!(server.channels(), [""; 0]);
     for key in server.keys() {
         assert!(key != name && server.ttl(&key).is_some(), "{key} is left");

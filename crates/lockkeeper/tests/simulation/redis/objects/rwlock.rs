@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, Lease, LossReason, Scope, Unlocked};
 use tokio::time::sleep;
 
-use super::{bed, nothing_is_left_of};
+use super::{assert_nothing_left_of, new_redis};
 use crate::fixture::{ms, secs, soon, timed};
 
 const LEASE: Duration = ms(600);
@@ -14,8 +14,8 @@ const LEASE: Duration = ms(600);
 #[test(paused)]
 async fn nothing_is_renewed_after_the_last_release() {
     for writes in [false, true] {
-        let (bed, scope) = (bed(), Scope::new());
-        let client = bed.client();
+        let (redis, scope) = (new_redis(), Scope::new());
+        let client = redis.client();
         let lock = client.rwlock("a").lease(Lease::renewed(LEASE));
         let writer = if writes {
             Some(scope.write(&lock).await.unwrap())
@@ -31,7 +31,7 @@ async fn nothing_is_renewed_after_the_last_release() {
             reader.unlock().await.unwrap();
         }
         assert_eq!(client.traffic("a"), [1, 1, 1]);
-        nothing_is_left_of(&bed, "a").await;
+        assert_nothing_left_of(&redis, "a").await;
         sleep(LEASE * 3).await;
         assert_eq!(client.traffic("a"), [1, 1, 1]);
     }
@@ -40,17 +40,17 @@ async fn nothing_is_renewed_after_the_last_release() {
 /// After a flush, readers and writers learn of their loss at their next renewal, and new holds are renewed.
 #[test(paused)]
 async fn a_flush_while_held_is_reported() {
-    let bed = bed();
-    let (client, other) = (bed.client(), bed.client().rwlock("a"));
+    let redis = new_redis();
+    let (client, other) = (redis.client(), redis.client().rwlock("a"));
     let lock = client.rwlock("a").lease(Lease::renewed(LEASE));
     for _ in 0..2 {
-        bed.network.clear_log();
+        redis.network.clear_log();
         let reader = lock.read().await.unwrap();
-        bed.server().flush();
+        redis.server().flush();
         assert_eq!(soon("the loss", reader.lost()).await, LossReason::GoneOnServer);
         assert_lost!(reader.unlock().await, LossReason::GoneOnServer);
         let writer = lock.write().await.unwrap();
-        bed.server().flush();
+        redis.server().flush();
         assert_eq!(soon("the loss", writer.lost()).await, LossReason::GoneOnServer);
         assert_lost!(writer.unlock().await, LossReason::GoneOnServer);
         assert_eq!(client.traffic("a")[..2], [2, 2]);
@@ -66,8 +66,8 @@ async fn a_flush_while_held_is_reported() {
 
 #[test(paused)]
 async fn a_writer_need_not_wait_for_a_hash_that_outlasts_its_crashed_readers() {
-    let bed = bed();
-    let crashing = bed.client();
+    let redis = new_redis();
+    let crashing = redis.client();
     let mut guards = Vec::new();
     for _ in 0..20 {
         guards.push(
@@ -79,7 +79,7 @@ async fn a_writer_need_not_wait_for_a_hash_that_outlasts_its_crashed_readers() {
                 .unwrap(),
         );
     }
-    let lock = bed.client().rwlock("a").lease(Lease::fixed(secs(600)));
+    let lock = redis.client().rwlock("a").lease(Lease::fixed(secs(600)));
     lock.read().await.unwrap().unlock().await.unwrap();
 
     crashing.link.crash();

@@ -7,8 +7,8 @@ use lockkeeper::simulation::{CallKind, Fault, Matcher};
 use lockkeeper::{Error, HoldState, LatchEnd, Lease, LossReason, Semaphore, Unlocked};
 use tokio::time::{Instant, sleep};
 
-use super::{bed, operations};
-use crate::fixture::{Bed, ROUND_TRIP, ms, releases, secs, spawn, timed};
+use super::{new_redis, operations};
+use crate::fixture::{ROUND_TRIP, SimulatedRedis, ms, releases, secs, spawn, timed};
 
 /// Returns the available and the held permits. Their sum must equal the configured total.
 async fn counts(semaphore: &Semaphore) -> (i64, u32) {
@@ -17,8 +17,8 @@ async fn counts(semaphore: &Semaphore) -> (i64, u32) {
 }
 
 /// Sets the permits of the semaphore "leased" and of the counting semaphore "plain", as another process.
-async fn both_with(bed: &Bed, permits: u32) -> (Semaphore, lockkeeper::CountingSemaphore) {
-    let other = bed.client();
+async fn both_with(redis: &SimulatedRedis, permits: u32) -> (Semaphore, lockkeeper::CountingSemaphore) {
+    let other = redis.client();
     let (leased, plain) = (other.semaphore("leased"), other.counting_semaphore("plain"));
     leased.try_set_permits(permits).await.unwrap();
     plain.try_set_permits(permits).await.unwrap();
@@ -29,15 +29,16 @@ async fn both_with(bed: &Bed, permits: u32) -> (Semaphore, lockkeeper::CountingS
 #[test(paused)]
 async fn no_acquire_waits_out_its_timeout_while_permits_are_free() {
     const NAMES: usize = 100;
-    let bed = bed();
-    let clients = [bed.client(), bed.client()];
+    let redis = new_redis();
+    let clients = [redis.client(), redis.client()];
     let leased = |client: usize, name: usize| clients[client % 2].semaphore(format!("leased {name}"));
     let plain = |client: usize, name: usize| clients[client % 2].counting_semaphore(format!("plain {name}"));
     for name in 0..NAMES {
         leased(0, name).try_set_permits(1).await.unwrap();
         plain(0, name).try_set_permits(1).await.unwrap();
     }
-    bed.network
+    redis
+        .network
         .choose(|_| Some(Fault::DelayRequest(ms(fastrand::u64(0..3)))));
     let workers = (0..50).map(async |worker| {
         for round in 0..12 {
@@ -57,14 +58,14 @@ async fn no_acquire_waits_out_its_timeout_while_permits_are_free() {
         assert_eq!(counts(&leased(1, name)).await, (1, 0));
         assert_eq!(plain(1, name).available_permits().await.unwrap(), 1);
     }
-    assert_eq!(bed.server().channels(), [""; 0]);
+    assert_eq!(redis.server().channels(), [""; 0]);
 }
 
 /// A release message arrives long after the waiter went back to sleep. From redisson/redisson#3573.
 #[test(paused)]
 async fn a_late_message_still_wakes_the_waiter() {
-    let (bed, delay) = (bed(), ms(300));
-    let ((leased, plain), waiter) = (both_with(&bed, 1).await, bed.client());
+    let (redis, delay) = (new_redis(), ms(300));
+    let ((leased, plain), waiter) = (both_with(&redis, 1).await, redis.client());
     let permit = leased.acquire().await.unwrap();
     plain.acquire().await.unwrap();
     waiter.link.on(Matcher::signals()).delay_replies(delay);
@@ -90,16 +91,16 @@ async fn a_late_message_still_wakes_the_waiter() {
 /// A zero wait is one full attempt, however slow the network is. From redisson/redisson#4033.
 #[test(paused)]
 async fn a_zero_wait_succeeds_on_a_slow_network() {
-    let (bed, zero) = (bed(), Duration::ZERO);
-    let (leased, plain) = both_with(&bed, 1).await;
-    let slow = bed.network.on(Matcher::requests()).delay_replies(secs(1));
+    let (redis, zero) = (new_redis(), Duration::ZERO);
+    let (leased, plain) = both_with(&redis, 1).await;
+    let slow = redis.network.on(Matcher::requests()).delay_replies(secs(1));
     let permit = leased.clone().max_wait(zero).acquire().await.unwrap();
     plain.max_wait(zero).acquire().await.unwrap();
     assert_eq!(
-        bed.client().latch("open").max_wait(zero).wait().await.unwrap(),
+        redis.client().latch("open").max_wait(zero).wait().await.unwrap(),
         LatchEnd::Open
     );
-    let busy = bed.client().semaphore("leased").max_wait(zero).acquire().await;
+    let busy = redis.client().semaphore("leased").max_wait(zero).acquire().await;
     assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     assert_eq!(slow.times_fired(), 4);
     assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
@@ -108,8 +109,8 @@ async fn a_zero_wait_succeeds_on_a_slow_network() {
 /// The connection breaks after the server stored the permit, but before the reply. From apache/curator#855.
 #[test(paused)]
 async fn a_lost_reply_costs_no_permit() {
-    let bed = bed();
-    let ((leased, plain), client) = (both_with(&bed, 2).await, bed.client());
+    let redis = new_redis();
+    let ((leased, plain), client) = (both_with(&redis, 2).await, redis.client());
     for name in ["leased", "plain"] {
         let acquires = Matcher::kind(CallKind::Acquire).named(name);
         client.link.on(acquires).times(2).swallow_reply_then_reset();
@@ -134,8 +135,8 @@ async fn a_lost_reply_costs_no_permit() {
 /// The caller is cancelled after the server granted the permits. From apache/curator#855.
 #[test(paused)]
 async fn a_cancelled_acquire_releases_its_permits() {
-    let bed = bed();
-    let ((leased, plain), client) = (both_with(&bed, 2).await, bed.client());
+    let redis = new_redis();
+    let ((leased, plain), client) = (both_with(&redis, 2).await, redis.client());
     let held_back = client.link.on(Matcher::kind(CallKind::Acquire)).hold_replies();
     let (one, other) = (client.semaphore("leased"), client.counting_semaphore("plain"));
     let call = spawn(async move { drop(tokio::join!(one.acquire_many(2), other.acquire_many(2))) });
@@ -161,8 +162,8 @@ async fn a_cancelled_acquire_releases_its_permits() {
 
 #[test(paused)]
 async fn a_lost_reply_counts_down_once() {
-    let bed = bed();
-    let (client, other) = (bed.client(), bed.client().latch("lost"));
+    let redis = new_redis();
+    let (client, other) = (redis.client(), redis.client().latch("lost"));
     other.try_set_count(3).await.unwrap();
     for left in (0..3).rev() {
         let lost = client.link.on(operations("lost")).swallow_reply_then_reset();
@@ -174,9 +175,9 @@ async fn a_lost_reply_counts_down_once() {
 /// The permits of dead holders become available when their leases expire. From redisson/redisson#4462.
 #[test(paused)]
 async fn permits_of_dead_holders_return_within_a_lease() {
-    let (bed, lease) = (bed(), ms(1_500));
-    let (semaphore, _) = both_with(&bed, 3).await;
-    let (clients, began) = ([(); 3].map(|()| bed.client()), Instant::now());
+    let (redis, lease) = (new_redis(), ms(1_500));
+    let (semaphore, _) = both_with(&redis, 3).await;
+    let (clients, began) = ([(); 3].map(|()| redis.client()), Instant::now());
     let permits = join_all(clients.iter().map(async |client| {
         let permit = client.semaphore("leased").lease(Lease::renewed(lease)).acquire().await;
         client.link.partition();
@@ -194,8 +195,8 @@ async fn permits_of_dead_holders_return_within_a_lease() {
         );
     }
     // Late releases from the former holders change nothing.
-    bed.network.heal_all();
-    bed.network.clear_log();
+    redis.network.heal_all();
+    redis.network.clear_log();
     drop(permits);
     sleep(secs(5)).await;
     assert!(clients.iter().all(|client| client.traffic("leased")[2] > 0));
@@ -207,8 +208,8 @@ async fn permits_of_dead_holders_return_within_a_lease() {
 /// A release whose reply is lost is retried, and returns the permits only once. From apache/curator#855.
 #[test(paused, model = [Fault::ResetAfterRequest, Fault::ResetInsteadOfReply])]
 async fn a_lost_release_takes_effect_once(fault: Fault) {
-    let bed = bed();
-    let ((semaphore, _), client) = (both_with(&bed, 2).await, bed.client());
+    let redis = new_redis();
+    let ((semaphore, _), client) = (both_with(&redis, 2).await, redis.client());
     let permit = client.semaphore("leased").acquire_many(2).await.unwrap();
     client.link.on(releases("leased")).nth(1).inject(fault);
     assert_eq!(permit.unlock().await.unwrap(), Unlocked::Ended);
@@ -221,8 +222,8 @@ async fn a_lost_release_takes_effect_once(fault: Fault) {
 /// Objects that are used once with a TTL leave no permanent keys. From redisson/redisson#4100.
 #[test(paused)]
 async fn names_used_once_leave_only_keys_that_end() {
-    let bed = bed();
-    let (client, server) = (bed.client(), bed.server());
+    let redis = new_redis();
+    let (client, server) = (redis.client(), redis.server());
     let semaphore = client.semaphore("once").lease(Lease::fixed(ms(100)));
     semaphore.try_set_permits_for(2, ms(800)).await.unwrap();
     let _permit = semaphore.acquire().await.unwrap();
@@ -241,8 +242,8 @@ async fn names_used_once_leave_only_keys_that_end() {
 
 #[test(paused)]
 async fn a_timeout_says_if_the_permits_were_never_set() {
-    let bed = bed();
-    let keeper = bed.client();
+    let redis = new_redis();
+    let keeper = redis.client();
     let semaphore = keeper.semaphore("unset").max_wait(secs(2));
     let set = lockkeeper::MultiLock::new().mutex(keeper.mutex("free"));
     let set = set.permit(keeper.semaphore("unset")).max_wait(secs(2));

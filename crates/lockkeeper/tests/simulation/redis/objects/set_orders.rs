@@ -8,8 +8,8 @@ use lockkeeper::simulation::ModelOptions;
 use lockkeeper::{Keeper, MultiLock};
 use tokio::time::{Instant, sleep};
 
-use super::bed;
-use crate::fixture::{Bed, ROUND_TRIP, ms, secs, spawn, timed, until};
+use super::new_redis;
+use crate::fixture::{ROUND_TRIP, SimulatedRedis, ms, secs, spawn, timed, wait_until};
 
 const WORK: Duration = ms(50);
 
@@ -36,16 +36,16 @@ async fn longest_wait(sets: impl Iterator<Item = MultiLock>) -> Duration {
 
 /// Sixteen processes lock one name on two servers. Half of them add the servers in the opposite order.
 async fn one_name_on_two_servers(addresses: [[&'static str; 2]; 2]) -> Duration {
-    let beds = [bed(), bed()];
-    let mutex = |bed: &Bed, address| {
+    let servers = [new_redis(), new_redis()];
+    let mutex = |redis: &SimulatedRedis, address| {
         let options = ModelOptions {
             address,
             ..ModelOptions::default()
         };
-        bed.client_with(Keeper::builder(), options).mutex("order")
+        redis.client_with(Keeper::builder(), options).mutex("order")
     };
     let set = |caller: usize| {
-        let [first, second] = [caller % 2, 1 - caller % 2].map(|at| mutex(&beds[at], addresses[caller % 2][at]));
+        let [first, second] = [caller % 2, 1 - caller % 2].map(|at| mutex(&servers[at], addresses[caller % 2][at]));
         MultiLock::new().mutex(first).mutex(second)
     };
     longest_wait((0..16).map(set)).await
@@ -59,8 +59,8 @@ async fn one_name_on_two_servers_is_served_in_turn(addresses: [[&'static str; 2]
 
 #[test(paused)]
 async fn one_name_on_two_servers_has_two_tokens() {
-    let beds = [bed(), bed()];
-    let [first, second] = beds.each_ref().map(|bed| bed.client().mutex("order"));
+    let servers = [new_redis(), new_redis()];
+    let [first, second] = servers.each_ref().map(|redis| redis.client().mutex("order"));
     let guard = MultiLock::new().mutex(first).mutex(second).lock().await.unwrap();
     assert_eq!((guard.tokens().count(), guard.token_of("order")), (2, None));
 }
@@ -74,11 +74,11 @@ async fn crowds_that_know_two_servers_by_other_names_are_served() {
 
 #[test(paused)]
 async fn a_set_gives_way_to_a_peer_that_waits_for_ever_in_the_opposite_order() {
-    let bed = bed();
-    let (client, peer) = (bed.client(), bed.client());
+    let redis = new_redis();
+    let (client, peer) = (redis.client(), redis.client());
     let outer = peer.mutex("b").lock().await.unwrap();
     let waiting = spawn(async move { client.multi_lock(["a", "b"]).lock().await });
-    until("the first member", || bed.server().exists("a")).await;
+    wait_until("the first member", || redis.server().exists("a")).await;
     let (inner, waited) = timed(peer.mutex("a").lock()).await;
     assert!((ms(50)..=ms(100) + ROUND_TRIP * 2).contains(&waited), "{waited:?}");
     inner.unwrap().unlock().await.unwrap();
@@ -90,9 +90,9 @@ async fn a_set_gives_way_to_a_peer_that_waits_for_ever_in_the_opposite_order() {
 
 #[test(paused, model = [1_usize, 4])]
 async fn sets_are_served_beside_peers_that_keep_locking_in_the_opposite_order(count: usize) {
-    let bed = bed();
+    let redis = new_redis();
     let peer = |_| {
-        let peer = bed.client();
+        let peer = redis.client();
         spawn(async move {
             while let Ok(_outer) = peer.mutex("b").lock().await {
                 let _inner = peer.mutex("a").lock().await.unwrap();
@@ -101,7 +101,7 @@ async fn sets_are_served_beside_peers_that_keep_locking_in_the_opposite_order(co
         })
     };
     let peers = Vec::from_iter((0..count).map(peer));
-    let longest = longest_wait((0..count).map(|_| bed.client().multi_lock(["a", "b"]))).await;
+    let longest = longest_wait((0..count).map(|_| redis.client().multi_lock(["a", "b"]))).await;
     assert!(longest <= secs(15), "{longest:?}");
     assert!(peers.iter().all(|peer| !peer.is_finished()));
 }
@@ -114,8 +114,8 @@ enum Locking {
 
 /// Counts the holds of three seconds, in which 128 callers in 8 processes keep locking 2 of 10 names.
 async fn holds_of_a_crowd(locking: Locking) -> usize {
-    let bed = bed();
-    let clients = [(); 8].map(|()| bed.client());
+    let redis = new_redis();
+    let clients = [(); 8].map(|()| redis.client());
     let end = Instant::now() + secs(3);
 
     let mut callers = Vec::new();

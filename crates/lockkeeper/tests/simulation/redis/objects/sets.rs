@@ -8,54 +8,56 @@ use lockkeeper::simulation::{CallKind, Matcher};
 use lockkeeper::{Error, HoldState, Layout, Lease, LossReason, MultiLock};
 use tokio::time::sleep;
 
-use super::bed;
-use crate::fixture::{Bed, LAYOUTS, ROUND_TRIP, acquires, locking, ms, secs, soon, spawn, timed, until};
+use super::new_redis;
+use crate::fixture::{
+    LAYOUTS, ROUND_TRIP, SimulatedRedis, acquires, locking, ms, secs, soon, spawn, timed, wait_until,
+};
 
 const LONG_WAIT: Duration = secs(180);
 
-fn a_and_b(first: &Bed, second: &Bed) -> MultiLock {
+fn a_and_b(first: &SimulatedRedis, second: &SimulatedRedis) -> MultiLock {
     let (a, b) = (first.client().mutex("a"), second.client().mutex("b"));
     MultiLock::new().mutex(a).mutex(b)
 }
 
 #[test(paused)]
 async fn a_frozen_server_ends_the_wait_on_time_and_blocks_no_other_member() {
-    let (healthy, frozen) = (bed(), bed());
+    let (healthy, frozen) = (new_redis(), new_redis());
     let both = a_and_b(&healthy, &frozen);
     frozen.network.freeze(0);
     let (ended, took) = timed(both.clone().max_wait(secs(1)).lock()).await;
     assert!(matches!(ended, Err(Error::Unreachable { .. })), "{ended:?}");
     assert_eq!(took, secs(1));
-    healthy.nothing_left().await;
+    healthy.assert_nothing_left().await;
 
     let waiting = spawn(async move { both.max_wait(LONG_WAIT).lock().await });
-    until("the first member", || healthy.server().exists("a")).await;
-    until("its release", || !healthy.server().exists("a")).await;
+    wait_until("the first member", || healthy.server().exists("a")).await;
+    wait_until("its release", || !healthy.server().exists("a")).await;
     frozen.network.thaw(0);
     let guard = soon("both", waiting).await.unwrap().unwrap();
 
     frozen.network.freeze(0);
     let unlocking = spawn(guard.unlock());
-    healthy.nothing_left().await;
+    healthy.assert_nothing_left().await;
     frozen.network.thaw(0);
     soon("the release", unlocking).await.unwrap().unwrap();
-    frozen.nothing_left().await;
+    frozen.assert_nothing_left().await;
 }
 
 #[test(paused)]
 async fn a_short_wait_outlasts_a_shorter_outage() {
-    let bed = bed();
-    let both = bed.client().multi_lock(["a", "b"]).max_wait(ms(400));
-    bed.network.stop(0);
+    let redis = new_redis();
+    let both = redis.client().multi_lock(["a", "b"]).max_wait(ms(400));
+    redis.network.stop(0);
     let waiting = spawn(async move { both.lock().await });
     sleep(ms(20)).await;
-    bed.network.start(0);
+    redis.network.start(0);
     drop(waiting.await.unwrap().unwrap());
 }
 
 #[test(paused)]
 async fn a_frozen_server_hides_no_loss_of_another_member_from_carry() {
-    let (healthy, frozen) = (bed(), bed());
+    let (healthy, frozen) = (new_redis(), new_redis());
     // Nothing renews these, so only the release can find the loss.
     let both = a_and_b(&healthy, &frozen).lease(Lease::fixed(LONG_WAIT));
     let guard = both.lock().await.unwrap();
@@ -64,12 +66,12 @@ async fn a_frozen_server_hides_no_loss_of_another_member_from_carry() {
     let carried = soon("the result", guard.carry(async |_| Ok::<_, Error>(()))).await;
     assert_lost!(carried, LossReason::GoneOnServer);
     frozen.network.thaw(0);
-    frozen.nothing_left().await;
+    frozen.assert_nothing_left().await;
 }
 
 #[test(paused, model = [Duration::ZERO, LONG_WAIT])]
 async fn a_member_that_expires_before_the_last_grant_is_never_returned(wait: Duration) {
-    let (near, far) = (bed(), bed());
+    let (near, far) = (new_redis(), new_redis());
     let short = near.client().mutex("a").lease(Lease::fixed(ms(700)));
     let both = MultiLock::new()
         .mutex(short)
@@ -87,12 +89,12 @@ async fn a_member_that_expires_before_the_last_grant_is_never_returned(wait: Dur
     } else {
         assert_eq!(result.unwrap(), HoldState::Held);
     }
-    far.nothing_left().await;
+    far.assert_nothing_left().await;
 }
 
 #[test(paused, model = [Duration::ZERO, LONG_WAIT])]
 async fn a_slow_server_spends_nothing_of_the_fixed_lease_on_another(wait: Duration) {
-    let (near, far) = (bed(), bed());
+    let (near, far) = (new_redis(), new_redis());
     let (short, slow) = (near.client().mutex("a").lease(Lease::fixed(secs(1))), far.client());
     let whole = short.lock().await.unwrap().remaining();
     slow.link.set_latency(ms(150));
@@ -103,8 +105,8 @@ async fn a_slow_server_spends_nothing_of_the_fixed_lease_on_another(wait: Durati
 /// The far member is stale after each round trip, and the near one expires during its refresh.
 #[test(paused)]
 async fn a_member_that_expires_during_a_refresh_fails_a_try_and_is_otherwise_acquired_last() {
-    let beds = [bed(), bed()];
-    let [near, far] = beds.each_ref().map(Bed::client);
+    let servers = [new_redis(), new_redis()];
+    let [near, far] = servers.each_ref().map(SimulatedRedis::client);
     far.link.set_latency(ms(150));
     let both = MultiLock::new()
         .mutex(far.mutex("a").lease(Lease::fixed(secs(2))))
@@ -118,8 +120,8 @@ async fn a_member_that_expires_during_a_refresh_fails_a_try_and_is_otherwise_acq
 /// A single mutex would be granted too, with what is left of its lease.
 #[test(paused, model = [1_usize, 2])]
 async fn a_lease_that_outlasts_only_one_round_trip_is_granted(count: usize) {
-    let bed = bed();
-    let client = bed.client();
+    let redis = new_redis();
+    let client = redis.client();
     client.link.set_latency(ms(150));
     let set = client.multi_lock(&["a", "b"][..count]).max_hold(ms(500));
     assert_eq!(set.max_wait(secs(10)).lock().await.unwrap().state(), HoldState::Held);
@@ -127,20 +129,20 @@ async fn a_lease_that_outlasts_only_one_round_trip_is_granted(count: usize) {
 
 #[test(paused)]
 async fn a_member_that_is_lost_during_the_wait_for_another_is_acquired_again() {
-    let bed = bed();
-    let (client, other) = (bed.client(), bed.client());
+    let redis = new_redis();
+    let (client, other) = (redis.client(), redis.client());
     let both = client.multi_lock(["a", "b"]).lease(Lease::renewed(ms(90)));
     let held = other.mutex("b").lock().await.unwrap();
     let waiting = spawn(async move { both.lock().await });
-    until("the first member", || bed.server().exists("a")).await;
-    bed.server().remove("a");
+    wait_until("the first member", || redis.server().exists("a")).await;
+    redis.server().remove("a");
     let thief = other.mutex("a").lock().await.unwrap();
     // The first renewal finds the loss, before the set's hold time ends.
     sleep(ms(36)).await;
     held.unlock().await.unwrap();
     sleep(secs(1)).await;
     assert!(!waiting.is_finished(), "two holders");
-    assert!(!bed.server().exists("b"));
+    assert!(!redis.server().exists("b"));
     let token = thief.token();
     thief.unlock().await.unwrap();
     let guard = soon("both", waiting).await.unwrap().unwrap();
@@ -150,26 +152,26 @@ async fn a_member_that_is_lost_during_the_wait_for_another_is_acquired_again() {
 /// The caller has one member, and the grant of the other is on its way. From redisson/redisson#2714.
 #[test(paused)]
 async fn a_cancelled_call_releases_every_member() {
-    let bed = bed();
-    let client = bed.client();
+    let redis = new_redis();
+    let client = redis.client();
     let held_back = client.link.on(acquires("b")).hold_replies();
     let both = client.multi_lock(["a", "b"]);
     let call = spawn(async move { both.lock().await });
     held_back.fired().await;
     sleep(ROUND_TRIP).await;
-    assert_eq!(["a", "b"].map(|name| bed.server().exists(name)), [true; 2]);
+    assert_eq!(["a", "b"].map(|name| redis.server().exists(name)), [true; 2]);
     call.abort();
     assert!(call.await.unwrap_err().is_cancelled());
     sleep(ROUND_TRIP).await;
-    assert_eq!(["a", "b"].map(|name| bed.server().exists(name)), [false; 2]);
+    assert_eq!(["a", "b"].map(|name| redis.server().exists(name)), [false; 2]);
 }
 
 /// If each tried both names at once, each would get the one on its near server.
 #[test(paused)]
 async fn of_two_callers_that_only_try_one_succeeds() {
-    let beds = [bed(), bed()];
+    let servers = [new_redis(), new_redis()];
     let tries = [0, 1].map(async |far| {
-        let clients = beds.each_ref().map(Bed::client);
+        let clients = servers.each_ref().map(SimulatedRedis::client);
         clients[far].link.set_latency(ms(10));
         let both = MultiLock::new()
             .mutex(clients[0].mutex("a"))
@@ -182,8 +184,8 @@ async fn of_two_callers_that_only_try_one_succeeds() {
 
 #[test(paused, model = LAYOUTS)]
 async fn a_multi_mutex_on_a_quorum_has_the_layout_of_its_names(layout: Layout) {
-    let bed = Bed::quorum(3, layout);
-    let (client, other) = (bed.client(), bed.client());
+    let redis = SimulatedRedis::quorum(3, layout);
+    let (client, other) = (redis.client(), redis.client());
     let _both = client.multi_lock(["a", "b"]).layout(layout).lock().await.unwrap();
     for name in ["a", "b"] {
         let busy = other.mutex(name).try_lock().await;
@@ -194,8 +196,8 @@ async fn a_multi_mutex_on_a_quorum_has_the_layout_of_its_names(layout: Layout) {
 /// Trying all later names after each wait would take 50,000 requests.
 #[test(paused)]
 async fn the_requests_for_a_thousand_names_grow_only_with_their_number() {
-    let bed = bed();
-    let (client, other) = (bed.client(), bed.client());
+    let redis = new_redis();
+    let (client, other) = (redis.client(), redis.client());
     let names = Vec::from_iter((0..1_000).map(|number| format!("{number:03}")));
     let busy = join_all(
         names
@@ -207,7 +209,7 @@ async fn the_requests_for_a_thousand_names_grow_only_with_their_number() {
     let all = client.multi_lock(&names);
     let waiting = spawn(async move { all.lock().await });
     for guard in busy.into_iter().map(Result::unwrap) {
-        bed.somebody_listens(&format!("{{{}}}", guard.name())).await;
+        redis.wait_for_subscriber(&format!("{{{}}}", guard.name())).await;
         guard.unlock().await.unwrap();
     }
     assert_eq!(soon("all", waiting).await.unwrap().unwrap().tokens().count(), 1_000);
@@ -217,11 +219,11 @@ async fn the_requests_for_a_thousand_names_grow_only_with_their_number() {
 
 #[test(paused)]
 async fn a_wait_for_any_name_reports_a_frozen_server_and_outlasts_it() {
-    let bed = bed();
+    let redis = new_redis();
     let names = Vec::from_iter((0..20).map(|number| format!("id:{number}")));
-    let _held = bed.client().multi_lock(&names[1..]).lock().await.unwrap();
-    let ids = bed.client().any_mutex(&names);
-    bed.network.freeze(0);
+    let _held = redis.client().multi_lock(&names[1..]).lock().await.unwrap();
+    let ids = redis.client().any_mutex(&names);
+    redis.network.freeze(0);
     let long_waiter = ids.clone().max_wait(LONG_WAIT);
     let waiting = spawn(async move { long_waiter.lock().await });
     let (ended, took) = timed(ids.clone().max_wait(secs(1)).lock()).await;
@@ -229,24 +231,24 @@ async fn a_wait_for_any_name_reports_a_frozen_server_and_outlasts_it() {
     assert_eq!(took, secs(1));
     let tried = ids.try_lock().await;
     assert!(matches!(tried, Err(Error::Unreachable { .. })), "{tried:?}");
-    bed.network.thaw(0);
+    redis.network.thaw(0);
     let guard = soon("the free name", waiting).await.unwrap().unwrap();
     assert_eq!(guard.name(), "id:0");
     sleep(ROUND_TRIP).await;
-    assert_eq!(bed.server().channels(), [""; 0]);
+    assert_eq!(redis.server().channels(), [""; 0]);
 }
 
 /// A wait for any name has subscribed to the name, so that channel is confirmed before the one for hand-offs.
 #[test(paused)]
 async fn a_waiter_beside_a_waiting_set_joins_the_queue() {
-    let bed = bed();
-    let _held = bed.client().multi_lock(["a", "b"]).lock().await.unwrap();
-    let client = bed.client();
+    let redis = new_redis();
+    let _held = redis.client().multi_lock(["a", "b"]).lock().await.unwrap();
+    let client = redis.client();
     let set = client.any_mutex(["a", "b"]);
     let _set = spawn(async move { set.lock().await });
-    bed.somebody_listens("{a}").await;
+    redis.wait_for_subscriber("{a}").await;
     let _single = locking(&client.mutex("a"));
-    let joined = until("the waiter", || bed.server().inspect("a").waiting.len() == 1);
+    let joined = wait_until("the waiter", || redis.server().inspect("a").waiting.len() == 1);
     // It asks again after a second and its jitter, and not only at the next re-check.
     let ((), took) = timed(joined).await;
     assert!(took <= ms(1_100) + ROUND_TRIP * 4, "{took:?}");
@@ -254,7 +256,7 @@ async fn a_waiter_beside_a_waiting_set_joins_the_queue() {
 
 #[test(paused, model = [ms(100), secs(1)])]
 async fn a_busy_member_does_not_hide_an_unreachable_one(wait: Duration) {
-    let (busy, dead) = (bed(), bed());
+    let (busy, dead) = (new_redis(), new_redis());
     let _held = busy.client().mutex("a").lock().await.unwrap();
     let _refusing = dead.network.on(Matcher::any()).refuse_connections();
     let result = a_and_b(&busy, &dead).max_wait(wait).lock().await;
@@ -263,7 +265,7 @@ async fn a_busy_member_does_not_hide_an_unreachable_one(wait: Duration) {
 
 #[test(paused)]
 async fn a_wait_that_ends_during_the_first_attempts_has_timed_out() {
-    let (busy, slow) = (bed(), bed());
+    let (busy, slow) = (new_redis(), new_redis());
     let _held = busy.client().mutex("a").lock().await.unwrap();
     let _late = slow.network.on(acquires("b")).delay_replies(ms(200));
     let result = a_and_b(&busy, &slow).max_wait(ms(100)).lock().await;
@@ -275,7 +277,7 @@ async fn a_wait_that_ends_during_the_first_attempts_has_timed_out() {
 
 #[test(paused)]
 async fn a_wait_that_ends_during_a_retry_may_have_had_an_effect() {
-    let (near, far) = (bed(), bed());
+    let (near, far) = (new_redis(), new_redis());
     let _refused = far.network.on(acquires("b")).nth(1).refuse_connections();
     far.network.set_latency(ms(100));
     let error = a_and_b(&near, &far).max_wait(ms(150)).lock().await.unwrap_err();

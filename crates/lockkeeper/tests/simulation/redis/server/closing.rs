@@ -7,7 +7,7 @@ use lockkeeper::{CloseReport, Error, HoldState, Keeper, Layout, Lease, LossReaso
 use tokio::time::sleep;
 
 use super::unreachable_after;
-use crate::fixture::{Bed, acquires, locking, ms, releases, secs, spawn, timed};
+use crate::fixture::{SimulatedRedis, acquires, locking, ms, releases, secs, spawn, timed};
 
 /// How often `close` checks whether the clean-up is done.
 const CLOSE_POLL: Duration = ms(5);
@@ -15,8 +15,8 @@ const CLOSE_POLL: Duration = ms(5);
 /// An attempt that is answered "busy" after the keeper was closed must not queue up and wait.
 #[test(paused)]
 async fn a_direct_attempt_reports_that_the_keeper_closed() {
-    let bed = Bed::new(Layout::Redisson);
-    let (client, other) = (bed.client(), bed.client());
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let (client, other) = (redis.client(), redis.client());
     let _held = other.mutex("seat").lock().await.unwrap();
     let slow = client.link.on(acquires("seat")).times(1).hold_requests();
     let direct = locking(&client.mutex("seat"));
@@ -28,14 +28,14 @@ async fn a_direct_attempt_reports_that_the_keeper_closed() {
     assert!(matches!(direct.await.unwrap(), Err(Error::Closed)));
     assert_eq!(closing.await.unwrap(), CloseReport::default());
     assert_eq!(client.traffic("seat")[0], 1);
-    assert_eq!(bed.server().inspect("seat").waiting.len(), 0);
+    assert_eq!(redis.server().inspect("seat").waiting.len(), 0);
 }
 
 /// `close` waits until an in-flight grant is released.
 #[test(paused)]
 async fn closing_waits_for_attempts_on_their_way() {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
     let slow = client.link.on(acquires("seat")).times(1).hold_replies();
     let direct = locking(&client.mutex("seat"));
     slow.fired().await;
@@ -45,34 +45,34 @@ async fn closing_waits_for_attempts_on_their_way() {
     slow.release();
     let (report, took) = timed(closing).await;
     assert_eq!((report.unwrap().timed_out, took), (false, CLOSE_POLL));
-    assert!(!bed.server().exists("seat"));
+    assert!(!redis.server().exists("seat"));
     assert!(matches!(direct.await.unwrap(), Err(Error::Closed)));
 }
 
 /// A waiter held no lock, so `close` must not count it as freed. That is so at each stage of its wait.
 #[test(paused)]
 async fn a_waiter_that_is_closed_is_not_reported_as_freed() {
-    let bed = Bed::new(Layout::Redisson);
-    let _held = bed.client().mutex("seat").lock().await.unwrap();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let _held = redis.client().mutex("seat").lock().await.unwrap();
     for waited in (1..10).map(ms) {
-        let client = bed.client();
+        let client = redis.client();
         let waiting = locking(&client.mutex("seat"));
         sleep(waited).await;
-        assert!(waited < ms(7) || bed.server().inspect("seat").waiting.len() == 1);
+        assert!(waited < ms(7) || redis.server().inspect("seat").waiting.len() == 1);
         assert_eq!(client.close().await, CloseReport::default(), "{waited:?}");
         assert!(matches!(waiting.await.unwrap(), Err(Error::Closed)));
-        assert_eq!(bed.server().inspect("seat").waiting.len(), 0, "{waited:?}");
+        assert_eq!(redis.server().inspect("seat").waiting.len(), 0, "{waited:?}");
     }
 }
 
 #[test(paused)]
 async fn a_release_that_the_server_refused_is_not_reported_as_freed() {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
     let guard = client.mutex("seat").lock().await.unwrap();
     client.link.on(releases("seat")).refuse(Refusal::Permission);
     let (report, took) = timed(client.close()).await;
-    assert!(bed.server().exists("seat"));
+    assert!(redis.server().exists("seat"));
     assert_eq!((report.freed, report.unconfirmed), (vec![], vec!["seat".to_owned()]));
     assert_eq!(took, guard.view().margin() + CLOSE_POLL);
 }
@@ -80,9 +80,9 @@ async fn a_release_that_the_server_refused_is_not_reported_as_freed() {
 /// An unsent request needs no clean-up, so a program's exit does not wait for a dead server.
 #[test(paused, model = ["mutex", "fair", "write", "read", "permit", "multi"])]
 async fn closing_does_not_wait_for_a_server_that_was_never_asked(kind: &'static str) {
-    let bed = Bed::new(Layout::Redisson);
-    let (client, wait) = (bed.client(), ms(300));
-    bed.network.stop(0);
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let (client, wait) = (redis.client(), ms(300));
+    redis.network.stop(0);
     let waited = unreachable_after(async {
         match kind {
             "mutex" => client.mutex("seat").max_wait(wait).lock().await.map(drop),
@@ -102,26 +102,26 @@ async fn closing_does_not_wait_for_a_server_that_was_never_asked(kind: &'static 
 /// The caller's timeout also bounds the removal of a queue entry. An entry that remains is reported.
 #[test(paused)]
 async fn close_within_keeps_its_timeout_despite_a_queue_entry() {
-    let bed = Bed::new(Layout::Redisson);
-    let (client, other) = (bed.client(), bed.client());
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let (client, other) = (redis.client(), redis.client());
     let held = other.fair_mutex("seat").lock().await.unwrap();
     let waiting = locking(&client.fair_mutex("seat").max_wait(secs(2)));
-    bed.somebody_listens("seat").await;
-    assert_eq!(bed.server().inspect("seat").waiting.len(), 1);
-    bed.network.freeze(0);
+    redis.wait_for_subscriber("seat").await;
+    assert_eq!(redis.server().inspect("seat").waiting.len(), 1);
+    redis.network.freeze(0);
     waiting.await.unwrap().unwrap_err();
     let (report, took) = timed(client.close_within(ms(200))).await;
     assert_eq!((report.timed_out, report.freed.len(), took), (true, 0, ms(200)));
-    bed.network.thaw(0);
+    redis.network.thaw(0);
     held.unlock().await.unwrap();
     assert!(!client.close_within(secs(10)).await.timed_out);
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }
 
 #[test(paused)]
 async fn closing_ends_calls_that_the_server_leaves_unanswered() {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client_from(Keeper::builder().unreachable_after(secs(600)));
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client_from(Keeper::builder().unreachable_after(secs(600)));
     let mutex = client.mutex("seat").lease(Lease::fixed(secs(600)));
     let (guard, election) = (mutex.lock().await.unwrap(), client.election("scheduler"));
     let held = client.link.on(Matcher::requests()).hold_requests();
@@ -140,8 +140,8 @@ async fn closing_ends_calls_that_the_server_leaves_unanswered() {
 /// `close` has its own timeout and reports what it could not release. From etcd-io/etcd#10111.
 #[test(paused)]
 async fn closing_in_a_black_hole_ends_on_time_and_is_honest() {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
     let guard = client.mutex("stuck").lock().await.unwrap();
     client.link.partition();
     let (report, took) = timed(client.close_within(ms(400))).await;

@@ -5,17 +5,17 @@ use std::time::Duration;
 use lockkeeper::{HoldState, Layout, Lease, LossReason, Unlocked};
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{Bed, LAYOUTS, ROUND_TRIP, locking, ms, secs, soon, timed};
+use crate::fixture::{LAYOUTS, ROUND_TRIP, SimulatedRedis, locking, ms, secs, soon, timed};
 
 #[test(paused, model = LAYOUTS)]
 async fn a_flush_while_held_is_reported_and_tokens_rise(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (client, other, asked) = (bed.client(), bed.client(), Instant::now());
+    let redis = SimulatedRedis::new(layout);
+    let (client, other, asked) = (redis.client(), redis.client(), Instant::now());
     let lease = Lease::renewed(ms(1500));
     let guard = client.mutex("flushed").lease(lease).lock().await.unwrap();
     let waiting = locking(&other.mutex("flushed").lease(lease));
-    bed.somebody_listens("flushed").await;
-    bed.server().flush();
+    redis.wait_for_subscriber("flushed").await;
+    redis.server().flush();
     assert_eq!(guard.lost().await, LossReason::GoneOnServer);
     assert_eq!(asked.elapsed(), ms(500) + ROUND_TRIP, "at the first renewal");
     let (next, _) = soon("the lock, without a signal", waiting).await.unwrap().unwrap();
@@ -23,7 +23,7 @@ async fn a_flush_while_held_is_reported_and_tokens_rise(layout: Layout) {
     assert_lost!(guard.unlock().await, LossReason::GoneOnServer);
     client.close().await;
     assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }
 
 /// A release with a definite reply is not retried, and the new holder keeps the lock.
@@ -31,12 +31,12 @@ async fn a_flush_while_held_is_reported_and_tokens_rise(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn releasing_an_expired_lock_returns_at_once(layout: Layout) {
     for is_taken in [false, true] {
-        let bed = Bed::new(layout);
-        let (client, other) = (bed.client(), bed.client());
+        let redis = SimulatedRedis::new(layout);
+        let (client, other) = (redis.client(), redis.client());
         let mutex = client.mutex("expired").lease(Lease::fixed(ms(200)));
         let guard = mutex.lock().await.unwrap();
         sleep(ms(200)).await;
-        assert!(!bed.server().exists("expired"));
+        assert!(!redis.server().exists("expired"));
         let next = if is_taken {
             Some(other.mutex("expired").try_lock().await.unwrap())
         } else {
@@ -57,10 +57,10 @@ async fn releasing_an_expired_lock_returns_at_once(layout: Layout) {
 /// All leases expire at once and another client gets the lock. The holder notices at its next renewal.
 #[test(paused, model = LAYOUTS)]
 async fn a_clock_that_is_put_forward_costs_the_hold_and_reports_it(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (client, other, asked) = (bed.client(), bed.client(), Instant::now());
+    let redis = SimulatedRedis::new(layout);
+    let (client, other, asked) = (redis.client(), redis.client(), Instant::now());
     let guard = client.mutex("a").lease(Lease::renewed(secs(6))).lock().await.unwrap();
-    bed.server().step_clock_forward(secs(60));
+    redis.server().step_clock_forward(secs(60));
     let next = other.mutex("a").try_lock().await.unwrap();
     assert!(next.token() > guard.token());
     assert_eq!(guard.lost().await, LossReason::GoneOnServer);

@@ -5,18 +5,18 @@ use lockkeeper::simulation::{Fault, Matcher, Rule};
 use tokio::time::sleep;
 
 use super::{times_out_after, unreachable_after};
-use crate::fixture::{Bed, Client, locking, ms, secs};
+use crate::fixture::{Client, SimulatedRedis, locking, ms, secs};
 
 /// One server, and a quorum.
 const NODES: [usize; 2] = [1, 3];
 
 /// A client whose requests for "late" miss their use-by, and which inspects another name twice a second.
-fn overloaded(nodes: usize) -> (Bed, Client, Rule) {
-    let bed = match nodes {
-        1 => Bed::new(Layout::Redisson),
-        _ => Bed::quorum(nodes, Layout::Redisson),
+fn overloaded(nodes: usize) -> (SimulatedRedis, Client, Rule) {
+    let redis = match nodes {
+        1 => SimulatedRedis::new(Layout::Redisson),
+        _ => SimulatedRedis::quorum(nodes, Layout::Redisson),
     };
-    let client = bed.client();
+    let client = redis.client();
     let late = client
         .link
         .on(Matcher::requests().named("late"))
@@ -28,12 +28,12 @@ fn overloaded(nodes: usize) -> (Bed, Client, Rule) {
             sleep(ms(500)).await;
         }
     });
-    (bed, client, late)
+    (redis, client, late)
 }
 
 #[test(paused, model = NODES)]
 async fn other_replies_excuse_late_requests(nodes: usize) {
-    let (_bed, client, late) = overloaded(nodes);
+    let (_redis, client, late) = overloaded(nodes);
     let mutex = client.mutex("late");
     assert_eq!(times_out_after(mutex.clone().max_wait(secs(5)).lock()).await, secs(5));
     let unlimited = locking(&mutex);
@@ -45,7 +45,7 @@ async fn other_replies_excuse_late_requests(nodes: usize) {
 /// The client also finds a request late without sending it, so that shows nothing about the server.
 #[test(paused, model = NODES)]
 async fn late_requests_are_no_sign_of_life(nodes: usize) {
-    let (_bed, client, _late) = overloaded(nodes);
+    let (_redis, client, _late) = overloaded(nodes);
     let _silence = client.link.on(Matcher::requests().named("other")).black_hole();
     let mutex = client.mutex("late");
     assert_eq!(unreachable_after(mutex.clone().max_wait(secs(5)).lock()).await, secs(5));
@@ -55,8 +55,8 @@ async fn late_requests_are_no_sign_of_life(nodes: usize) {
 /// The third node grants each attempt, and confirms its release.
 #[test(paused)]
 async fn the_replies_of_a_minority_are_no_sign_of_life() {
-    let bed = Bed::quorum(3, Layout::Redisson);
-    let client = bed.client();
+    let redis = SimulatedRedis::quorum(3, Layout::Redisson);
+    let client = redis.client();
     let majority = Matcher::requests().when(|call| call.node < 2);
     let _late = client.link.on(majority).inject(Fault::MissUseBy);
     assert!(unreachable_after(client.mutex("late").lock()).await < secs(11));

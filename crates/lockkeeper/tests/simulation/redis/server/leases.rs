@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockkeeper::{Error, InvalidInput, Layout, Lease, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
-use crate::fixture::{Bed, LAYOUTS, acquires, ms, secs};
+use crate::fixture::{LAYOUTS, SimulatedRedis, acquires, ms, secs};
 
 const DAY: Duration = secs(24 * 60 * 60);
 
@@ -27,8 +27,8 @@ fn assert_no_lease<T>(outcome: Result<T, Error>, duration: Duration) {
 /// From redis/redis-py#4279.
 #[test(paused, model = LAYOUTS)]
 async fn durations_that_are_no_lease_are_rejected_before_anything_is_sent(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (client, other) = (bed.client(), bed.client());
+    let redis = SimulatedRedis::new(layout);
+    let (client, other) = (redis.client(), redis.client());
     let mutex = client.mutex("lease");
     let invalid_leases = [
         Duration::ZERO,
@@ -50,7 +50,7 @@ async fn durations_that_are_no_lease_are_rejected_before_anything_is_sent(layout
     }
     let margin = mutex.clone().margin(Duration::MAX).lock().await;
     assert_invalid(margin, "or a smaller margin");
-    assert_eq!(bed.network.sent(), 0);
+    assert_eq!(redis.network.sent(), 0);
 
     // An invalid extension must fail without ending the hold.
     let guard = mutex.lease(Lease::fixed(secs(20))).lock().await.unwrap();
@@ -58,28 +58,28 @@ async fn durations_that_are_no_lease_are_rejected_before_anything_is_sent(layout
         assert_no_lease(guard.extend(duration).await, duration);
     }
     assert_eq!(client.traffic("lease"), [1, 0, 0]);
-    assert_eq!(bed.server().ttl("lease"), Some(secs(20) - ms(1)));
+    assert_eq!(redis.server().ttl("lease"), Some(secs(20) - ms(1)));
     assert!(matches!(other.mutex("lease").try_lock().await, Err(Error::Busy { .. })));
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 #[test(paused, model = LAYOUTS)]
 async fn accepted_leases_are_rounded_up_to_milliseconds(layout: Layout) {
-    let bed = Bed::new(layout);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(layout);
+    let client = redis.client();
     for (duration, expected) in [
         (Duration::from_micros(100_001), ms(101)),
         (ms(250), ms(250)),
         (Duration::from_nanos(999_999_999), secs(1)),
         (DAY, DAY),
     ] {
-        bed.network.clear_log();
+        redis.network.clear_log();
         let mutex = client.mutex("whole").lease(Lease::fixed(duration));
         let guard = mutex.lock().await.unwrap();
         assert!(guard.remaining() < duration);
         assert_eq!(client.link.calls(&acquires("whole"))[0].lease, Some(expected));
-        assert_eq!(bed.server().ttl("whole"), Some(expected - ms(1)));
+        assert_eq!(redis.server().ttl("whole"), Some(expected - ms(1)));
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-        bed.nothing_left().await;
+        redis.assert_nothing_left().await;
     }
 }

@@ -9,7 +9,7 @@ use lockkeeper::{Effect, Error, HoldState, Layout, Lease, LossReason, Polling, U
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{times_out_after, unreachable_after};
-use crate::fixture::{Bed, LAYOUTS, ROUND_TRIP, acquires, locking, ms, renewals, secs, soon, timed};
+use crate::fixture::{LAYOUTS, ROUND_TRIP, SimulatedRedis, acquires, locking, ms, renewals, secs, soon, timed};
 
 #[derive(Clone, Copy, Debug)]
 enum Outage {
@@ -38,16 +38,16 @@ fn outages() -> impl Iterator<Item = (Outage, Layout)> {
 #[test(paused, model = outages())]
 async fn waits_end_on_time(row: (Outage, Layout)) {
     let ((outage, layout), wait_timeout, request_timeout) = (row, ms(900), ms(300));
-    let bed = Bed::new(layout);
-    let (client, holder) = (bed.client_within(request_timeout), bed.client());
+    let redis = SimulatedRedis::new(layout);
+    let (client, holder) = (redis.client_within(request_timeout), redis.client());
     let guard = holder.mutex("held").lease(Lease::fixed(secs(60))).lock().await.unwrap();
     let mutex = |name: &str| client.mutex(name).max_wait(wait_timeout);
     let (held, free, tried) = (mutex("held"), mutex("free"), mutex("tried"));
     let zero = mutex("zero").max_wait(Duration::ZERO);
     let polled = mutex("polled").polling(Polling::every(ms(40)));
     let ((waited, took), (free, polled, tried, zero)) = tokio::join!(timed(held.lock()), async {
-        bed.somebody_listens("held").await;
-        outage.begin(&bed.network);
+        redis.wait_for_subscriber("held").await;
+        outage.begin(&redis.network);
         tokio::join!(
             unreachable_after(free.lock()),
             unreachable_after(polled.lock()),
@@ -58,7 +58,7 @@ async fn waits_end_on_time(row: (Outage, Layout)) {
     assert!(waited.is_err(), "{waited:?}");
     assert_eq!([took, free, polled], [wait_timeout; 3]);
     assert_eq!([tried, zero], [request_timeout; 2]);
-    bed.network.heal_all();
+    redis.network.heal_all();
     let (again, took) = timed(client.mutex("afterwards").lock()).await;
     assert_eq!(
         (again.unwrap().unlock().await.unwrap(), took),
@@ -66,14 +66,14 @@ async fn waits_end_on_time(row: (Outage, Layout)) {
     );
     drop(guard);
     sleep(secs(2)).await;
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }
 
 /// Pauses and slow replies both count towards the wait timeout. From redisson/redisson#5002.
 #[test(paused, model = LAYOUTS)]
 async fn polling_ends_on_time_on_a_slow_network(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (holder, waiter) = (bed.client(), bed.client());
+    let redis = SimulatedRedis::new(layout);
+    let (holder, waiter) = (redis.client(), redis.client());
     let _guard = holder.mutex("polled").lock().await.unwrap();
     waiter.link.on(acquires("polled")).delay_replies(ms(50));
     let polling = Polling::every(ms(10)).growing(2.0, secs(1));
@@ -85,15 +85,15 @@ async fn polling_ends_on_time_on_a_slow_network(layout: Layout) {
 /// A cancelled wait returns no guard and does not disturb the holder. From etcd-io/etcd#10111.
 #[test(paused, model = LAYOUTS)]
 async fn a_cancelled_wait_leaves_the_holder_alone(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (holder, waiter) = (bed.client(), bed.client());
+    let redis = SimulatedRedis::new(layout);
+    let (holder, waiter) = (redis.client(), redis.client());
     let guard = holder.mutex("left").lock().await.unwrap();
     let waiting = locking(&waiter.mutex("left"));
-    bed.somebody_listens("left").await;
+    redis.wait_for_subscriber("left").await;
     waiting.abort();
     assert!(waiting.await.unwrap_err().is_cancelled());
     sleep(ROUND_TRIP).await;
-    assert_eq!(bed.server().channels(), [""; 0]);
+    assert_eq!(redis.server().channels(), [""; 0]);
     let failed = waiter.mutex("left").try_lock().await.unwrap_err();
     assert_eq!(failed.effect(), Effect::None);
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
@@ -105,8 +105,8 @@ async fn a_cancelled_wait_leaves_the_holder_alone(layout: Layout) {
 /// Each call distinguishes busy, unreachable, lost and not held. From leandromoreira/redlock-rb#108.
 #[test(paused, model = LAYOUTS)]
 async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
-    let (bed, request_timeout, wait) = (Bed::new(layout), ms(200), ms(400));
-    let (client, other) = (bed.client_within(request_timeout), bed.client());
+    let (redis, request_timeout, wait) = (SimulatedRedis::new(layout), ms(200), ms(400));
+    let (client, other) = (redis.client_within(request_timeout), redis.client());
     let held = other.mutex("typed").lock().await.unwrap();
     let mutex = client.mutex("typed").max_wait(wait);
     let busy = mutex.try_lock().await;
@@ -138,7 +138,7 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
     assert!(timeout(ms(300), doomed.unlock()).await.is_err());
     client.link.heal();
     sleep(secs(2)).await;
-    assert!(!bed.server().exists("doomed"));
+    assert!(!redis.server().exists("doomed"));
     held.unlock().await.unwrap();
     assert_eq!(mutex.lock().await.unwrap().unlock().await.unwrap(), Unlocked::Freed);
 }
@@ -146,12 +146,12 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
 /// No renewal is answered, so the hold is lost at its deadline. The late replies do not revive it.
 #[test(paused, model = LAYOUTS)]
 async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (client, other, asked) = (bed.client(), bed.client(), Instant::now());
+    let redis = SimulatedRedis::new(layout);
+    let (client, other, asked) = (redis.client(), redis.client(), Instant::now());
     let mutex = client.mutex("paused").lease(Lease::renewed(ms(900)));
     let guard = mutex.lock().await.unwrap();
     let deadline = Instant::now() + guard.remaining();
-    bed.network.freeze(0);
+    redis.network.freeze(0);
     sleep_until(asked + ms(300)).await;
     assert_eq!(guard.state(), HoldState::Held);
     sleep_until(deadline - ms(1)).await;
@@ -164,11 +164,11 @@ async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it(layout: 
     let waiting = locking(&other.mutex("paused"));
     sleep(secs(1)).await;
     let thawed = Instant::now();
-    bed.network.thaw(0);
+    redis.network.thaw(0);
     let (next, at) = soon("the lock after the pause", waiting).await.unwrap().unwrap();
     assert_eq!(at - thawed, ms(1));
     assert!(next.token() > guard.token());
-    bed.network.wait_until_idle().await;
+    redis.network.wait_until_idle().await;
     assert_eq!(guard.state(), HoldState::Lost(reason.clone()));
     assert_lost!(guard.unlock().await, reason);
     client.close().await;
@@ -178,8 +178,8 @@ async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it(layout: 
         Unlocked::Freed,
         "the clean-up left it alone"
     );
-    bed.nothing_left().await;
-    bed.network.clear_log();
+    redis.assert_nothing_left().await;
+    redis.network.clear_log();
     sleep(secs(60)).await;
-    assert_eq!(bed.network.count(&Matcher::requests()), 0);
+    assert_eq!(redis.network.count(&Matcher::requests()), 0);
 }

@@ -6,7 +6,7 @@ use lockkeeper::simulation::Matcher;
 use lockkeeper::{Effect, Error, HoldState, Layout, Lease, Refusal, Unlocked};
 use tokio::time::sleep;
 
-use crate::fixture::{Bed, ROUND_TRIP, acquires, locking, ms, releases, secs, spawn, timed};
+use crate::fixture::{ROUND_TRIP, SimulatedRedis, acquires, locking, ms, releases, secs, spawn, timed};
 
 const TRANSIENT: [Refusal; 4] = [
     Refusal::ReadOnly,
@@ -27,8 +27,8 @@ fn assert_refused<T: Debug>(outcome: Result<T, Error>, expected: Refusal) {
 
 #[test(paused, model = [Refusal::OutOfMemory, Refusal::Permission, Refusal::ScriptMissing])]
 async fn a_lasting_refusal_is_reported_at_once_and_never_retried(refusal: Refusal) {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
     let held = client
         .mutex("held")
         .lease(Lease::renewed(ms(900)))
@@ -51,8 +51,8 @@ async fn a_lasting_refusal_is_reported_at_once_and_never_retried(refusal: Refusa
 /// Calls retry until the refusals end, and report them if they time out first.
 #[test(paused, model = TRANSIENT)]
 async fn a_transient_refusal_is_waited_for(refusal: Refusal) {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
     let held = client.mutex("held").lock().await.unwrap();
     let refusing = client.link.on(Matcher::requests()).refuse(refusal);
     let (outcome, took) = timed(client.mutex("short").max_wait(ms(400)).lock()).await;
@@ -74,14 +74,14 @@ async fn a_transient_refusal_is_waited_for(refusal: Refusal) {
     assert!(held.remaining() > secs(38));
     assert_eq!(held.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }
 
 /// A release that the server refuses has not happened. It is retried, so the lock is free long before its lease ends.
 #[test(paused, model = TRANSIENT)]
 async fn a_release_that_was_refused_is_retried(refusal: Refusal) {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
     let lock = async |name| {
         client.link.on(releases(name)).times(2).refuse(refusal);
         client.mutex(name).lease(Lease::fixed(secs(60))).lock().await.unwrap()
@@ -89,6 +89,6 @@ async fn a_release_that_was_refused_is_retried(refusal: Refusal) {
     drop(lock("dropped").await);
     assert_eq!(lock("unlocked").await.unlock().await.unwrap(), Unlocked::Freed);
     sleep(ms(100)).await;
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
     assert_eq!(["dropped", "unlocked"].map(|name| client.traffic(name)), [[1, 0, 3]; 2]);
 }

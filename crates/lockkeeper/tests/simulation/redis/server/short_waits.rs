@@ -7,7 +7,7 @@ use lockkeeper::{Error, Keeper, Layout, Polling, TimeoutCause};
 use tokio::time::sleep;
 
 use super::{times_out_after, unreachable_after};
-use crate::fixture::{Bed, ms, secs};
+use crate::fixture::{SimulatedRedis, ms, secs};
 
 const OBJECTS: [&str; 9] = [
     "mutex", "plain", "fair", "several", "reader", "writer", "permit", "leader", "latch",
@@ -31,12 +31,12 @@ async fn wait_for(object: &str, keeper: &Keeper, wait: Duration) -> Result<(), E
 /// From leandromoreira/redlock-rb#108.
 #[test(paused, model = OBJECTS)]
 async fn a_wait_without_time_for_an_answer_is_no_outage(object: &'static str) {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
     let slow = client.link.on(Matcher::any()).delay_replies(ms(100));
     assert_eq!(times_out_after(wait_for(object, &client, ms(10))).await, ms(10));
     slow.remove();
-    bed.network.freeze(0);
+    redis.network.freeze(0);
     let error = wait_for(object, &client, ms(10)).await.unwrap_err();
     assert!(!error.is_busy() && error.is_retryable(), "{error:?}");
     assert_eq!(unreachable_after(wait_for(object, &client, ms(600))).await, ms(600));
@@ -45,13 +45,13 @@ async fn a_wait_without_time_for_an_answer_is_no_outage(object: &'static str) {
 /// A server that has answered during the wait is unreachable only after a response timeout of silence.
 #[test(paused, model = [(400, false), (1_700, false), (2_100, true)])]
 async fn a_slow_last_reply_is_no_outage(row: (u64, bool)) {
-    let (bed, (silence, is_outage), wait) = (Bed::new(Layout::Redisson), row, secs(5));
-    let (client, holder) = (bed.client(), bed.client());
+    let (redis, (silence, is_outage), wait) = (SimulatedRedis::new(Layout::Redisson), row, secs(5));
+    let (client, holder) = (redis.client(), redis.client());
     let _held = holder.mutex("a").lock().await.unwrap();
     let mutex = client.mutex("a").polling(Polling::every(ms(50))).max_wait(wait);
     let (ended, ()) = tokio::join!(mutex.lock(), async {
         sleep(wait - ms(silence)).await;
-        bed.network.freeze(0);
+        redis.network.freeze(0);
     });
     let error = ended.unwrap_err();
     assert_eq!(
@@ -64,8 +64,8 @@ async fn a_slow_last_reply_is_no_outage(row: (u64, bool)) {
 /// The second caller sends nothing, and learns from the requests of the first.
 #[test(paused)]
 async fn a_waiter_behind_another_caller_reports_what_that_meets() {
-    let bed = Bed::new(Layout::Redisson);
-    let client = bed.client();
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
     let behind = async |name| {
         let (first, second) = (
             client.mutex(name).max_wait(secs(1)),
@@ -80,7 +80,7 @@ async fn a_waiter_behind_another_caller_reports_what_that_meets() {
     let error = behind("refused").await;
     assert!(matches!(error, Error::Refused { .. }), "{error:?}");
     refusing.remove();
-    bed.network.freeze(0);
+    redis.network.freeze(0);
     // The first caller's request has not failed yet.
     let error = behind("frozen").await;
     assert!(

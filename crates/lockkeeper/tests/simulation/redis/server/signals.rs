@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::times_out_after;
-use crate::fixture::{Bed, LAYOUTS, ROUND_TRIP, locking, ms, secs, soon, spawn, timed};
+use crate::fixture::{LAYOUTS, ROUND_TRIP, SimulatedRedis, locking, ms, secs, soon, spawn, timed};
 
 type Waiting = JoinHandle<Result<(MutexGuard, Instant), Error>>;
 
@@ -35,8 +35,8 @@ async fn pass(guard: MutexGuard, waiting: Waiting) -> Duration {
 async fn releases_before_the_subscriptions_are_seen_at_once(layout: Layout) {
     // A larger number would exceed the attempts that a keeper has in flight, and need another round trip.
     for count in [1, 128] {
-        let bed = Bed::new(layout);
-        let (holder, waiter) = (bed.client(), bed.client());
+        let redis = SimulatedRedis::new(layout);
+        let (holder, waiter) = (redis.client(), redis.client());
         let names = Vec::from_iter((0..count).map(|number| format!("gap{number}")));
         let guards = join_all(names.iter().map(async |name| holder.mutex(name).lock().await.unwrap())).await;
         let held_back = waiter.link.on(subscriptions()).hold_requests();
@@ -50,15 +50,15 @@ async fn releases_before_the_subscriptions_are_seen_at_once(layout: Layout) {
             assert_eq!(at - let_through, ROUND_TRIP * 2);
             guard.unlock().await.unwrap();
         }
-        bed.nothing_left().await;
+        redis.assert_nothing_left().await;
     }
 }
 
 /// A failed subscription affects only the call that made it. From redisson/redisson#4064.
 #[test(paused, model = LAYOUTS)]
 async fn a_failed_subscription_does_not_poison_the_name(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (holder, waiter) = (bed.client(), bed.client_within(ms(300)));
+    let redis = SimulatedRedis::new(layout);
+    let (holder, waiter) = (redis.client(), redis.client_within(ms(300)));
     let guard = holder.mutex("poison").lock().await.unwrap();
     let stuck = waiter.link.on(subscriptions()).black_hole();
     let mutex = waiter.mutex("poison");
@@ -69,43 +69,43 @@ async fn a_failed_subscription_does_not_poison_the_name(layout: Layout) {
         let mutex = mutex.clone();
         spawn(async move { mutex.lock().await?.unlock().await })
     }));
-    bed.somebody_listens("poison").await;
+    redis.wait_for_subscriber("poison").await;
     let ((unlocked, turns), took) = timed(async { tokio::join!(guard.unlock(), join_all(turns)) }).await;
     assert!(unlocked.is_ok() && turns.into_iter().all(|turn| turn.unwrap().is_ok()));
     assert_eq!(took, WAKE_UP + ROUND_TRIP, "local hand-offs take no time");
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }
 
 /// The name's channel alone must wake the waiter. It gets its queue entry once the other channel is confirmed.
 #[test(paused)]
 async fn a_waiter_does_not_wait_for_the_channel_of_hand_offs() {
-    let bed = Bed::new(Layout::Redisson);
-    let (holder, waiter) = (bed.client(), bed.client_within(secs(10)));
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let (holder, waiter) = (redis.client(), redis.client_within(secs(10)));
     let handoffs = subscriptions().containing("lockkeeper_queue");
     let held_back = waiter.link.on(handoffs).hold_requests();
     let guard = holder.mutex("a").lock().await.unwrap();
     let waiting = locking(&waiter.mutex("a"));
-    bed.somebody_listens("a").await;
+    redis.wait_for_subscriber("a").await;
     assert_eq!((held_back.times_fired(), waiter.traffic("a")[0]), (1, 2));
     assert_eq!(pass(guard, waiting).await, ROUND_TRIP * 2);
 
     sleep(secs(1)).await;
     let guard = holder.mutex("a").lock().await.unwrap();
     let waiting = locking(&waiter.mutex("a"));
-    bed.somebody_listens("a").await;
+    redis.wait_for_subscriber("a").await;
     held_back.release();
-    assert_eq!(bed.server().inspect("a").waiting.len(), 0);
+    assert_eq!(redis.server().inspect("a").waiting.len(), 0);
     // Without both channels, the waiter retries after a second and up to 10% of jitter.
     sleep(ms(1_100)).await;
-    assert_eq!(bed.server().inspect("a").waiting.len(), 1);
+    assert_eq!(redis.server().inspect("a").waiting.len(), 1);
     pass(guard, waiting).await;
 }
 
 /// One wait that ends does not disturb the others. From redisson/redisson#3577.
 #[test(paused, model = LAYOUTS)]
 async fn a_wait_that_times_out_leaves_the_other_subscriptions(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (holder, waiter) = (bed.client(), bed.client());
+    let redis = SimulatedRedis::new(layout);
+    let (holder, waiter) = (redis.client(), redis.client());
     let lock = async |name| holder.mutex(name).lock().await.unwrap();
     let (_given_up, first, second) = (lock("given-up").await, lock("first").await, lock("second").await);
     let waiting = ["first", "second"].map(|name| locking(&waiter.mutex(name)));
@@ -116,24 +116,24 @@ async fn a_wait_that_times_out_leaves_the_other_subscriptions(layout: Layout) {
         assert_eq!(pass(guard, waiting).await, WAKE_UP);
     }
     sleep(ROUND_TRIP).await;
-    assert_eq!(bed.server().channels(), [""; 0]);
+    assert_eq!(redis.server().channels(), [""; 0]);
 }
 
 /// No stale signal wakes a later waiter. From ionelmc/python-redis-lock#14.
 #[test(paused, model = LAYOUTS)]
 async fn a_waiter_that_gave_up_leaves_nothing(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (holder, waiter) = (bed.client(), bed.client());
+    let redis = SimulatedRedis::new(layout);
+    let (holder, waiter) = (redis.client(), redis.client());
     let guard = holder.mutex("stale").lock().await.unwrap();
     let mutex = waiter.mutex("stale");
     assert_eq!(times_out_after(mutex.clone().max_wait(ms(200)).lock()).await, ms(200));
     sleep(ROUND_TRIP).await;
     guard.unlock().await.unwrap();
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
     // Without this record, the next release does not yield to other libraries.
-    bed.server().remove("lockkeeper_yield:{stale}");
+    redis.server().remove("lockkeeper_yield:{stale}");
     let guard = holder.mutex("stale").lock().await.unwrap();
-    bed.network.clear_log();
+    redis.network.clear_log();
     let waiting = locking(&mutex);
     // In the plain layout, a waiter also polls after 50 to 100 ms.
     let quiet = if layout == Layout::Plain { ms(50) } else { secs(3) };
@@ -146,55 +146,55 @@ async fn a_waiter_that_gave_up_leaves_nothing(layout: Layout) {
 /// A polling waiter does not subscribe. From redisson/redisson#3349.
 #[test(paused, model = LAYOUTS)]
 async fn polling_makes_no_signal_traffic(layout: Layout) {
-    let bed = Bed::new(layout);
+    let redis = SimulatedRedis::new(layout);
     let polling = Polling::every(ms(5));
     // The holder polls too. It would otherwise subscribe when the mutex yields.
-    let [holder, waiter] = [bed.client(), bed.client()].map(|client| client.mutex("polled").polling(polling));
+    let [holder, waiter] = [redis.client(), redis.client()].map(|client| client.mutex("polled").polling(polling));
     for _ in 0..10 {
         let (guard, waiting) = (holder.lock().await.unwrap(), locking(&waiter));
         sleep(ms(20)).await;
         pass(guard, waiting).await;
     }
-    assert!(bed.network.count(&Matcher::kind(CallKind::Acquire)) >= 50);
-    assert_eq!(bed.network.count(&subscriptions()), 0);
+    assert!(redis.network.count(&Matcher::kind(CallKind::Acquire)) >= 50);
+    assert_eq!(redis.network.count(&subscriptions()), 0);
 }
 
 /// The last user of a name removes its entry in the keeper and its subscription.
 #[test(paused, model = LAYOUTS)]
 async fn an_idle_keeper_forgets_its_names(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (holder, waiter) = (bed.client(), bed.client());
+    let redis = SimulatedRedis::new(layout);
+    let (holder, waiter) = (redis.client(), redis.client());
     let know = || [&holder, &waiter].map(|client| format!("{:?}", client.keeper).contains("forgotten"));
     let lease = Lease::renewed(secs(1));
     let guard = holder.mutex("forgotten").lease(lease).lock().await.unwrap();
     let waiting = locking(&waiter.mutex("forgotten"));
-    bed.somebody_listens("forgotten").await;
+    redis.wait_for_subscriber("forgotten").await;
     assert_eq!(know(), [true; 2]);
     pass(guard, waiting).await;
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
     assert_eq!(know(), [false; 2]);
 }
 
 /// The waiter retries after it has subscribed again, so a release in between is not lost. From redis-rs/redis-rs#404.
 #[test(paused, model = LAYOUTS)]
 async fn a_release_while_the_subscription_is_broken_is_found(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (holder, waiter) = (bed.client(), bed.client());
+    let redis = SimulatedRedis::new(layout);
+    let (holder, waiter) = (redis.client(), redis.client());
     let guard = holder.mutex("cut").lock().await.unwrap();
     let waiting = locking(&waiter.mutex("cut"));
-    bed.somebody_listens("cut").await;
+    redis.wait_for_subscriber("cut").await;
     waiter.link.on(subscriptions()).times(2).delay_requests(ms(20));
-    bed.server().drop_subscribers();
+    redis.server().drop_subscribers();
     sleep(ms(10)).await;
     assert_eq!(pass(guard, waiting).await, ms(10) + ROUND_TRIP * 2);
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }
 
 /// Subscriptions that are cut all the time cost speed at most.
 #[test(paused, model = LAYOUTS)]
 async fn subscribers_killed_again_and_again_lose_no_wake_up(layout: Layout) {
-    let bed = Bed::new(layout);
-    let clients = [(); 2].map(|()| bed.client());
+    let redis = SimulatedRedis::new(layout);
+    let clients = [(); 2].map(|()| redis.client());
     let work = join_all((0..8).map(async |task| {
         for _ in 0..15 {
             let guard = clients[task % 2].mutex("killed").lock().await.unwrap();
@@ -207,8 +207,8 @@ async fn subscribers_killed_again_and_again_lose_no_wake_up(layout: Layout) {
         // A waiter that missed its signal would sleep for seconds.
         for _ in 0..100 {
             sleep(ms(17)).await;
-            killed += bed.server().channels().len();
-            bed.server().drop_subscribers();
+            killed += redis.server().channels().len();
+            redis.server().drop_subscribers();
         }
     };
     tokio::select! {
@@ -217,5 +217,5 @@ async fn subscribers_killed_again_and_again_lose_no_wake_up(layout: Layout) {
         () = killing => panic!("a wake-up was lost"),
     }
     assert!(killed > 30, "{killed}");
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }

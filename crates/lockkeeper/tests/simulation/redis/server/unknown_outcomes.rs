@@ -4,7 +4,9 @@ use lockkeeper::{Effect, HoldState, Layout, Lease, LossReason, Unlocked};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::RESPONSE_TIMEOUT;
-use crate::fixture::{Bed, Client, LAYOUTS, ROUND_TRIP, acquires, locking, ms, releases, renewals, secs, timed, until};
+use crate::fixture::{
+    Client, LAYOUTS, ROUND_TRIP, SimulatedRedis, acquires, locking, ms, releases, renewals, secs, timed, wait_until,
+};
 
 const MINUTE: Lease = Lease::fixed(secs(60));
 
@@ -19,38 +21,38 @@ async fn assert_try_is_unknown(client: &Client, name: &str) {
 /// The grant arrives after its caller was cancelled. From redisson/redisson#2714.
 #[test(paused, model = LAYOUTS)]
 async fn a_cancelled_acquire_is_released_and_not_renewed(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (client, other) = (bed.client(), bed.client());
+    let redis = SimulatedRedis::new(layout);
+    let (client, other) = (redis.client(), redis.client());
     let held_back = client.link.on(acquires("cancelled")).hold_replies();
     let call = locking(&client.mutex("cancelled").lease(Lease::renewed(ms(600))));
     held_back.fired().await;
-    assert!(bed.server().exists("cancelled"), "granted, and nobody knows");
+    assert!(redis.server().exists("cancelled"), "granted, and nobody knows");
     call.abort();
     assert!(call.await.unwrap_err().is_cancelled());
     // The release waits neither for the reply nor for the lease.
     sleep(ROUND_TRIP).await;
-    assert!(!bed.server().exists("cancelled"));
+    assert!(!redis.server().exists("cancelled"));
     held_back.release();
     let guard = other.mutex("cancelled").try_lock().await.unwrap();
     sleep(secs(5)).await;
     assert_eq!(client.traffic("cancelled")[..2], [1, 0]);
     assert_eq!(guard.state(), HoldState::Held);
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }
 
 /// The retry finds the hold that the first request created. From redisson/redisson#7367.
 #[test(paused, model = LAYOUTS)]
 async fn a_slow_reply_leaves_one_hold(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (client, other) = (bed.client_within(ms(250)), bed.client());
+    let redis = SimulatedRedis::new(layout);
+    let (client, other) = (redis.client_within(ms(250)), redis.client());
     let slow = client.link.on(acquires("slow")).times(1).delay_replies(ms(500));
     let call = locking(&client.mutex("slow"));
     slow.fired().await;
-    let first = bed.server().inspect("slow");
+    let first = redis.server().inspect("slow");
     let (guard, _) = call.await.unwrap().unwrap();
     assert_eq!(client.traffic("slow"), [2, 0, 0]);
-    let seen = bed.server().inspect("slow");
+    let seen = redis.server().inspect("slow");
     assert_eq!((seen.holders.len(), seen.holders[0].holds), (1, 1));
     assert_eq!(
         [&first, &seen].map(|found| &*found.holders[0].owner),
@@ -64,12 +66,12 @@ async fn a_slow_reply_leaves_one_hold(layout: Layout) {
 /// The grant arrives after the call has already failed at its response timeout. From leandromoreira/redlock-rb#76.
 #[test(paused, model = LAYOUTS)]
 async fn an_acquire_answered_too_late_is_released(layout: Layout) {
-    let bed = Bed::new(layout);
-    let client = bed.client_within(ms(200));
+    let redis = SimulatedRedis::new(layout);
+    let client = redis.client_within(ms(200));
     client.link.on(acquires("late")).delay_replies(ms(600));
     assert_try_is_unknown(&client, "late").await;
-    assert!(bed.server().exists("late"));
-    bed.nothing_left().await;
+    assert!(redis.server().exists("late"));
+    redis.assert_nothing_left().await;
     sleep(secs(60)).await;
     assert_eq!(client.traffic("late"), [1, 0, 1]);
 }
@@ -78,15 +80,15 @@ async fn an_acquire_answered_too_late_is_released(layout: Layout) {
 /// use-by time alone must reject the request.
 #[test(paused, model = LAYOUTS)]
 async fn a_frozen_server_grants_nothing_afterwards(layout: Layout) {
-    let bed = Bed::new(layout);
-    let client = bed.client_within(ms(200));
+    let redis = SimulatedRedis::new(layout);
+    let client = redis.client_within(ms(200));
     let buried = client.link.on(releases("frozen")).black_hole();
-    bed.network.freeze(0);
+    redis.network.freeze(0);
     assert_try_is_unknown(&client, "frozen").await;
     buried.fired().await;
     sleep(ms(1)).await;
-    bed.network.thaw(0);
-    bed.nothing_left().await;
+    redis.network.thaw(0);
+    redis.assert_nothing_left().await;
     buried.remove();
     let guard = client.mutex("frozen").lock().await.unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
@@ -95,24 +97,24 @@ async fn a_frozen_server_grants_nothing_afterwards(layout: Layout) {
 /// The first request is stuck until after its use-by time.
 #[test(paused, model = LAYOUTS)]
 async fn an_acquire_that_runs_late_is_refused(layout: Layout) {
-    let bed = Bed::new(layout);
-    let client = bed.client_within(ms(150));
+    let redis = SimulatedRedis::new(layout);
+    let client = redis.client_within(ms(150));
     let stuck = client.link.on(acquires("stuck")).nth(1).hold_requests();
     let guard = client.mutex("stuck").lock().await.unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(client.traffic("stuck"), [2, 0, 1]);
     client.close().await;
     stuck.release();
-    bed.network.wait_until_idle().await;
-    assert_eq!(bed.leftovers(), [""; 0]);
+    redis.network.wait_until_idle().await;
+    assert_eq!(redis.leftovers(), [""; 0]);
 }
 
 /// The first request arrives before its use-by time, but after its retry was granted and released. The revocation
 /// of the owner id must still be running then.
 #[test(paused, model = LAYOUTS)]
 async fn an_acquire_that_arrives_after_its_own_release_is_undone(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (client, use_by) = (bed.client(), Instant::now() + RESPONSE_TIMEOUT);
+    let redis = SimulatedRedis::new(layout);
+    let (client, use_by) = (redis.client(), Instant::now() + RESPONSE_TIMEOUT);
     let slow = client.link.on(acquires("fresh")).nth(1).hold_requests();
     client.link.on(acquires("fresh")).cut_after_request();
     let guard = client.mutex("fresh").lease(MINUTE).lock().await.unwrap();
@@ -120,19 +122,19 @@ async fn an_acquire_that_arrives_after_its_own_release_is_undone(layout: Layout)
     sleep_until(use_by - ROUND_TRIP).await;
     slow.release();
     sleep(ROUND_TRIP).await;
-    assert!(bed.server().exists("fresh"), "granted a second time");
-    until("the last release", || !bed.server().exists("fresh")).await;
+    assert!(redis.server().exists("fresh"), "granted a second time");
+    wait_until("the last release", || !redis.server().exists("fresh")).await;
     // The use-by of the retry is later, by a pause of up to 10 ms.
     assert!(use_by.elapsed() < ms(15), "{:?} after the use-by", use_by.elapsed());
-    bed.nothing_left().await;
+    redis.assert_nothing_left().await;
 }
 
 /// If the first release freed the lock, the retry finds nothing. The hold has then ended, and was not lost.
 #[test(paused, model = LAYOUTS)]
 async fn a_release_without_a_reply_is_retried(layout: Layout) {
     for (has_arrived, expected) in [(false, Unlocked::Freed), (true, Unlocked::Ended)] {
-        let bed = Bed::new(layout);
-        let client = bed.client_within(ms(200));
+        let redis = SimulatedRedis::new(layout);
+        let client = redis.client_within(ms(200));
         let guard = client.mutex("swallowed").lock().await.unwrap();
         let first = client.link.on(releases("swallowed")).nth(1);
         drop(if has_arrived {
@@ -142,15 +144,15 @@ async fn a_release_without_a_reply_is_retried(layout: Layout) {
         });
         assert_eq!(guard.unlock().await.unwrap(), expected);
         assert_eq!(client.traffic("swallowed"), [1, 0, 2]);
-        bed.nothing_left().await;
+        redis.assert_nothing_left().await;
     }
 }
 
 /// A lost renewal is retried within the lease. It never re-acquires a lock that is gone.
 #[test(paused, model = LAYOUTS)]
 async fn a_renewal_without_answer_is_retried_and_never_takes_again(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (client, asked) = (bed.client_within(ms(150)), Instant::now());
+    let redis = SimulatedRedis::new(layout);
+    let (client, asked) = (redis.client_within(ms(150)), Instant::now());
     let mutex = client.mutex("renewed").lease(Lease::renewed(ms(1500)));
     let guard = mutex.lock().await.unwrap();
     let trusted = guard.remaining() + ROUND_TRIP;
@@ -158,10 +160,10 @@ async fn a_renewal_without_answer_is_retried_and_never_takes_again(layout: Layou
     sleep_until(asked + ms(900)).await;
     assert_eq!((guard.state(), client.traffic("renewed")), (HoldState::Held, [1, 2, 0]));
     let retried = client.link.calls(&renewals("renewed"))[1].at;
-    assert_eq!(guard.remaining(), retried + trusted - bed.network.now());
-    bed.server().remove("renewed");
+    assert_eq!(guard.remaining(), retried + trusted - redis.network.now());
+    redis.server().remove("renewed");
     assert_eq!(guard.lost().await, LossReason::GoneOnServer);
     sleep(secs(60)).await;
     assert_eq!(client.traffic("renewed")[..2], [1, 3]);
-    assert!(!bed.server().exists("renewed"));
+    assert!(!redis.server().exists("renewed"));
 }

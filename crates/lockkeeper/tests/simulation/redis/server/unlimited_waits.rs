@@ -7,24 +7,24 @@ use lockkeeper::{Keeper, Layout, Lease};
 use tokio::time::sleep;
 
 use super::unreachable_after;
-use crate::fixture::{Bed, Client, locking, ms, secs};
+use crate::fixture::{Client, SimulatedRedis, locking, ms, secs};
 
 const LONG_TIMEOUT: Duration = secs(2);
 const SHORT_TIMEOUT: Duration = ms(500);
 
-fn client_with_short_timeouts(bed: &Bed) -> Client {
+fn client_with_short_timeouts(redis: &SimulatedRedis) -> Client {
     let options = ModelOptions {
         response_timeout: SHORT_TIMEOUT,
         ..ModelOptions::default()
     };
-    bed.client_with(Keeper::builder().unreachable_after(LONG_TIMEOUT), options)
+    redis.client_with(Keeper::builder().unreachable_after(LONG_TIMEOUT), options)
 }
 
 /// The queue waits for an earlier release that gets no reply, but not for the whole lease.
 #[test(paused)]
 async fn behind_a_release_that_is_never_answered() {
-    let bed = Bed::new(Layout::Redisson);
-    let client = client_with_short_timeouts(&bed);
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = client_with_short_timeouts(&redis);
     let mutex = client.mutex("seat").lease(Lease::fixed(secs(60)));
     let guard = mutex.lock().await.unwrap();
     client.link.partition();
@@ -34,8 +34,8 @@ async fn behind_a_release_that_is_never_answered() {
 
 #[test(paused)]
 async fn at_a_lock_that_nobody_asked_for_before() {
-    let bed = Bed::new(Layout::Redisson);
-    let client = client_with_short_timeouts(&bed);
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = client_with_short_timeouts(&redis);
     client.link.partition();
     let mutex = client.mutex("seat").lease(Lease::renewed(secs(6)));
     assert_eq!(unreachable_after(mutex.lock()).await, LONG_TIMEOUT);
@@ -44,8 +44,8 @@ async fn at_a_lock_that_nobody_asked_for_before() {
 /// An outage that an earlier caller saw must not fail a later caller.
 #[test(paused)]
 async fn long_after_an_outage() {
-    let bed = Bed::new(Layout::Redisson);
-    let client = client_with_short_timeouts(&bed);
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = client_with_short_timeouts(&redis);
     let mutex = client.mutex("seat").lease(Lease::renewed(secs(3)));
     client.link.partition();
     assert_eq!(
@@ -61,8 +61,8 @@ async fn long_after_an_outage() {
 /// While the queue waits for its subscription, `try_lock` must not return a stale "busy".
 #[test(paused)]
 async fn a_try_asks_while_a_subscription_hangs() {
-    let bed = Bed::new(Layout::Redisson);
-    let (client, other) = (client_with_short_timeouts(&bed), bed.client());
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let (client, other) = (client_with_short_timeouts(&redis), redis.client());
     let _held = other.mutex("seat").lock().await.unwrap();
     let hanging = client.link.on(Matcher::kind(CallKind::Subscribe)).black_hole();
     let _waiting = locking(&client.mutex("seat"));

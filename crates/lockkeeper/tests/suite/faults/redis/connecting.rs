@@ -238,7 +238,7 @@ async fn a_blocked_credentials_function_stops_no_renewal() {
     blocks.store(true, Ordering::SeqCst);
     let _waiter = spawn(async move { keeper.mutex("{job}:busy").max_wait(HOUR).lock().await });
     wait_until("the function blocks", SOON, async || !blocks.load(Ordering::SeqCst)).await;
-    clock.until_renewed(|| guard.remaining()).await;
+    clock.wait_for_renewal(|| guard.remaining()).await;
 }
 
 #[test(stores, multi_thread)]

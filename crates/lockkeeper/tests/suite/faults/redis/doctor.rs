@@ -8,7 +8,7 @@ use lockkeeper_testkit::managed::WITHHELD_COMMANDS;
 use lockkeeper_testkit::{ManagedRedis, RedisFeature, RedisServer, Restriction, independent_masters, with_parameters};
 
 use super::cluster::tolerant_cluster;
-use crate::fixture::bed::CLOCK_KEY;
+use crate::fixture::proxied_redis::CLOCK_KEY;
 use crate::fixture::runs;
 
 /// The doctor takes its timeouts from this one, and no stall of the machine outlasts it.

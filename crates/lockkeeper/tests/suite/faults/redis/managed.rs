@@ -66,7 +66,7 @@ async fn holds_that_are_renewed_together_stay_held(restriction: Restriction) {
             .map(RwLockWriteGuard::remaining)
             .fold(of_sets(), Duration::min)
     };
-    clock.until_renewed(shortest).await;
+    clock.wait_for_renewal(shortest).await;
     for state in guards
         .iter()
         .map(RwLockWriteGuard::state)

@@ -6,8 +6,8 @@ use lockkeeper::{Keeper, Layout, Lease, Token};
 use lockkeeper_testkit::{RedisCluster, RedisServer, wait_until, with_parameters};
 use redis::cmd;
 
-use crate::fixture::bed::CLOCK_KEY;
 use crate::fixture::deployment::{Checkout, Topology};
+use crate::fixture::proxied_redis::CLOCK_KEY;
 use crate::fixture::{HOUR, SOON};
 
 const HOUR_US: u64 = 3_600_000_000;

@@ -12,18 +12,21 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
 use super::LONG_TIMEOUT;
-use crate::fixture::{SessionStore, Site};
+use crate::fixture::{RelayedNamespace, SessionStore};
 
 const CALLERS: usize = 300;
 
 /// One listing of all callers is three to five times as long.
 const MAX_BYTES_PER_CALLER: usize = 8_000;
 
-/// A site, a keeper whose traffic its relay counts, and a keeper for everything else.
-async fn two_keepers(store: SessionStore) -> (Site, Keeper, Keeper) {
-    let (site, parameters) = (Site::on(store).await, "response-timeout=2s&connect-timeout=30s");
-    let (keeper, other) = tokio::join!(site.relayed(parameters), site.direct(parameters));
-    (site, keeper, other)
+/// A namespace, a keeper whose traffic its relay counts, and a keeper for everything else.
+async fn two_keepers(store: SessionStore) -> (RelayedNamespace, Keeper, Keeper) {
+    let (namespace, parameters) = (
+        RelayedNamespace::on(store).await,
+        "response-timeout=2s&connect-timeout=30s",
+    );
+    let (keeper, other) = tokio::join!(namespace.relayed(parameters), namespace.direct(parameters));
+    (namespace, keeper, other)
 }
 
 async fn has_waiters(keeper: &Keeper, count: usize) {
@@ -35,8 +38,8 @@ async fn has_waiters(keeper: &Keeper, count: usize) {
 }
 
 #[track_caller]
-fn assert_cheap(site: &Site) {
-    let bytes = site.relay.reply_bytes() / CALLERS;
+fn assert_cheap(namespace: &RelayedNamespace) {
+    let bytes = namespace.relay.reply_bytes() / CALLERS;
     assert!(bytes < MAX_BYTES_PER_CALLER, "{bytes} bytes for each caller");
 }
 
@@ -83,19 +86,19 @@ async fn serve_fair_waiters(keeper: &Keeper, other: &Keeper, count: usize, distu
 
 #[test(multi_thread, long = SessionStore::ALL)]
 async fn fair_waiters_do_not_each_read_the_queue(store: SessionStore) {
-    let (site, keeper, other) = two_keepers(store).await;
+    let (namespace, keeper, other) = two_keepers(store).await;
     serve_fair_waiters(&keeper, &other, CALLERS, async || {}).await;
-    assert_cheap(&site);
+    assert_cheap(&namespace);
 }
 
 #[test(multi_thread, long = SessionStore::ALL)]
 async fn a_long_queue_keeps_its_order_when_the_connection_breaks(store: SessionStore) {
-    let (site, keeper, other) = two_keepers(store).await;
+    let (namespace, keeper, other) = two_keepers(store).await;
     let cut = async || {
         // A waiter whose first reply is lost starts again at the end of the queue. These replies come after those.
         keeper.mutex("later").lock().await.unwrap().unlock().await.unwrap();
         keeper.inspect("hot").await.unwrap();
-        site.relay.cut();
+        namespace.relay.cut();
     };
     serve_fair_waiters(&keeper, &other, 40, cut).await;
 }
@@ -103,7 +106,7 @@ async fn a_long_queue_keeps_its_order_when_the_connection_breaks(store: SessionS
 /// The first writer downgrades, so that a new entry takes a position ahead of all waiters.
 #[test(multi_thread, long = SessionStore::ALL)]
 async fn readers_do_not_each_read_the_queue(store: SessionStore) {
-    let (site, keeper, other) = two_keepers(store).await;
+    let (namespace, keeper, other) = two_keepers(store).await;
     let guard = other.rwlock("hot").write().await.unwrap();
     let (mut waiters, inside) = (JoinSet::new(), Inside::default());
     let (lock, writer) = (keeper.rwlock("hot").max_wait(LONG_TIMEOUT * 2), inside.clone());
@@ -125,12 +128,12 @@ async fn readers_do_not_each_read_the_queue(store: SessionStore) {
     assert!(waiters.try_join_next().is_none());
     guard.unlock().await.unwrap();
     timeout(LONG_TIMEOUT * 2, waiters.join_all()).await.unwrap();
-    assert_cheap(&site);
+    assert_cheap(&namespace);
 }
 
 #[test(multi_thread, long = Store::ALL)]
 async fn permits_do_not_each_read_all_others(store: Store) {
-    let (site, keeper, _other) = two_keepers(store.into()).await;
+    let (namespace, keeper, _other) = two_keepers(store.into()).await;
     let semaphore = keeper.semaphore("hot").permits(u32::try_from(CALLERS).unwrap());
     let mut permits = Vec::new();
     for _ in 0..CALLERS {
@@ -140,7 +143,7 @@ async fn permits_do_not_each_read_all_others(store: Store) {
         semaphore.try_acquire().await,
         Err(lockkeeper::Error::Busy { .. })
     ));
-    assert_cheap(&site);
+    assert_cheap(&namespace);
 }
 
 #[test(long, multi_thread)]
@@ -154,7 +157,7 @@ async fn a_heartbeat_on_postgres_does_not_share_the_fate_of_other_requests() {
 }
 
 async fn heartbeats_pass_a_jammed_request(store: SessionStore) {
-    let (site, keeper, _other) = two_keepers(store).await;
+    let (namespace, keeper, _other) = two_keepers(store).await;
     let guard = keeper
         .mutex("held")
         .lease(Lease::renewed(Duration::from_secs(12)))
@@ -172,10 +175,10 @@ async fn heartbeats_pass_a_jammed_request(store: SessionStore) {
         .await;
     };
     next_heartbeat().await;
-    site.relay.jam_connections_with("jammed");
+    namespace.relay.jam_connections_with("jammed");
     // On PostgreSQL a quiet keeper has only one connection, so its heartbeat needs a new one.
     if store != SessionStore::Postgres {
-        site.relay.swallow_connections(usize::MAX);
+        namespace.relay.swallow_connections(usize::MAX);
     }
     let jammed = keeper
         .mutex("jammed")
@@ -190,19 +193,19 @@ async fn heartbeats_pass_a_jammed_request(store: SessionStore) {
 /// A session has only one connection, whose requests are answered in order.
 #[test(long, multi_thread)]
 async fn a_heartbeat_on_zookeeper_overtakes_a_burst_of_requests() {
-    let (site, keeper, _other) = two_keepers(Store::ZooKeeper.into()).await;
+    let (namespace, keeper, _other) = two_keepers(Store::ZooKeeper.into()).await;
     keeper.mutex("first").lock().await.unwrap().unlock().await.unwrap();
-    site.relay.hold_requests();
+    namespace.relay.hold_requests();
     let name = |number| format!("{number:0400}");
     let callers = join_all((0..CALLERS).map(async |number| keeper.mutex(name(number)).lock().await.unwrap()));
     let (_guards, sent) = tokio::join!(callers, async {
         wait_until("the first requests", LONG_TIMEOUT, async || {
-            site.relay.held_bytes() > 20_000
+            namespace.relay.held_bytes() > 20_000
         })
         .await;
         sleep(Duration::from_millis(500)).await;
-        let sent = site.relay.held_bytes();
-        site.relay.release();
+        let sent = namespace.relay.held_bytes();
+        namespace.relay.release();
         sent
     });
     // The requests of each caller have the name three times.

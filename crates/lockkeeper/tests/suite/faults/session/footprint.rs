@@ -10,15 +10,15 @@ use tokio::sync::OnceCell;
 use zookeeper_client::{Acls, Client, CreateMode};
 
 use super::LONG_TIMEOUT;
-use crate::fixture::{SessionStore, Site, hourly, runs};
+use crate::fixture::{RelayedNamespace, SessionStore, hourly, runs};
 
-/// A site on a ZooKeeper that never deletes a container by itself, and a plain client for looking at it.
-async fn lazy_site() -> (Site, Client) {
+/// A namespace on a ZooKeeper that never deletes a container by itself, and a plain client for looking at it.
+async fn lazy_namespace() -> (RelayedNamespace, Client) {
     static SERVER: OnceCell<Ensemble> = OnceCell::const_new();
     let builder = Ensemble::builder(Store::ZooKeeper).option("-Dznode.container.checkIntervalMs", 36_000_000);
-    let site = Site::of(SERVER.get_or_init(|| builder.start()).await);
-    let client = site.zookeeper_client().await;
-    (site, client)
+    let namespace = RelayedNamespace::of(SERVER.get_or_init(|| builder.start()).await);
+    let client = namespace.zookeeper_client().await;
+    (namespace, client)
 }
 
 async fn tolerant_keeper(url: &str) -> Keeper {
@@ -36,9 +36,9 @@ async fn children(client: &Client, parent: &str) -> Vec<String> {
 }
 
 /// The paths of all entries.
-async fn entries(site: &Site, client: &Client) -> Vec<String> {
+async fn entries(namespace: &RelayedNamespace, client: &Client) -> Vec<String> {
     let below = async |name: String| {
-        let parent = site.path(&name);
+        let parent = namespace.path(&name);
         Vec::from_iter(
             children(client, &parent)
                 .await
@@ -46,7 +46,7 @@ async fn entries(site: &Site, client: &Client) -> Vec<String> {
                 .map(|child| format!("{parent}/{child}")),
         )
     };
-    join_all(children(client, &site.root).await.into_iter().map(below))
+    join_all(children(client, &namespace.root).await.into_iter().map(below))
         .await
         .concat()
 }
@@ -74,9 +74,9 @@ fn assert_session_full(error: &Error) {
 /// No reply arrives until all calls have started, so the keeper must also count what it has only sent.
 #[test(long, multi_thread)]
 async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
-    let (site, client) = lazy_site().await;
-    let relay = &site.relay;
-    let keeper = tolerant_keeper(&site.relayed_url()).await;
+    let (namespace, client) = lazy_namespace().await;
+    let relay = &namespace.relay;
+    let keeper = tolerant_keeper(&namespace.relayed_url()).await;
     let lock = async |group| keeper.multi_lock(long_names(group)).lock().await;
     lock(0).await.unwrap().unlock().await.unwrap();
     relay.hold_replies();
@@ -91,7 +91,7 @@ async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
             break;
         }
     }
-    let entries = entries(&site, &client).await;
+    let entries = entries(&namespace, &client).await;
     let bytes: usize = entries.iter().map(|path| path.len() + 4).sum();
     assert!((900_000..=1_000_000).contains(&bytes), "{bytes}");
     let (mut guards, errors): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);
@@ -113,14 +113,17 @@ async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
 
 #[test(long, multi_thread)]
 async fn a_keeper_deletes_the_containers_that_it_has_emptied_and_no_other_parent() {
-    let (site, client) = lazy_site().await;
+    let (namespace, client) = lazy_namespace().await;
     for (name, mode) in [("curator", CreateMode::Container), ("kazoo", CreateMode::Persistent)] {
-        let (path, options) = (site.path(name), mode.with_acls(Acls::anyone_all()));
+        let (path, options) = (namespace.path(name), mode.with_acls(Acls::anyone_all()));
         let root = CreateMode::Persistent.with_acls(Acls::anyone_all());
-        client.mkdir(&site.root, &root).await.unwrap();
+        client.mkdir(&namespace.root, &root).await.unwrap();
         client.create(&path, &[], &options).await.unwrap();
     }
-    let (keeper, other) = (tolerant_keeper(&site.url()).await, tolerant_keeper(&site.url()).await);
+    let (keeper, other) = (
+        tolerant_keeper(&namespace.url()).await,
+        tolerant_keeper(&namespace.url()).await,
+    );
     let use_once = async |name: String| keeper.mutex(name).lock().await.unwrap().unlock().await.unwrap();
     let names = (0..300).map(|number| format!("row{number}"));
     join_all(
@@ -136,7 +139,7 @@ async fn a_keeper_deletes_the_containers_that_it_has_emptied_and_no_other_parent
     keeper.latch("latch").try_set_count(1).await.unwrap();
     keeper.latch("latch").count_down().await.unwrap();
     wait_until("the clean-up", LONG_TIMEOUT, async || {
-        let names = children(&client, &site.root).await;
+        let names = children(&client, &namespace.root).await;
         if names == ["curator", "held", "kazoo"] {
             Ok(())
         } else {
@@ -148,16 +151,20 @@ async fn a_keeper_deletes_the_containers_that_it_has_emptied_and_no_other_parent
     // The last user deletes a container, even if it closes right after its release.
     drop(guard);
     other.close().await;
-    assert_eq!(children(&client, &site.root).await, ["curator", "kazoo"]);
+    assert_eq!(children(&client, &namespace.root).await, ["curator", "kazoo"]);
 }
 
 #[test(multi_thread, long = SessionStore::ALL)]
 async fn names_that_were_locked_once_leave_nothing(store: SessionStore) {
-    let (site, client) = match store {
-        SessionStore::Consensus(Store::ZooKeeper) => lazy_site().map(|(site, client)| (site, Some(client))).await,
-        _ => (Site::on(store).await, None),
+    let (namespace, client) = match store {
+        SessionStore::Consensus(Store::ZooKeeper) => {
+            lazy_namespace()
+                .map(|(namespace, client)| (namespace, Some(client)))
+                .await
+        }
+        _ => (RelayedNamespace::on(store).await, None),
     };
-    let keeper = tolerant_keeper(&site.url()).await;
+    let keeper = tolerant_keeper(&namespace.url()).await;
     let use_names = async |task: usize| {
         for round in 0..10 {
             let name = format!("{task}:{round}");
@@ -172,44 +179,44 @@ async fn names_that_were_locked_once_leave_nothing(store: SessionStore) {
     join_all((0..32).map(use_names)).await;
     keeper.close().await;
     let left = match client {
-        Some(client) => children(&client, &site.root).await,
-        None if store == SessionStore::Postgres => site.postgres_names("").await,
-        None => site.etcd_keys(&site.path("")),
+        Some(client) => children(&client, &namespace.root).await,
+        None if store == SessionStore::Postgres => namespace.postgres_names("").await,
+        None => namespace.etcd_keys(&namespace.path("")),
     };
     assert_eq!(left, [""; 0]);
 }
 
 #[test(multi_thread, long = SessionStore::ALL)]
 async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionStore) {
-    let (site, client) = if store == SessionStore::Postgres {
-        (Site::on(store).await, None)
+    let (namespace, client) = if store == SessionStore::Postgres {
+        (RelayedNamespace::on(store).await, None)
     } else if store == Store::Etcd.into() {
-        let site = Site::on(store).await;
-        let put = site
+        let namespace = RelayedNamespace::on(store).await;
+        let put = namespace
             .ensemble()
             .etcdctl()
-            .args(["put", &site.path("foreign/key"), "value"])
+            .args(["put", &namespace.path("foreign/key"), "value"])
             .output();
         assert!(put.unwrap().status.success());
-        (site, None)
+        (namespace, None)
     } else {
-        let (site, client) = lazy_site().await;
+        let (namespace, client) = lazy_namespace().await;
         let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
-        client.mkdir(&site.path("foreign"), &options).await.unwrap();
-        (site, Some(client))
+        client.mkdir(&namespace.path("foreign"), &options).await.unwrap();
+        (namespace, Some(client))
     };
     let names = async || {
         if let Some(client) = &client {
-            return children(client, &site.root).await;
+            return children(client, &namespace.root).await;
         } else if store == SessionStore::Postgres {
-            return site.postgres_names("").await;
+            return namespace.postgres_names("").await;
         }
-        let prefix = site.path("");
+        let prefix = namespace.path("");
         let name_of = |key: &String| Some(key.strip_prefix(&prefix)?.split_once('/')?.0.to_owned());
-        site.etcd_keys(&prefix).iter().filter_map(name_of).collect()
+        namespace.etcd_keys(&prefix).iter().filter_map(name_of).collect()
     };
     let connect = async |records_process: bool| {
-        let url = with_parameters(&site.url(), "connect-timeout=30s");
+        let url = with_parameters(&namespace.url(), "connect-timeout=30s");
         Keeper::builder()
             .record_process(records_process)
             .connect(&url)

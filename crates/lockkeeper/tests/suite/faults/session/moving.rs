@@ -7,7 +7,7 @@ use lockkeeper::{Keeper, MultiLock, Token};
 use lockkeeper_testkit::{RedisServer, with_parameters};
 
 use super::{ETCD, LONG_TIMEOUT, ZOOKEEPER};
-use crate::fixture::{LASTING, SessionStore, Site};
+use crate::fixture::{LASTING, RelayedNamespace, SessionStore};
 
 /// A row with one fence for each store.
 #[derive(Default)]
@@ -19,7 +19,10 @@ struct Row {
 #[test(multi_thread, stores = [ETCD], long = [ZOOKEEPER, SessionStore::Postgres])]
 async fn neighbouring_stages_of_a_move_exclude_and_fence_each_other(store: SessionStore) {
     let redis = RedisServer::start();
-    let (old, new) = (redis.url(), with_parameters(&Site::on(store).await.url(), LASTING));
+    let (old, new) = (
+        redis.url(),
+        with_parameters(&RelayedNamespace::on(store).await.url(), LASTING),
+    );
     let row = Mutex::<Row>::default();
     let process = async |urls: [Option<&String>; 2]| {
         let keepers = join_all(urls.map(|url| OptionFuture::from(url.map(|url| Keeper::connect(url))))).await;
@@ -44,8 +47,8 @@ async fn neighbouring_stages_of_a_move_exclude_and_fence_each_other(store: Sessi
         }
     };
 
-    let stages = [[Some(&old), None], [Some(&old), Some(&new)], [None, Some(&new)]];
-    for pair in stages.windows(2) {
+    let stores = [[Some(&old), None], [Some(&old), Some(&new)], [None, Some(&new)]];
+    for pair in stores.windows(2) {
         join_all([pair[0], pair[0], pair[1], pair[1]].map(process)).await;
     }
     let Row { fences, count } = row.into_inner().unwrap();

@@ -6,7 +6,7 @@ use lockkeeper_testkit::wait_until;
 use tokio::time::timeout;
 
 use super::{ETCD, LONG_TIMEOUT, ZOOKEEPER, has_waiters};
-use crate::fixture::{LASTING, SessionStore, Site};
+use crate::fixture::{LASTING, RelayedNamespace, SessionStore};
 
 /// Part of each request that writes a record for an operation.
 fn write(store: SessionStore) -> &'static str {
@@ -20,46 +20,49 @@ fn write(store: SessionStore) -> &'static str {
 const RECEIPTS: &str = "lockkeeper_result";
 
 /// A keeper that uses the relay, and whose next write is the one that a test means.
-async fn warm_relayed(site: &Site) -> Keeper {
-    let keeper = site.relayed(LASTING).await;
+async fn warm_relayed(namespace: &RelayedNamespace) -> Keeper {
+    let keeper = namespace.relayed(LASTING).await;
     // On ZooKeeper the first write under a name may fail, and only teach the client which nodes exist.
     keeper.latch("first").try_set_count(1).await.unwrap();
     keeper.latch("first").remove().await.unwrap();
-    site.is_without(RECEIPTS).await;
+    namespace.wait_for_cleanup(RECEIPTS).await;
     keeper
 }
 
 /// The record is deleted and created again before the retry, so it cannot say what happened.
 #[test(multi_thread, wire = SessionStore::ALL)]
 async fn a_count_down_whose_reply_is_lost_counts_once(store: SessionStore) {
-    let site = Site::on(store).await;
-    let (latch, other) = (warm_relayed(&site).await.latch("l"), site.keeper().await.latch("l"));
+    let namespace = RelayedNamespace::on(store).await;
+    let (latch, other) = (
+        warm_relayed(&namespace).await.latch("l"),
+        namespace.keeper().await.latch("l"),
+    );
     other.try_set_count(2).await.unwrap();
-    site.relay.hold_replies_from(write(store));
+    namespace.relay.hold_replies_from(write(store));
     let (left, ()) = tokio::join!(latch.count_down(), async {
         wait_until("the write", LONG_TIMEOUT, async || matches!(other.count().await, Ok(1))).await;
         assert_eq!(other.count_down().await.unwrap(), 0);
         assert!(other.try_set_count(2).await.unwrap());
-        site.lose_replies();
+        namespace.lose_replies();
     });
     assert_eq!((left.unwrap(), other.count().await.unwrap()), (1, 2));
-    site.is_without(RECEIPTS).await;
+    namespace.wait_for_cleanup(RECEIPTS).await;
 }
 
 /// The late request expects no record, and finds none again.
 #[test(multi_thread, wire = SessionStore::ALL)]
 async fn a_change_that_arrives_after_its_retry_has_no_effect(store: SessionStore) {
-    let site = Site::on(store).await;
-    let semaphore = warm_relayed(&site).await.semaphore("s");
-    site.relay.hold_requests_from(write(store));
+    let namespace = RelayedNamespace::on(store).await;
+    let semaphore = warm_relayed(&namespace).await.semaphore("s");
+    namespace.relay.hold_requests_from(write(store));
     let (added, ()) = tokio::join!(semaphore.add_permits(3), async {
-        wait_until("the request", LONG_TIMEOUT, async || site.relay.held_bytes() > 0).await;
-        site.relay.strand();
+        wait_until("the request", LONG_TIMEOUT, async || namespace.relay.held_bytes() > 0).await;
+        namespace.relay.strand();
     });
     added.unwrap();
     assert_eq!(semaphore.total_permits().await.unwrap(), 3);
     assert!(semaphore.remove().await.unwrap());
-    site.relay.release();
+    namespace.relay.release();
     for _ in 0..20 {
         assert_eq!(semaphore.total_permits().await.unwrap(), 0);
     }
@@ -67,8 +70,8 @@ async fn a_change_that_arrives_after_its_retry_has_no_effect(store: SessionStore
 
 #[test(multi_thread, stores = SessionStore::ALL)]
 async fn a_cancelled_wait_leaves_the_latch(store: SessionStore) {
-    let site = Site::on(store).await;
-    let keeper = site.keeper().await;
+    let namespace = RelayedNamespace::on(store).await;
+    let keeper = namespace.keeper().await;
     let latch = keeper.latch("l");
     latch.try_set_count(1).await.unwrap();
     tokio::select! {
@@ -82,23 +85,23 @@ async fn a_cancelled_wait_leaves_the_latch(store: SessionStore) {
 /// Each process has more participants than fit into one transaction.
 #[test(multi_thread, stores = [ETCD], long = [ZOOKEEPER, SessionStore::Postgres])]
 async fn a_large_barrier_opens_and_ends_with_its_keepers(store: SessionStore) {
-    let site = Site::on(store).await;
-    let keepers = site.keepers(2).await;
+    let namespace = RelayedNamespace::on(store).await;
+    let keepers = namespace.keepers(2).await;
     let wait = async |keeper: &Keeper| keeper.barrier("b", 300).wait().await.unwrap();
     let mut met = join_all(keepers.iter().cycle().take(300).map(wait)).await;
     met.sort_by_key(|seat| seat.index);
     assert!(met.iter().map(|seat| seat.index).eq(0..300));
     assert!(met.iter().all(|seat| seat.round == met[0].round));
     join_all(keepers.iter().map(Keeper::close)).await;
-    site.is_without("b").await;
-    let next = site.keeper().await.barrier("b", 1).wait().await.unwrap();
+    namespace.wait_for_cleanup("b").await;
+    let next = namespace.keeper().await.barrier("b", 1).wait().await.unwrap();
     assert!(next.round > met[0].round);
 }
 
 #[test(multi_thread, long = SessionStore::ALL)]
 async fn competing_count_downs_all_succeed_and_leave_nothing(store: SessionStore) {
-    let site = Site::on(store).await;
-    let keepers = site.keepers(8).await;
+    let namespace = RelayedNamespace::on(store).await;
+    let keepers = namespace.keepers(8).await;
     let latch = keepers[0].latch("done");
     latch.try_set_count(1_200).await.unwrap();
     let callers = keepers.iter().cycle().take(400).map(async |keeper| {
@@ -109,6 +112,6 @@ async fn competing_count_downs_all_succeed_and_leave_nothing(store: SessionStore
     let mut counts = counts.concat();
     counts.sort_unstable();
     assert_eq!((end.unwrap().unwrap(), counts), (LatchEnd::Open, (0..1_200).collect()));
-    site.is_without("done").await;
-    site.is_without(RECEIPTS).await;
+    namespace.wait_for_cleanup("done").await;
+    namespace.wait_for_cleanup(RECEIPTS).await;
 }

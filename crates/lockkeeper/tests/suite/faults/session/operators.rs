@@ -7,15 +7,15 @@ use lockkeeper_testkit::{Ensemble, Store, wait_until};
 use tokio::time::timeout;
 
 use super::{LONG_TIMEOUT, enqueue};
-use crate::fixture::{SessionStore, Site, hourly, runs};
+use crate::fixture::{RelayedNamespace, SessionStore, hourly, runs};
 
 /// No renewal is due during a test.
 const LONG: Duration = Duration::from_secs(3_600);
 
 #[test(multi_thread, wire = SessionStore::ALL)]
 async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStore) {
-    let site = Site::on(store).await;
-    let (keeper, operator) = tokio::join!(site.keeper(), site.keeper());
+    let namespace = RelayedNamespace::on(store).await;
+    let (keeper, operator) = tokio::join!(namespace.keeper(), namespace.keeper());
     let lease = Lease::renewed(LONG);
     let spared = keeper.mutex("spared").lease(lease).lock().await.unwrap();
     let watched = keeper.mutex("watched").lease(lease).lock().await.unwrap();

@@ -7,15 +7,15 @@ use lockkeeper::{Error, HoldState, Lease};
 use tokio::time::sleep;
 
 use super::has_waiters;
-use crate::fixture::{HOUR, LASTING, SessionStore, Site, spawn};
+use crate::fixture::{HOUR, LASTING, RelayedNamespace, SessionStore, spawn};
 
 #[test(multi_thread, timed = SessionStore::ALL)]
 async fn a_silent_holder_keeps_each_lock_for_its_own_lease(store: SessionStore) {
-    let (site, lease) = (Site::on(store).await, Duration::from_secs(3));
-    let (holder, other) = (site.relayed(LASTING).await, site.keeper().await);
+    let (namespace, lease) = (RelayedNamespace::on(store).await, Duration::from_secs(3));
+    let (holder, other) = (namespace.relayed(LASTING).await, namespace.keeper().await);
     let long = holder.mutex("long").lease(Lease::renewed(HOUR)).lock().await.unwrap();
     let short = holder.mutex("short").lease(Lease::renewed(lease)).lock().await.unwrap();
-    site.relay.hold();
+    namespace.relay.hold();
     let next = other.mutex("short").max_wait(lease + Duration::from_secs(2));
     let _next = next.lock().await.unwrap();
     assert!(matches!(short.state(), HoldState::Lost(_)), "two holders");
@@ -26,8 +26,8 @@ async fn a_silent_holder_keeps_each_lock_for_its_own_lease(store: SessionStore) 
 /// No heartbeat falls into the wait, so the driver's watch must find the silence.
 #[test(multi_thread, long = SessionStore::ALL)]
 async fn a_silent_server_is_no_busy_lock(store: SessionStore) {
-    let site = Site::on(store).await;
-    let (holder, keeper) = (site.keeper().await, site.relayed("connect-timeout=2s").await);
+    let namespace = RelayedNamespace::on(store).await;
+    let (holder, keeper) = (namespace.keeper().await, namespace.relayed("connect-timeout=2s").await);
     let _held = holder.mutex("a").lock().await.unwrap();
     let mutex = keeper
         .mutex("a")
@@ -37,7 +37,7 @@ async fn a_silent_server_is_no_busy_lock(store: SessionStore) {
     has_waiters(&holder, "a", 1).await;
     // The waiter has then set its watch, and sends no further request by itself.
     sleep(Duration::from_millis(300)).await;
-    site.relay.hold();
+    namespace.relay.hold();
     let result = waiter.await.unwrap();
     assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
 }
@@ -45,8 +45,8 @@ async fn a_silent_server_is_no_busy_lock(store: SessionStore) {
 /// The driver must report the broken watch, or the entry would stay for as long as the session.
 #[test(multi_thread, long = SessionStore::ALL.into_iter().filter(|store| matches!(store, SessionStore::Consensus(_))))]
 async fn a_waiter_that_is_no_longer_polled_leaves_the_queue_if_its_watch_breaks(store: SessionStore) {
-    let site = Site::on(store).await;
-    let (holder, keeper) = (site.keeper().await, site.relayed("connect-timeout=2s").await);
+    let namespace = RelayedNamespace::on(store).await;
+    let (holder, keeper) = (namespace.keeper().await, namespace.relayed("connect-timeout=2s").await);
     let _held = holder.mutex("a").lock().await.unwrap();
     let mutex = keeper.mutex("a").lease(Lease::renewed(Duration::from_secs(4)));
     let mut stalled = Box::pin(mutex.lock());
@@ -54,25 +54,25 @@ async fn a_waiter_that_is_no_longer_polled_leaves_the_queue_if_its_watch_breaks(
     has_waiters(&holder, "a", 1).await;
     // The waiter has then set its watch, which the cut ends.
     sleep(Duration::from_millis(300)).await;
-    site.relay.cut();
+    namespace.relay.cut();
     has_waiters(&holder, "a", 0).await;
 }
 
 /// The silence lasts, so it does not matter how late the wait ends.
 #[test(multi_thread, stores = SessionStore::ALL)]
 async fn an_outage_is_reported_with_the_address_and_the_name(store: SessionStore) {
-    let site = Site::on(store).await;
-    let keeper = site.relayed(LASTING).await;
-    site.relay.hold();
+    let namespace = RelayedNamespace::on(store).await;
+    let keeper = namespace.relayed(LASTING).await;
+    namespace.relay.hold();
     let waited = keeper.mutex("a").max_wait(Duration::from_millis(600)).lock().await;
-    let (message, address) = (waited.unwrap_err().to_string(), site.relay.address().to_string());
+    let (message, address) = (waited.unwrap_err().to_string(), namespace.relay.address().to_string());
     assert!(message.contains(&address) && message.contains("\"a\""), "{message}");
 }
 
 #[test(multi_thread, wire = [super::ETCD, SessionStore::Postgres])]
 async fn only_a_holder_has_the_session_of_a_long_lease(store: SessionStore) {
-    let site = Site::on(store).await;
-    let (keeper, other) = (site.keeper().await, site.keeper().await);
+    let namespace = RelayedNamespace::on(store).await;
+    let (keeper, other) = (namespace.keeper().await, namespace.keeper().await);
     let election =
         |keeper: &lockkeeper::Keeper, candidate| keeper.election("a").candidate(candidate).lease(Lease::renewed(HOUR));
     let (first, next) = (

@@ -7,16 +7,19 @@ use lockkeeper_testkit::wait_until;
 use tokio::time::sleep;
 
 use super::{ETCD, LONG_TIMEOUT};
-use crate::fixture::{LASTING, SessionStore, Site};
+use crate::fixture::{LASTING, RelayedNamespace, SessionStore};
 
 /// Runs `call`, and counts the requests that it sends only after it has got a reply.
 ///
 /// The server may reply to the first request while the keeper is still sending the others, which need no reply. So the
 /// replies are held back until the keeper has stopped sending.
-async fn later_requests<T>(site: &Site, keeper: &Keeper, call: impl Future<Output = T>) -> (T, u64) {
-    site.relay.hold_replies();
+async fn later_requests<T>(namespace: &RelayedNamespace, keeper: &Keeper, call: impl Future<Output = T>) -> (T, u64) {
+    namespace.relay.hold_replies();
     let (output, at_first_reply) = tokio::join!(call, async {
-        wait_until("the first reply", LONG_TIMEOUT, async || site.relay.held_bytes() > 0).await;
+        wait_until("the first reply", LONG_TIMEOUT, async || {
+            namespace.relay.held_bytes() > 0
+        })
+        .await;
         let sent = wait_until("the keeper to stop sending", LONG_TIMEOUT, async || {
             let before = keeper.round_trips();
             // untimed: a keeper that stalls for longer only makes this attempt count too many
@@ -24,7 +27,7 @@ async fn later_requests<T>(site: &Site, keeper: &Keeper, call: impl Future<Outpu
             (keeper.round_trips() == before).then_some(before).ok_or(before)
         })
         .await;
-        site.relay.release();
+        namespace.relay.release();
         sent
     });
     (output, keeper.round_trips() - at_first_reply)
@@ -33,14 +36,14 @@ async fn later_requests<T>(site: &Site, keeper: &Keeper, call: impl Future<Outpu
 /// A stall can delay a name until after the first reply, so one good attempt is enough.
 #[test(multi_thread, stores = [ETCD, SessionStore::Postgres])]
 async fn ten_free_names_take_at_most_two_round_trips(store: SessionStore) {
-    let site = Site::on(store).await;
-    let keeper = site.relayed(LASTING).await;
+    let namespace = RelayedNamespace::on(store).await;
+    let keeper = namespace.relayed(LASTING).await;
     let ten = keeper.multi_lock((0..10).map(|number| number.to_string()));
     // This opens the connections.
     ten.lock().await.unwrap().unlock().await.unwrap();
     wait_until("at most one later request", LONG_TIMEOUT, async || {
-        let (guard, locking) = later_requests(&site, &keeper, ten.lock()).await;
-        let (unlocked, unlocking) = later_requests(&site, &keeper, guard.unwrap().unlock()).await;
+        let (guard, locking) = later_requests(&namespace, &keeper, ten.lock()).await;
+        let (unlocked, unlocking) = later_requests(&namespace, &keeper, guard.unwrap().unlock()).await;
         unlocked.unwrap();
         (locking.max(unlocking) <= 1).then_some(()).ok_or((locking, unlocking))
     })

@@ -6,18 +6,18 @@ use lockkeeper_testkit::with_parameters;
 
 use super::enqueue;
 use crate::fixture::clock::SteeredClock;
-use crate::fixture::{LASTING, SessionStore, Site, soon};
+use crate::fixture::{LASTING, RelayedNamespace, SessionStore, soon};
 
 const NAME: &str = "turns";
 
 #[test(multi_thread, stores = SessionStore::ALL)]
 async fn the_next_grant_lies_above_the_whole_block(store: SessionStore) {
-    let site = Site::on(store).await;
+    let namespace = RelayedNamespace::on(store).await;
     // The hand-off budget never ends on a stopped clock.
-    let (clock, url) = (SteeredClock::running(), with_parameters(&site.url(), LASTING));
+    let (clock, url) = (SteeredClock::running(), with_parameters(&namespace.url(), LASTING));
     clock.stop();
     let keeper = Keeper::builder().clock(clock).connect(&url).await.unwrap();
-    let other = site.keeper().await;
+    let other = namespace.keeper().await;
     let mutex = keeper.mutex(NAME);
     let block = if store == SessionStore::Postgres { 1_024 } else { 64 };
     // A hold that began without waiters starts no run.

@@ -7,37 +7,37 @@ use super::super::*;
 #[test(wire)]
 async fn a_command_that_is_allowed_only_for_other_keys_is_refused() {
     RedisFeature::PermissionQueries.require();
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let only_on_a = "(+pexpire +pexpireat ~a)";
     let rules = ["ACL", "SETUSER", "default", "-pexpire", "-pexpireat", only_on_a];
-    stage.ask::<()>(&rules).await;
+    redis.ask::<()>(&rules).await;
 
     let step = asking(&target(Layout::Redisson, "b"), &owner());
-    let error = stage.acquire(&step).await.unwrap_err();
+    let error = redis.acquire(&step).await.unwrap_err();
 
-    assert_eq!(stage.ask::<i64>(&["PTTL", "b"]).await, -2);
+    assert_eq!(redis.ask::<i64>(&["PTTL", "b"]).await, -2);
     assert!(format!("{error:?}").contains("'pexpire'"), "{error:?}");
 }
 
 #[test(wire)]
 async fn a_full_server_hands_off_nothing_without_an_expiry() {
     RedisFeature::PermissionQueries.require();
-    let stage = Stage::new().await;
+    let redis = EngineOnRedis::new().await;
     let target = target(Layout::Redisson, "a");
     let holder = owner();
-    stage.granted(&asking(&target, &holder)).await;
+    redis.granted(&asking(&target, &holder)).await;
 
-    let mut waiter = stage.server.connection().await;
+    let mut waiter = redis.server.connection().await;
     let subscribe = redis::cmd("SUBSCRIBE").arg(target.process_channel("waiter")).take();
     subscribe.exec_async(&mut waiter).await.unwrap();
-    stage
+    redis
         .ask::<()>(&["ZADD", target.queue_key(), "1", "30000 1 waiter:1"])
         .await;
 
-    stage.ask::<()>(&["ACL", "SETUSER", "default", "-pexpire"]).await;
-    stage.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
+    redis.ask::<()>(&["ACL", "SETUSER", "default", "-pexpire"]).await;
+    redis.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
 
-    let error = stage.release(&target, &holder).await.unwrap_err();
-    assert!(stage.ask::<i64>(&["PTTL", "a"]).await > 0);
+    let error = redis.release(&target, &holder).await.unwrap_err();
+    assert!(redis.ask::<i64>(&["PTTL", "a"]).await > 0);
     assert!(format!("{error:?}").contains("'pexpire'"), "{error:?}");
 }

@@ -196,7 +196,7 @@ async fn a_user_limited_to_one_prefix_reaches_no_other() {
                 }
             }
         }
-        assert!(trial.stage.server.keys().await.is_empty());
+        assert!(trial.redis.server.keys().await.is_empty());
     }
 }
 
@@ -205,7 +205,7 @@ async fn each_base_permission_is_needed() {
     RedisFeature::SubcommandRules.require();
     let needs = &OBJECT_NEEDS[0];
     let trial = Trial::of(needs).await;
-    let url = format!("redis://u:hunter2@{}", trial.stage.server.address());
+    let url = format!("redis://u:hunter2@{}", trial.redis.server.address());
 
     // Only Redis 6 can forbid `HELLO`.
     let commands = BASE.iter().flat_map(|(_, commands)| *commands);

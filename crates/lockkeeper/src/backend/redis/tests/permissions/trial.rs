@@ -34,7 +34,7 @@ pub(super) const PREFIX: &str = "shop:";
 pub(super) type Refused = BTreeSet<(String, String)>;
 
 pub(super) struct Trial {
-    pub(super) stage: Stage,
+    pub(super) redis: EngineOnRedis,
     needs: &'static ObjectCommands,
     /// Kept open, because a trial sends thousands of commands.
     admin: MultiplexedConnection,
@@ -51,7 +51,7 @@ impl Trial {
     /// Starts a server on which each step runs with each of its commands forbidden in turn.
     pub(super) async fn forbidding(needs: &'static ObjectCommands) -> Self {
         let mut trial = Self::on(RedisServer::builder().own_clock(), needs).await;
-        trial.forbidding = Some(Forbidding::on(&trial.stage.server).await);
+        trial.forbidding = Some(Forbidding::on(&trial.redis.server).await);
         trial
     }
 
@@ -60,7 +60,7 @@ impl Trial {
         let url = format!("redis://u:hunter2@{}", server.address());
         Self {
             admin: server.connection().await,
-            stage: Stage::through(server, &url, |config| config).await,
+            redis: EngineOnRedis::through(server, &url, |config| config).await,
             needs,
             forbidding: None,
         }
@@ -79,7 +79,7 @@ impl Trial {
     pub(super) async fn set_user(&self, rules: &[&str]) {
         let rules = rules.iter().flat_map(|rule| acl_rules(rule));
         let words: Vec<_> = ["ACL", "SETUSER", "u"].into_iter().chain(rules).collect();
-        let _: () = self.stage.ask(&words).await;
+        let _: () = self.redis.ask(&words).await;
     }
 
     pub(super) fn target(&self, kind: &'static ObjectSpec, name: &str) -> Arc<Target> {
@@ -89,12 +89,12 @@ impl Trial {
     /// Performs a step and tolerates its failure.
     pub(super) async fn step(&self, step: Step) -> bool {
         if let Some(forbidding) = &self.forbidding {
-            forbidding.step(&self.stage.server, &step).await;
+            forbidding.step(&self.redis.server, &step).await;
             return false;
         }
 
-        self.stage.engine.forget_contention();
-        match self.stage.perform(step).await {
+        self.redis.engine.forget_contention();
+        match self.redis.perform(step).await {
             Err(StepError {
                 cause: Cause::Refused(refusal, text),
                 ..
@@ -137,7 +137,7 @@ impl Trial {
         if specs(&self.needs.object).is_empty() {
             if self.needs.object == LISTING {
                 let everything = Pattern::new("*").unwrap();
-                let listing = self.stage.engine.list(Cursor::default(), &everything, LIMIT);
+                let listing = self.redis.engine.list(Cursor::default(), &everything, LIMIT);
                 drop(listing.await);
             }
             self.checks().await;
@@ -147,7 +147,7 @@ impl Trial {
     }
 
     pub(super) async fn refused(&self) -> Refused {
-        let log: Vec<BTreeMap<String, Value>> = self.stage.ask(&["ACL", "LOG", "128"]).await;
+        let log: Vec<BTreeMap<String, Value>> = self.redis.ask(&["ACL", "LOG", "128"]).await;
         let field = |entry: &BTreeMap<String, Value>, name: &str| {
             redis::from_redis_value_ref::<String>(&entry[name])
                 .unwrap()
@@ -164,7 +164,7 @@ impl Trial {
 
     /// Subscribes to `channel`, because scripts skip some messages that have no subscriber.
     async fn listener(&self, channel: &str) -> TcpStream {
-        let mut listener = TcpStream::connect(self.stage.server.address()).await.unwrap();
+        let mut listener = TcpStream::connect(self.redis.server.address()).await.unwrap();
         let subscribe = format!("SUBSCRIBE {channel}\r\n");
         listener.write_all(subscribe.as_bytes()).await.unwrap();
         // Wait for the first byte of the confirmation.

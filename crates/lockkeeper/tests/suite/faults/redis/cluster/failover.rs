@@ -57,7 +57,7 @@ async fn an_orderly_failover_keeps_held_locks() {
         async move { mutex.lock().await }
     });
     cluster.fail_over(0).await;
-    clock.until_renewed(|| held.remaining()).await;
+    clock.wait_for_renewal(|| held.remaining()).await;
     assert_eq!(held.state(), HoldState::Held);
     assert!(exists(cluster.replica(0), &name).await);
     assert_eq!(soon("the unlock", held.unlock()).await.unwrap(), Unlocked::Freed);

@@ -165,7 +165,7 @@ async fn read_write_locks_live_on_the_shard_of_their_name() {
     }
     // Let renewal batches run on several shards.
     let shortest = || renewed.iter().map(RwLockReadGuard::remaining).min().unwrap();
-    clock.until_renewed(shortest).await;
+    clock.wait_for_renewal(shortest).await;
     for reader in renewed {
         assert_eq!(reader.state(), HoldState::Held);
         assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);

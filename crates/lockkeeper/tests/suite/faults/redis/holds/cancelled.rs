@@ -7,9 +7,9 @@ use futures_util::FutureExt;
 use lockkeeper::{Keeper, Layout, Lease, Mutex};
 use lockkeeper_testkit::{Matcher, RedisServer, wait_until};
 
-use crate::fixture::bed::locking;
+use crate::fixture::proxied_redis::locking;
 use crate::fixture::scripts::acquires;
-use crate::fixture::{Bed, LAYOUTS, SOON, ms, soon, spawn};
+use crate::fixture::{LAYOUTS, ProxiedRedis, SOON, ms, soon, spawn};
 
 /// The calls that can be dropped.
 #[derive(Clone, Copy, Debug)]
@@ -120,11 +120,11 @@ async fn drop_everywhere(mutex: &Mutex, other: &Mutex) {
 
 #[test(multi_thread, wire)]
 async fn a_call_dropped_at_any_point_leaves_nothing() {
-    let bed = Bed::new(Layout::Redisson);
-    let keeper = bed.behind_proxy().await;
-    let other = bed.direct().await;
-    drop_everywhere(&bed.mutex(&keeper, "dropped"), &bed.mutex(&other, "dropped")).await;
-    bed.nothing_left().await;
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let keeper = redis.behind_proxy().await;
+    let other = redis.direct().await;
+    drop_everywhere(&redis.mutex(&keeper, "dropped"), &redis.mutex(&other, "dropped")).await;
+    redis.wait_until_empty().await;
 }
 
 #[test(paused)]
@@ -144,17 +144,17 @@ async fn a_call_dropped_at_any_point_leaves_nothing_embedded() {
 /// The revocation does not wait behind the request that it undoes. A waiter's needs a hedged connection for that.
 #[test(multi_thread, wire)]
 async fn a_dropped_grant_is_released_although_its_connection_is_stuck() {
-    let bed = Bed::new(Layout::Redisson);
-    let other = bed.direct().await.mutex("stuck");
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let other = redis.direct().await.mutex("stuck");
     for is_waiter in [false, true] {
-        let keeper = bed.behind_proxy().await;
+        let keeper = redis.behind_proxy().await;
         // A fixed lease makes the waiter send a request even after a remote hand-off.
         let mutex = keeper.mutex("stuck").lease(Lease::fixed(Duration::from_secs(3600)));
-        let hold_a_reply = || bed.proxy().on(acquires("stuck")).nth(1).hold_replies();
+        let hold_a_reply = || redis.proxy().on(acquires("stuck")).nth(1).hold_replies();
         let (stuck, caller) = if is_waiter {
             let guard = other.lock().await.unwrap();
             let caller = locking(&mutex);
-            bed.somebody_listens("stuck").await;
+            redis.wait_for_subscriber("stuck").await;
             let stuck = hold_a_reply();
             guard.unlock().await.unwrap();
             (stuck, caller)
@@ -167,7 +167,7 @@ async fn a_dropped_grant_is_released_although_its_connection_is_stuck() {
         had_quickly(&other, &is_waiter).await;
         stuck.release();
         had_quickly(&mutex, &is_waiter).await;
-        bed.nothing_left().await;
+        redis.wait_until_empty().await;
         assert_eq!(keeper.close().await.unconfirmed, Vec::<String>::new());
     }
 }
@@ -178,15 +178,15 @@ async fn a_dropped_grant_is_released_although_its_connection_is_stuck() {
 async fn many_calls_dropped_at_random_leave_nothing(layout: Layout) {
     let seed = lockkeeper_testkit::first_seed();
     note!("seed {seed}");
-    let bed = Bed::new(layout);
-    let keepers = [bed.behind_proxy().await, bed.direct().await];
+    let redis = ProxiedRedis::new(layout);
+    let keepers = [redis.behind_proxy().await, redis.direct().await];
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0_u64..8 {
         let mut random = fastrand::Rng::with_seed(seed ^ task);
         let keeper = &keepers[usize::from(task % 2 == 0)];
         let lease = Lease::renewed(Duration::from_secs(30));
         let mutexes: Vec<Mutex> = (0..3)
-            .map(|number| bed.mutex(keeper, &format!("storm:{number}")).lease(lease))
+            .map(|number| redis.mutex(keeper, &format!("storm:{number}")).lease(lease))
             .collect();
         tasks.spawn(async move {
             let mut granted = 0;
@@ -206,31 +206,31 @@ async fn many_calls_dropped_at_random_leave_nothing(layout: Layout) {
         granted += task.unwrap();
     }
     assert!(granted > 20, "{granted} grants prove little");
-    bed.nothing_left().await;
+    redis.wait_until_empty().await;
     for keeper in &keepers {
         for number in 0..3 {
-            had_quickly(&bed.mutex(keeper, &format!("storm:{number}")), &number).await;
+            had_quickly(&redis.mutex(keeper, &format!("storm:{number}")), &number).await;
         }
     }
-    wait_until("an empty server", SOON, async || bed.lock_keys().await.is_empty()).await;
+    wait_until("an empty server", SOON, async || redis.lock_keys().await.is_empty()).await;
 }
 
 /// Outside tokio, a request is sent by the keeper's thread, which may still wait for a connection when the call ends.
 #[test(multi_thread, wire)]
 async fn a_call_dropped_outside_tokio_is_not_sent_later() {
-    let bed = Bed::new(Layout::Redisson);
-    let handshake = bed.proxy().on(Matcher::command("HELLO")).hold_requests();
-    let keeper = Keeper::connect_lazy(&format!("{}?connect-timeout=30s", bed.url())).unwrap();
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let handshake = redis.proxy().on(Matcher::command("HELLO")).hold_requests();
+    let keeper = Keeper::connect_lazy(&format!("{}?connect-timeout=30s", redis.url())).unwrap();
     // Enough names for a batch.
-    let mutexes: Vec<_> = (0..20).map(|n| bed.mutex(&keeper, &format!("dropped:{n}"))).collect();
+    let mutexes: Vec<_> = (0..20).map(|n| redis.mutex(&keeper, &format!("dropped:{n}"))).collect();
     let cancelling = move || mutexes.iter().all(|mutex| mutex.lock().now_or_never().is_none());
     assert!(std::thread::spawn(cancelling).join().unwrap());
     handshake.release();
-    let later = bed.mutex(&keeper, "later");
+    let later = redis.mutex(&keeper, "later");
     let later = std::thread::spawn(move || drop(later.blocking_lock().unwrap()));
     wait_until("a later call", SOON, async || later.is_finished()).await;
     later.join().unwrap();
-    bed.nothing_left().await;
+    redis.wait_until_empty().await;
 }
 
 /// `lost()` never completes for a released guard. It must not keep the keeper's connections and thread alive.

@@ -9,14 +9,14 @@ use redis::cmd;
 
 use crate::fixture::clock::SteeredClock;
 use crate::fixture::scripts::is_renewal;
-use crate::fixture::{Bed, LAYOUTS, ms, soon};
+use crate::fixture::{LAYOUTS, ProxiedRedis, ms, soon};
 
 /// Code that blocks the only thread of a runtime does not stop renewal, which has a thread of its own.
 #[test(timed)]
 async fn blocking_code_does_not_starve_renewal() {
-    let bed = Bed::new(Layout::Redisson);
-    let other = bed.direct().await.mutex("blocked");
-    let keeper = bed.direct().await;
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let other = redis.direct().await.mutex("blocked");
+    let keeper = redis.direct().await;
     let lease = Duration::from_secs(1);
     let guard = keeper
         .mutex("blocked")
@@ -27,7 +27,7 @@ async fn blocking_code_does_not_starve_renewal() {
     std::thread::sleep(lease * 2);
     assert!(!matches!(guard.state(), HoldState::Lost(_)));
     assert!(guard.remaining() > Duration::ZERO);
-    assert_eq!(bed.holder("blocked").await.as_deref(), Some(guard.owner()));
+    assert_eq!(redis.holder("blocked").await.as_deref(), Some(guard.owner()));
     assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
@@ -35,10 +35,10 @@ async fn blocking_code_does_not_starve_renewal() {
 /// The old connection never comes back, so the driver must replace it. From redisson/redisson#775.
 #[test(multi_thread, timed)]
 async fn a_black_hole_within_the_lease_does_not_end_the_hold() {
-    let bed = Bed::new(Layout::Redisson);
-    let (keeper, lease) = (bed.far_keeper(ms(100)).await, ms(1500));
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let (keeper, lease) = (redis.far_keeper(ms(100)).await, ms(1500));
     let guard = keeper.mutex("hole").lease(Lease::renewed(lease)).lock().await.unwrap();
-    let hole = bed.proxy().on(Matcher::any()).black_hole();
+    let hole = redis.proxy().on(Matcher::any()).black_hole();
     hole.fired().await;
     let before = guard.remaining();
     // Several times the response timeout.
@@ -46,15 +46,15 @@ async fn a_black_hole_within_the_lease_does_not_end_the_hold() {
     assert!(guard.remaining() < before, "nothing came through");
     hole.remove();
     tokio::time::sleep(lease).await;
-    assert_eq!(bed.holder("hole").await.as_deref(), Some(guard.owner()));
+    assert_eq!(redis.holder("hole").await.as_deref(), Some(guard.owner()));
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// When the key expires on the server, in microseconds of the machine's time.
-async fn expires_at(bed: &Bed, key: &str) -> u64 {
+async fn expires_at(redis: &ProxiedRedis, key: &str) -> u64 {
     let script = "local t = redis.call('TIME') \
                   return t[1] * 1000000 + math.floor(t[2] / 1000) * 1000 + redis.call('PTTL', KEYS[1]) * 1000";
-    bed.server().query(cmd("EVAL").arg(script).arg(1).arg(key)).await
+    redis.server().query(cmd("EVAL").arg(script).arg(1).arg(key)).await
 }
 
 fn wall_clock() -> u64 {
@@ -64,18 +64,18 @@ fn wall_clock() -> u64 {
 
 #[test(multi_thread, timed)]
 async fn a_slow_clock_stays_inside_the_servers_interval() {
-    let bed = Bed::new(Layout::Redisson);
+    let redis = ProxiedRedis::new(Layout::Redisson);
     // The drift allowance covers a 1 % difference in clock rate. The margin covers more.
     for (pace, margin) in [(980_000_u64, None), (990_000, Some(Duration::ZERO))] {
         let clock = SteeredClock::with_pace(pace);
         let keeper = Keeper::builder()
             .clock(clock)
-            .connect(&bed.server().url())
+            .connect(&redis.server().url())
             .await
             .unwrap();
         for lease in [ms(100), ms(1000), ms(9000)] {
             let name = format!("drift:{pace}:{}", lease.as_millis());
-            let mut mutex = bed.mutex(&keeper, &name).lease(Lease::fixed(lease));
+            let mut mutex = redis.mutex(&keeper, &name).lease(Lease::fixed(lease));
             if let Some(margin) = margin {
                 mutex = mutex.margin(margin);
             }
@@ -89,7 +89,7 @@ async fn a_slow_clock_stays_inside_the_servers_interval() {
                 })
                 .min()
                 .unwrap();
-            let expires = expires_at(&bed, &name).await;
+            let expires = expires_at(&redis, &name).await;
             assert!(
                 valid_until <= expires,
                 "valid for {} us too long with a lease of {lease:?} at {pace}",
@@ -102,12 +102,12 @@ async fn a_slow_clock_stays_inside_the_servers_interval() {
 
 #[test(multi_thread, long = LAYOUTS)]
 async fn no_renewal_touches_a_key_between_its_holds(layout: Layout) {
-    let bed = Bed::recorded(layout);
-    let keeper = Keeper::connect(&bed.proxy().url()).await.unwrap();
+    let redis = ProxiedRedis::recorded(layout);
+    let keeper = Keeper::connect(&redis.proxy().url()).await.unwrap();
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0_u64..8 {
         // Renewed every 30 ms. A grant counts only if it arrives within the lease, also on a busy machine.
-        let mutex = bed
+        let mutex = redis
             .mutex(&keeper, &format!("fast:{task}"))
             .lease(Lease::renewed(ms(90)))
             .margin(ms(2));
@@ -128,19 +128,19 @@ async fn no_renewal_touches_a_key_between_its_holds(layout: Layout) {
     while let Some(task) = tasks.join_next().await {
         task.unwrap();
     }
-    bed.nothing_left().await;
+    redis.wait_until_empty().await;
     assert!(
-        bed.proxy().log().iter().any(|request| is_renewal(request)),
+        redis.proxy().log().iter().any(|request| is_renewal(request)),
         "some holds were renewed"
     );
-    key_ttls_follow_their_holds(&bed);
+    key_ttls_follow_their_holds(&redis);
 }
 
 /// Asserts from the append-only file that no TTL changes between a release and the next grant.
-fn key_ttls_follow_their_holds(bed: &Bed) {
+fn key_ttls_follow_their_holds(redis: &ProxiedRedis) {
     let mut held: HashMap<String, bool> = HashMap::new();
     let mut grants = 0;
-    for command in bed.server().append_only_commands().unwrap() {
+    for command in redis.server().append_only_commands().unwrap() {
         for key in command.iter().filter(|key| key.starts_with("fast:")).cloned() {
             match command[0].to_ascii_uppercase().as_str() {
                 "HSET" | "SET" | "MSET" => {

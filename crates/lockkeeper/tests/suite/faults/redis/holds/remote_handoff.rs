@@ -5,9 +5,9 @@ use lockkeeper::{Keeper, Layout, Mutex, MutexGuard};
 use lockkeeper_testkit::{Proxy, ReplicatedGroup, wait_until};
 use redis::cmd;
 
-use crate::fixture::bed::locking;
+use crate::fixture::proxied_redis::locking;
 use crate::fixture::scripts::acquires;
-use crate::fixture::{Bed, SOON, soon};
+use crate::fixture::{ProxiedRedis, SOON, soon};
 
 const NAME: &str = "baton";
 
@@ -22,53 +22,53 @@ async fn lock_after_waiting(mutex: &Mutex) -> MutexGuard {
 /// The release skips a waiter whose connection has closed. The next one needs only the message.
 #[test(multi_thread, wire)]
 async fn a_message_hands_the_lock_to_the_first_connected_waiter() {
-    let bed = Bed::new(Layout::Redisson);
+    let redis = ProxiedRedis::new(Layout::Redisson);
     let queued = async |count: usize| {
         let length = cmd("ZCARD").arg(format!("lockkeeper_queue:{{{NAME}}}")).take();
-        wait_until("the queue", SOON, async || bed.ask::<usize>(&length).await == count).await;
+        wait_until("the queue", SOON, async || redis.ask::<usize>(&length).await == count).await;
     };
-    let doomed = Proxy::start(bed.server().address());
+    let doomed = Proxy::start(redis.server().address());
     let dead = Keeper::connect(&doomed.url()).await.unwrap();
-    let (first, last) = (bed.direct().await, bed.behind_proxy().await);
+    let (first, last) = (redis.direct().await, redis.behind_proxy().await);
     let guard = lock_after_waiting(&first.mutex(NAME)).await;
     let buried = locking(&dead.mutex(NAME));
     queued(1).await;
     drop(doomed);
-    bed.nobody_listens().await;
+    redis.wait_for_no_subscriber().await;
     assert_eq!(first.inspect(NAME).await.unwrap().waiting, []);
     let waiting = locking(&last.mutex(NAME));
     queued(2).await;
 
-    bed.proxy().on(acquires(NAME)).hold_requests();
+    redis.proxy().on(acquires(NAME)).hold_requests();
     let token = guard.token();
     guard.unlock().await.unwrap();
     let (next, _) = soon("the hand-off", waiting).await.unwrap().unwrap();
     assert!(next.token() > token, "the token fell");
-    assert_eq!(bed.holder(NAME).await.as_deref(), Some(next.owner()));
+    assert_eq!(redis.holder(NAME).await.as_deref(), Some(next.owner()));
     next.unlock().await.unwrap();
     buried.abort();
-    bed.nothing_is_left_of(NAME).await;
+    redis.wait_for_cleanup(NAME).await;
 }
 
 /// A spin mutex waits outside the queue. It gets the lock even if the queue is never empty.
 #[test(multi_thread, stores)]
 async fn an_endless_queue_starves_no_outside_waiter() {
-    let bed = Bed::new(Layout::Redisson);
+    let redis = ProxiedRedis::new(Layout::Redisson);
     let mut turns = tokio::task::JoinSet::new();
     for _ in 0..3 {
-        let mutex = bed.mutex(&bed.direct().await, NAME);
+        let mutex = redis.mutex(&redis.direct().await, NAME);
         turns.spawn(async move {
             loop {
                 mutex.lock().await.unwrap().unlock().await.unwrap();
             }
         });
     }
-    let outsider = bed.direct().await.spin_mutex(NAME);
+    let outsider = redis.direct().await.spin_mutex(NAME);
     for _ in 0..5 {
         soon("a turn", outsider.lock()).await.unwrap().unlock().await.unwrap();
     }
     turns.shutdown().await;
-    bed.nothing_is_left_of(NAME).await;
+    redis.wait_for_cleanup(NAME).await;
 }
 
 /// A planned failover closes no connection. A waiter subscribed at the old master still receives the new master's

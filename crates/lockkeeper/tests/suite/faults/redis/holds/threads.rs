@@ -8,7 +8,7 @@ use lockkeeper_testkit::{RedisServer, assert_invalid};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
-use crate::fixture::{Bed, LONG_TIMEOUT, SOON, soon, spawn};
+use crate::fixture::{LONG_TIMEOUT, ProxiedRedis, SOON, soon, spawn};
 
 /// Asserts an acquire within half of the default lease, which proves a release.
 async fn is_free_soon(other: &Mutex, what: &str) {
@@ -19,9 +19,9 @@ async fn is_free_soon(other: &Mutex, what: &str) {
 /// From redisson/redisson#4467.
 #[test(multi_thread, wire)]
 async fn a_guard_is_given_up_in_another_thread() {
-    let bed = Bed::new(Layout::Redisson);
-    let (keeper, other) = (bed.direct().await, bed.direct().await);
-    let (mutex, other) = (bed.mutex(&keeper, "moved"), bed.mutex(&other, "moved"));
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let (keeper, other) = (redis.direct().await, redis.direct().await);
+    let (mutex, other) = (redis.mutex(&keeper, "moved"), redis.mutex(&other, "moved"));
 
     // Unlocked on a runtime of its own in another thread.
     let guard = mutex.lock().await.unwrap();
@@ -126,13 +126,13 @@ static OF_THE_PROCESS: std::sync::Mutex<Option<MutexGuard>> = std::sync::Mutex::
 
 #[test(multi_thread, wire)]
 async fn a_guard_may_be_dropped_in_any_thread() {
-    let bed = Bed::new(Layout::Redisson);
-    let redis = bed.direct().await;
-    let redis_peer = bed.direct().await;
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let redis_keeper = redis.direct().await;
+    let redis_peer = redis.direct().await;
     let embedded = Keeper::embedded();
     let embedded_peer = embedded.embedded_peer().unwrap();
-    for (keeper, peer) in [(redis, redis_peer), (embedded, embedded_peer)] {
-        let (mutex, other) = (bed.mutex(&keeper, "thread"), bed.mutex(&peer, "thread"));
+    for (keeper, peer) in [(redis_keeper, redis_peer), (embedded, embedded_peer)] {
+        let (mutex, other) = (redis.mutex(&keeper, "thread"), redis.mutex(&peer, "thread"));
         let taken = async || soon("the lock", mutex.lock()).await.unwrap();
 
         let guard = taken().await;
@@ -179,13 +179,13 @@ async fn a_guard_may_be_dropped_in_any_thread() {
         std::thread::spawn(move || drop(guard)).join().unwrap();
         is_free_soon(&other, "dropped after its keeper").await;
     }
-    bed.nothing_left().await;
+    redis.wait_until_empty().await;
 }
 
 #[test(multi_thread, wire)]
 async fn blocking_calls_in_async_code_are_rejected() {
-    let bed = Bed::new(Layout::Redisson);
-    let keeper = bed.direct().await;
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let keeper = redis.direct().await;
     let mutex = keeper.mutex("blocking");
     let sent = keeper.round_trips();
     assert_invalid(mutex.blocking_lock(), "blocking inside async code");
@@ -197,7 +197,7 @@ async fn blocking_calls_in_async_code_are_rejected() {
         "blocking inside async code",
     );
     assert_invalid(
-        Keeper::blocking_connect(&bed.server().url()),
+        Keeper::blocking_connect(&redis.server().url()),
         "blocking inside async code",
     );
     assert_eq!(keeper.round_trips(), sent, "nothing was sent");
@@ -213,14 +213,14 @@ async fn blocking_calls_in_async_code_are_rejected() {
     // After `block_in_place`, the task counts as blocking code until it yields.
     tokio::task::yield_now().await;
     assert_invalid(guard.unlock(), "blocking inside async code");
-    bed.nothing_left().await;
+    redis.wait_until_empty().await;
 }
 
 /// The same on a current-thread runtime, where a blocking call would hang for ever.
 #[test(wire)]
 async fn a_blocking_call_on_the_only_thread_is_rejected() {
-    let bed = Bed::new(Layout::Redisson);
-    let keeper = bed.direct().await;
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let keeper = redis.direct().await;
     assert_invalid(keeper.mutex("only").blocking_lock(), "blocking inside async code");
     let embedded = Keeper::embedded();
     assert_invalid(embedded.mutex("only").blocking_lock(), "blocking inside async code");

@@ -5,24 +5,24 @@ use lockkeeper_testkit::{ReplicatedGroup, wait_until};
 use redis::cmd;
 
 use crate::fixture::sentinel::has;
-use crate::fixture::{Bed, SOON, hourly, runs, succeeding};
+use crate::fixture::{ProxiedRedis, SOON, hourly, runs, succeeding};
 
 const MARK: &str = "lockkeeper_mark:{job}";
 
 #[test(multi_thread, wire)]
 async fn the_mark_is_a_time_that_lasts_three_periods() {
-    let bed = Bed::new(Layout::Redisson);
-    assert!(runs(&hourly(&bed.direct().await, "job")).await.unwrap());
-    assert_eq!(bed.ask::<String>(cmd("GET").arg(MARK)).await, "1620000000000");
-    let seconds: u64 = bed.ask(cmd("TTL").arg(MARK)).await;
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    assert!(runs(&hourly(&redis.direct().await, "job")).await.unwrap());
+    assert_eq!(redis.ask::<String>(cmd("GET").arg(MARK)).await, "1620000000000");
+    let seconds: u64 = redis.ask(cmd("TTL").arg(MARK)).await;
     assert!((10_000..=10_800).contains(&seconds), "{seconds}");
 }
 
 #[test(multi_thread, wire)]
 async fn other_data_in_place_of_the_mark_is_reported_and_stays() {
-    let bed = Bed::new(Layout::Redisson);
-    let () = bed.ask(cmd("SET").arg(MARK).arg("tomorrow")).await;
-    let error = runs(&hourly(&bed.direct().await, "job")).await.unwrap_err();
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let () = redis.ask(cmd("SET").arg(MARK).arg("tomorrow")).await;
+    let error = runs(&hourly(&redis.direct().await, "job")).await.unwrap_err();
     assert!(
         matches!(
             error,
@@ -34,7 +34,7 @@ async fn other_data_in_place_of_the_mark_is_reported_and_stays() {
         "{error:?}"
     );
     assert!(error.to_string().contains("lockkeeper_mark:"), "{error}");
-    assert_eq!(bed.ask::<String>(cmd("GET").arg(MARK)).await, "tomorrow");
+    assert_eq!(redis.ask::<String>(cmd("GET").arg(MARK)).await, "tomorrow");
 }
 
 /// A failover would otherwise lose the mark, and the job would run again.

@@ -7,10 +7,10 @@ use lockkeeper_testkit::Matcher;
 use redis::cmd;
 
 use crate::fixture::scripts::{is_downgrade, is_upgrade};
-use crate::fixture::{Bed, soon, spawn};
+use crate::fixture::{ProxiedRedis, soon, spawn};
 
-fn bed() -> Bed {
-    Bed::new(Layout::Redisson)
+fn redis() -> ProxiedRedis {
+    ProxiedRedis::new(Layout::Redisson)
 }
 
 /// A keeper behind the proxy whose scripts and connections are ready.
@@ -25,9 +25,9 @@ async fn warm(keeper: Keeper) -> Keeper {
 }
 
 /// Waits until `name` has no holders and all its remaining keys expire.
-async fn free(bed: &Bed, name: &str) {
-    bed.nothing_is_left_of(name).await;
-    let keys = bed.server().keys().await;
+async fn free(redis: &ProxiedRedis, name: &str) {
+    redis.wait_for_cleanup(name).await;
+    let keys = redis.server().keys().await;
     assert!(!keys.iter().any(|key| key.contains("rwlock_timeout")), "{keys:?}");
 }
 
@@ -39,11 +39,11 @@ fn conversions(predicate: fn(&lockkeeper_testkit::proxy::Request) -> bool) -> Ma
 /// From redisson/redisson#1763.
 #[test(wire, multi_thread)]
 async fn a_release_before_the_subscription_is_seen() {
-    let bed = bed();
-    let (holder, waiter) = (bed.direct().await, warm(bed.behind_proxy().await).await);
+    let redis = redis();
+    let (holder, waiter) = (redis.direct().await, warm(redis.behind_proxy().await).await);
     for writes in [false, true] {
         let guard = holder.rwlock("early").write().await.unwrap();
-        let held_back = bed.proxy().on(Matcher::command("SUBSCRIBE")).hold_requests();
+        let held_back = redis.proxy().on(Matcher::command("SUBSCRIBE")).hold_requests();
         let lock = waiter.rwlock("early");
         let waiting = spawn(async move {
             if writes {
@@ -57,17 +57,17 @@ async fn a_release_before_the_subscription_is_seen() {
         held_back.release();
         soon("the freed lock", waiting).await.unwrap().unwrap();
         held_back.remove();
-        free(&bed, "early").await;
+        free(&redis, "early").await;
     }
 }
 
 #[test(wire, multi_thread)]
 async fn a_lost_reply_of_a_conversion_costs_nothing() {
-    let bed = bed();
-    let keeper = warm(bed.behind_proxy().await).await;
+    let redis = redis();
+    let keeper = warm(redis.behind_proxy().await).await;
     let lock = keeper.rwlock("lost");
     let reader = lock.read().await.unwrap();
-    let lost = bed
+    let lost = redis
         .proxy()
         .on(conversions(is_upgrade))
         .nth(1)
@@ -76,27 +76,27 @@ async fn a_lost_reply_of_a_conversion_costs_nothing() {
     lost.fired().await;
     let token = writer.token();
     assert_eq!(keeper.inspect("lost").await.unwrap().token, Some(token), "granted once");
-    let lost = bed
+    let lost = redis
         .proxy()
         .on(conversions(is_downgrade))
         .nth(1)
         .swallow_reply_then_reset();
     let reader = soon("the downgrade", writer.downgrade()).await.unwrap();
     lost.fired().await;
-    assert!(bed.direct().await.rwlock("lost").try_write().await.is_err());
+    assert!(redis.direct().await.rwlock("lost").try_write().await.is_err());
     assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
-    free(&bed, "lost").await;
+    free(&redis, "lost").await;
 }
 
 #[test(wire, multi_thread)]
 async fn a_forced_unlock_spares_an_expiring_hash_of_the_application() {
-    let bed = bed();
-    let _: i64 = bed
+    let redis = redis();
+    let _: i64 = redis
         .server()
         .query(cmd("HSET").arg("session").arg("user").arg("bob"))
         .await;
-    let _: i64 = bed.server().query(cmd("EXPIRE").arg("session").arg(3600)).await;
-    let rejected = bed.behind_proxy().await.force_unlock("session").await.unwrap_err();
+    let _: i64 = redis.server().query(cmd("EXPIRE").arg("session").arg(3600)).await;
+    let rejected = redis.behind_proxy().await.force_unlock("session").await.unwrap_err();
     assert!(matches!(rejected, Error::WrongKind { .. }), "{rejected}");
-    assert!(bed.server().keys().await.iter().any(|key| key == "session"));
+    assert!(redis.server().keys().await.iter().any(|key| key == "session"));
 }

@@ -3,7 +3,7 @@
 use lockkeeper::{Layout, Semaphore};
 use lockkeeper_testkit::Matcher;
 
-use crate::fixture::Bed;
+use crate::fixture::ProxiedRedis;
 
 /// Returns the available and the held permits. Their sum must equal the configured total.
 async fn counts(semaphore: &Semaphore) -> (i64, u32) {
@@ -14,9 +14,9 @@ async fn counts(semaphore: &Semaphore) -> (i64, u32) {
 /// Every script runs twice but takes effect once.
 #[test(wire, multi_thread)]
 async fn a_repeated_request_has_one_effect() {
-    let bed = Bed::new(Layout::Redisson);
-    let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
-    let _twice = bed.proxy().on(Matcher::scripts()).repeat_request();
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let (keeper, other) = (redis.behind_proxy().await, redis.direct().await);
+    let _twice = redis.proxy().on(Matcher::scripts()).repeat_request();
     let leased = keeper.semaphore("twice");
     leased.try_set_permits(3).await.unwrap();
     leased.add_permits(2).await.unwrap();

@@ -4,7 +4,7 @@ use lockkeeper::{Error, Layout, ObjectKind, Unlocked};
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
-use crate::fixture::{Bed, HOUR, LAYOUTS, SOON, soon, spawn};
+use crate::fixture::{HOUR, LAYOUTS, ProxiedRedis, SOON, soon, spawn};
 
 /// Commands that each create a key which is not a mutex of this layout.
 fn makers(layout: Layout) -> Vec<Vec<&'static str>> {
@@ -26,8 +26,8 @@ fn makers(layout: Layout) -> Vec<Vec<&'static str>> {
 /// From redisson/redisson#4023.
 #[test(multi_thread, wire = LAYOUTS)]
 async fn a_key_of_another_kind_is_rejected_and_kept(layout: Layout) {
-    let bed = Bed::new(layout);
-    let keeper = bed.cold().await;
+    let redis = ProxiedRedis::new(layout);
+    let keeper = redis.cold().await;
     let makers = makers(layout);
     // With an expiry, a hash without a mode may count as a held lock, so these have none.
     let hashes = [
@@ -36,12 +36,12 @@ async fn a_key_of_another_kind_is_rejected_and_kept(layout: Layout) {
     ];
     let keys = makers.iter().flat_map(|maker| [(maker, true), (maker, false)]);
     for (maker, expires) in keys.chain(hashes.iter().map(|maker| (maker, false))) {
-        let _: redis::Value = bed.ask(cmd(maker[0]).arg(&maker[1..])).await;
+        let _: redis::Value = redis.ask(cmd(maker[0]).arg(&maker[1..])).await;
         if expires {
-            let _: () = bed.ask(cmd("PEXPIRE").arg("K").arg("3600000")).await;
+            let _: () = redis.ask(cmd("PEXPIRE").arg("K").arg("3600000")).await;
         }
-        let before: redis::Value = bed.ask(cmd("DUMP").arg("K")).await;
-        let mutex = bed.mutex(&keeper, "K");
+        let before: redis::Value = redis.ask(cmd("DUMP").arg("K")).await;
+        let mutex = redis.mutex(&keeper, "K");
         for failed in [
             soon("a try", mutex.try_lock()).await.map(drop),
             soon("a lock", mutex.lock()).await.map(drop),
@@ -56,29 +56,29 @@ async fn a_key_of_another_kind_is_rejected_and_kept(layout: Layout) {
             assert_eq!((name.as_str(), wanted), ("K", ObjectKind::Mutex));
             assert_ne!(found, ObjectKind::Mutex);
         }
-        let after: redis::Value = bed.ask(cmd("DUMP").arg("K")).await;
+        let after: redis::Value = redis.ask(cmd("DUMP").arg("K")).await;
         assert_eq!(before, after, "{maker:?}");
-        let ttl = bed.ttl("K").await;
+        let ttl = redis.ttl("K").await;
         assert!(if expires { ttl > 1_800_000 } else { ttl == -1 }, "{maker:?}: {ttl}");
-        assert_eq!(bed.server().keys().await, ["K"], "nothing beside it");
-        let _: () = bed.ask(cmd("DEL").arg("K")).await;
+        assert_eq!(redis.server().keys().await, ["K"], "nothing beside it");
+        let _: () = redis.ask(cmd("DEL").arg("K")).await;
         // The handle works again once the key is gone.
         let guard = soon("the lock without the key", mutex.lock()).await.unwrap();
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-        let _: () = bed.ask(&cmd("FLUSHALL")).await;
+        let _: () = redis.ask(&cmd("FLUSHALL")).await;
     }
 }
 
 /// From redisson/redisson#4023.
 #[test(multi_thread, stores = LAYOUTS)]
 async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
-    let bed = Bed::new(layout);
-    let (keeper, other) = (bed.cold().await, bed.cold().await);
-    let guard = bed.mutex(&keeper, "K").lock().await.unwrap();
-    let waiter = bed.mutex(&other, "K");
+    let redis = ProxiedRedis::new(layout);
+    let (keeper, other) = (redis.cold().await, redis.cold().await);
+    let guard = redis.mutex(&keeper, "K").lock().await.unwrap();
+    let waiter = redis.mutex(&other, "K");
     let waiting = spawn(async move { waiter.lock().await });
     wait_until("a subscriber", SOON, async || {
-        !bed.server().pubsub_channels().await.is_empty()
+        !redis.server().pubsub_channels().await.is_empty()
     })
     .await;
     let mut replaced = redis::pipe();
@@ -89,14 +89,16 @@ async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
         },
         "0",
     );
-    let mut connection = bed.server().connection().await;
+    let mut connection = redis.server().connection().await;
     let _: () = replaced.query_async(&mut connection).await.unwrap();
     let ended = soon("the end of the wait", waiting).await.unwrap();
     assert!(matches!(ended, Err(Error::WrongKind { .. })), "{ended:?}");
     let unlocked = guard.unlock().await;
     assert!(unlocked.is_err(), "{unlocked:?}");
     assert_eq!(
-        bed.ask::<Vec<String>>(cmd("LRANGE").arg("K").arg("0").arg("-1")).await,
+        redis
+            .ask::<Vec<String>>(cmd("LRANGE").arg("K").arg("0").arg("-1"))
+            .await,
         ["a"]
     );
 }
@@ -104,13 +106,13 @@ async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
 /// From redisson/redisson#4023.
 #[test(multi_thread, stores = LAYOUTS)]
 async fn the_other_layout_is_rejected_and_kept(layout: Layout) {
-    let bed = Bed::new(layout);
-    let keeper = bed.cold().await;
+    let redis = ProxiedRedis::new(layout);
+    let keeper = redis.cold().await;
     let other_layout = match layout {
         Layout::Plain => Layout::Redisson,
         _ => Layout::Plain,
     };
-    let guard = bed.mutex(&keeper, "shared").lock().await.unwrap();
+    let guard = redis.mutex(&keeper, "shared").lock().await.unwrap();
     let twin = keeper.mutex("shared").layout(other_layout);
     for rejected in [
         twin.try_lock().await,
@@ -118,7 +120,7 @@ async fn the_other_layout_is_rejected_and_kept(layout: Layout) {
     ] {
         assert!(matches!(rejected, Err(Error::WrongKind { .. })), "{rejected:?}");
     }
-    assert_eq!(bed.holder("shared").await.as_deref(), Some(guard.owner()));
+    assert_eq!(redis.holder("shared").await.as_deref(), Some(guard.owner()));
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     let next = twin.lock().await.unwrap();
     assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);

@@ -6,7 +6,7 @@ use lockkeeper::{Barrier, Error, Layout, Lease};
 use lockkeeper_testkit::wait_until;
 
 use crate::fixture::worker::Worker;
-use crate::fixture::{Bed, SOON, ms, soon};
+use crate::fixture::{ProxiedRedis, SOON, ms, soon};
 
 /// The lease of the participant that dies. The others wait this long for it.
 const SHORT: Duration = ms(1_500);
@@ -15,9 +15,9 @@ const SHORT: Duration = ms(1_500);
 const LONG: Duration = Duration::from_secs(60);
 
 /// Starts a participant process and waits until it has arrived at the barrier.
-async fn came(bed: &Bed, barrier: &Barrier, parties: u32, lease: Duration) -> Worker {
+async fn came(redis: &ProxiedRedis, barrier: &Barrier, parties: u32, lease: Duration) -> Worker {
     let before = barrier.waiting().await.unwrap();
-    let mut worker = Worker::start(&bed.server().url(), Layout::Redisson);
+    let mut worker = Worker::start(&redis.server().url(), Layout::Redisson);
     worker.send(&format!("meet night {parties} {}", lease.as_millis()));
     wait_until("a participant more", SOON, async || {
         barrier.waiting().await.unwrap() == before + 1
@@ -29,11 +29,11 @@ async fn came(bed: &Bed, barrier: &Barrier, parties: u32, lease: Duration) -> Wo
 /// A killed participant breaks the round within its lease. The next round is not affected.
 #[test(timed, multi_thread)]
 async fn a_killed_participant_breaks_the_round_within_its_lease() {
-    let bed = Bed::new(Layout::Redisson);
-    let barrier = bed.direct().await.barrier("night", 4).lease(Lease::renewed(LONG));
-    let mut first = came(&bed, &barrier, 4, LONG).await;
-    let mut dead = came(&bed, &barrier, 4, SHORT).await;
-    let mut third = came(&bed, &barrier, 4, LONG).await;
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let barrier = redis.direct().await.barrier("night", 4).lease(Lease::renewed(LONG));
+    let mut first = came(&redis, &barrier, 4, LONG).await;
+    let mut dead = came(&redis, &barrier, 4, SHORT).await;
+    let mut third = came(&redis, &barrier, 4, LONG).await;
     dead.0.kill().unwrap();
     assert_eq!(first.answer().await, "broken");
     assert_eq!(third.answer().await, "broken");
@@ -55,10 +55,10 @@ async fn a_killed_participant_breaks_the_round_within_its_lease() {
 /// A participant frozen past its lease counts as dead. It finds the round broken when it resumes.
 #[test(timed, multi_thread)]
 async fn a_frozen_participant_finds_the_round_broken() {
-    let bed = Bed::new(Layout::Redisson);
-    let barrier = bed.direct().await.barrier("night", 3).lease(Lease::renewed(LONG));
-    let mut frozen = came(&bed, &barrier, 3, SHORT).await;
-    let mut other = came(&bed, &barrier, 3, LONG).await;
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let barrier = redis.direct().await.barrier("night", 3).lease(Lease::renewed(LONG));
+    let mut frozen = came(&redis, &barrier, 3, SHORT).await;
+    let mut other = came(&redis, &barrier, 3, LONG).await;
     frozen.0.freeze();
     assert_eq!(other.answer().await, "broken");
     frozen.0.thaw();

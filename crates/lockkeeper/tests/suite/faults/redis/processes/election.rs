@@ -5,20 +5,20 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Layout, Lease};
 
 use crate::fixture::worker::Worker;
-use crate::fixture::{Bed, SOON, ms, soon};
+use crate::fixture::{ProxiedRedis, SOON, ms, soon};
 
 /// A new leader follows within the lease plus a re-check.
 #[test(timed, multi_thread)]
 async fn a_killed_leader_costs_its_lease() {
-    let bed = Bed::new(Layout::Redisson);
+    let redis = ProxiedRedis::new(Layout::Redisson);
     let lease = ms(1_200);
     let mut workers = Vec::new();
     for number in 0..3 {
-        let mut worker = Worker::start(&bed.server().url(), Layout::Redisson);
+        let mut worker = Worker::start(&redis.server().url(), Layout::Redisson);
         worker.send(&format!("campaign jobs node-{number} {}", lease.as_millis()));
         workers.push(Some(worker));
     }
-    let observer = bed.direct().await;
+    let observer = redis.direct().await;
     let mut observation = observer.election("jobs").observe();
     let (mut last, mut killed) = (None, None);
     for _ in 0..3 {
@@ -47,9 +47,9 @@ async fn a_killed_leader_costs_its_lease() {
 /// A leader frozen past its lease sees the loss at its first check after resuming.
 #[test(timed, multi_thread)]
 async fn a_frozen_leader_finds_itself_deposed() {
-    let bed = Bed::new(Layout::Redisson);
-    let keeper = bed.direct().await;
-    let mut worker = Worker::start(&bed.server().url(), Layout::Redisson);
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let keeper = redis.direct().await;
+    let mut worker = Worker::start(&redis.server().url(), Layout::Redisson);
     let term: u64 = worker.ask("campaign jobs old 800").await.parse().unwrap();
     worker.0.freeze();
     let election = keeper.election("jobs").candidate("new").max_wait(SOON);

@@ -6,7 +6,7 @@ use lockkeeper::{Layout, Lease, Unlocked};
 use redis::cmd;
 
 use crate::fixture::worker::Worker;
-use crate::fixture::{Bed, HOUR, SOON, ms, soon, spawn};
+use crate::fixture::{HOUR, ProxiedRedis, SOON, ms, soon, spawn};
 
 const LEASE: Duration = ms(800);
 
@@ -16,10 +16,10 @@ async fn locked(worker: &mut Worker, name: &str, lease: Duration) {
 
 #[test(stores, multi_thread)]
 async fn an_exit_with_a_guard_costs_the_lease() {
-    let bed = Bed::new(Layout::Redisson);
+    let redis = ProxiedRedis::new(Layout::Redisson);
     // A guard in a variable, and one in a static: neither is ever dropped.
     for keep in [false, true] {
-        let mut worker = Worker::start(&bed.server().url(), bed.layout);
+        let mut worker = Worker::start(&redis.server().url(), redis.layout);
         locked(&mut worker, "exit", HOUR).await;
         if keep {
             worker.ask("keep").await;
@@ -27,22 +27,22 @@ async fn an_exit_with_a_guard_costs_the_lease() {
         worker.send("exit");
         let status = worker.0.wait(SOON).await.unwrap();
         assert!(status.success(), "{status}");
-        let ttl = bed.ttl("exit").await;
+        let ttl = redis.ttl("exit").await;
         assert!((1_800_000..=3_600_000).contains(&ttl), "nobody could free it: {ttl}");
-        bed.ask::<()>(cmd("PEXPIRE").arg("exit").arg(0)).await;
-        let next = bed.mutex(&bed.direct().await, "exit").try_lock().await;
+        redis.ask::<()>(cmd("PEXPIRE").arg("exit").arg(0)).await;
+        let next = redis.mutex(&redis.direct().await, "exit").try_lock().await;
         assert_eq!(next.unwrap().unlock().await.unwrap(), Unlocked::Freed);
     }
 }
 
 #[test(wire, multi_thread)]
 async fn an_exit_after_releasing_costs_nothing() {
-    let bed = Bed::new(Layout::Redisson);
-    let mutex = bed.mutex(&bed.direct().await, "flushed");
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let mutex = redis.mutex(&redis.direct().await, "flushed");
     // The worker calls `close` or drops its last handle. The lease is much longer than the test.
     for orders in [&["close", "exit"][..], &["leave"]] {
         for _ in 0..3 {
-            let mut worker = Worker::start(&bed.server().url(), bed.layout);
+            let mut worker = Worker::start(&redis.server().url(), redis.layout);
             locked(&mut worker, "flushed", HOUR).await;
             for order in orders {
                 worker.send(order);
@@ -58,13 +58,13 @@ async fn an_exit_after_releasing_costs_nothing() {
 
 #[test(multi_thread, timed = [Layout::Redisson], long = [Layout::Plain])]
 async fn killed_holders_cost_at_most_a_lease(layout: Layout) {
-    let bed = Bed::new(layout);
-    let mutex = bed
-        .mutex(&bed.direct().await, "killed")
+    let redis = ProxiedRedis::new(layout);
+    let mutex = redis
+        .mutex(&redis.direct().await, "killed")
         .lease(Lease::renewed(Duration::from_secs(20)));
     let mut last = None;
     for _ in 0..3 {
-        let mut worker = Worker::start(&bed.server().url(), layout);
+        let mut worker = Worker::start(&redis.server().url(), layout);
         locked(&mut worker, "killed", LEASE).await;
         let waiter = mutex.clone();
         let waiting = spawn(async move { waiter.lock().await });
@@ -80,13 +80,13 @@ async fn killed_holders_cost_at_most_a_lease(layout: Layout) {
         last = Some(next.token());
         assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
     }
-    bed.nothing_left().await;
+    redis.wait_until_empty().await;
 }
 
 #[test(wire, multi_thread)]
 async fn a_forked_child_holds_nothing() {
-    let bed = Bed::new(Layout::Redisson);
-    let mut worker = Worker::start(&bed.server().url(), bed.layout);
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let mut worker = Worker::start(&redis.server().url(), redis.layout);
     let held = worker.ask("lock forked 3600000").await;
     let owner = held.split(' ').nth(1).unwrap().to_owned();
     // The child reports the guard's state, re-entry, unlock, and whether a new lock gets a new owner id.
@@ -96,7 +96,7 @@ async fn a_forked_child_holds_nothing() {
         r#"Lost(Forked) false Err(Lost { name: "forked", reason: Forked }) Ok(true)"#
     );
     assert_eq!(
-        bed.holder("forked").await.as_deref(),
+        redis.holder("forked").await.as_deref(),
         Some(owner.as_str()),
         "the child frees nothing of its parent's"
     );

@@ -8,18 +8,18 @@ use lockkeeper::{Keeper, Layout, MutexGuard};
 use lockkeeper_testkit::lanes::Runtime;
 
 use crate::fixture::worker::{Worker, start};
-use crate::fixture::{Bed, LONG_TIMEOUT, SOON, ms, spawn, until};
+use crate::fixture::{LONG_TIMEOUT, ProxiedRedis, SOON, ms, spawn, wait_for};
 
 /// A holder on a frozen server.
-async fn stuck(flush_timeout: Duration) -> (Bed, Keeper, MutexGuard) {
-    let (bed, builder) = (
-        Bed::new(Layout::Redisson),
+async fn stuck(flush_timeout: Duration) -> (ProxiedRedis, Keeper, MutexGuard) {
+    let (redis, builder) = (
+        ProxiedRedis::new(Layout::Redisson),
         Keeper::builder().flush_timeout(flush_timeout),
     );
-    let keeper = builder.connect(&bed.server().url()).await.unwrap();
+    let keeper = builder.connect(&redis.server().url()).await.unwrap();
     let guard = keeper.mutex("a").lock().await.unwrap();
-    bed.server().freeze();
-    (bed, keeper, guard)
+    redis.server().freeze();
+    (redis, keeper, guard)
 }
 
 /// How long a thread lives that only drops `value`.
@@ -31,14 +31,14 @@ fn time_to_end(value: impl Send + 'static) -> Duration {
 
 #[test(timed)]
 async fn the_end_of_a_thread_waits_for_the_timeout_at_most() {
-    let (_bed, _keeper, guard) = stuck(ms(300)).await;
+    let (_redis, _keeper, guard) = stuck(ms(300)).await;
     let waited = time_to_end(guard);
     assert!((ms(300)..SOON).contains(&waited), "{waited:?}");
 }
 
 #[test(timed = [true, false])]
 async fn the_last_keeper_waits_for_the_release_of_another_thread(is_in_runtime: bool) {
-    let (_bed, keeper, guard) = stuck(ms(300)).await;
+    let (_redis, keeper, guard) = stuck(ms(300)).await;
     let began = Instant::now();
     drop(guard);
     let main = thread::spawn(move || {
@@ -54,16 +54,16 @@ async fn the_last_keeper_waits_for_the_release_of_another_thread(is_in_runtime: 
 
 #[test(timed = [true, false])]
 async fn the_end_of_a_thread_does_not_wait_for_a_failed_node_of_a_quorum(is_frozen: bool) {
-    let bed = Bed::quorum(3, Layout::Redisson);
+    let redis = ProxiedRedis::quorum(3, Layout::Redisson);
     let builder = Keeper::builder().flush_timeout(LONG_TIMEOUT);
-    let keeper = builder.connect(&bed.url()).await.unwrap();
+    let keeper = builder.connect(&redis.url()).await.unwrap();
     let guard = keeper.mutex("a").lock().await.unwrap();
-    bed.everywhere("a", 3).await;
+    redis.wait_for_copies("a", 3).await;
 
     if is_frozen {
-        bed.servers[0].freeze();
+        redis.servers[0].freeze();
     } else {
-        bed.servers[0].kill();
+        redis.servers[0].kill();
     }
     let waited = time_to_end((guard, keeper));
 
@@ -72,19 +72,19 @@ async fn the_end_of_a_thread_does_not_wait_for_a_failed_node_of_a_quorum(is_froz
 
 #[test(timed)]
 async fn nothing_waits_without_a_release_or_after_closing() {
-    let (bed, keeper, guard) = stuck(LONG_TIMEOUT).await;
+    let (redis, keeper, guard) = stuck(LONG_TIMEOUT).await;
     assert!(time_to_end(keeper) < SOON);
-    bed.server().thaw();
+    redis.server().thaw();
     guard.unlock().await.unwrap();
 
-    let (_bed, keeper, guard) = stuck(LONG_TIMEOUT).await;
+    let (_redis, keeper, guard) = stuck(LONG_TIMEOUT).await;
     assert!(keeper.close_within(ms(1)).await.timed_out);
     assert!(time_to_end((guard, keeper)) < SOON);
 }
 
 #[test(timed = [true, false], multi_thread)]
 async fn a_thread_that_runs_tasks_does_not_wait(is_task: bool) {
-    let (bed, keeper, guard) = stuck(LONG_TIMEOUT).await;
+    let (redis, keeper, guard) = stuck(LONG_TIMEOUT).await;
     let (began, dropping) = (Instant::now(), async move { drop((guard, keeper)) });
     if is_task {
         spawn(dropping).await.unwrap();
@@ -92,16 +92,16 @@ async fn a_thread_that_runs_tasks_does_not_wait(is_task: bool) {
         dropping.await;
     }
     assert_in_time!(began.elapsed() < SOON);
-    bed.server().thaw();
-    until("the release", async || !bed.is_locked("a").await).await;
+    redis.server().thaw();
+    wait_for("the release", async || !redis.is_locked("a").await).await;
 }
 
 #[test(timed)]
 async fn a_forked_child_does_not_wait_for_the_release_of_its_parent() {
-    let bed = Bed::new(Layout::Redisson);
-    let mut worker = Worker(start("forking", &[bed.server().url()]));
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let mut worker = Worker(start("forking", &[redis.server().url()]));
     assert_eq!(worker.answer().await, "locked");
-    bed.server().freeze();
+    redis.server().freeze();
     assert_eq!(worker.ask("fork").await, "dropped the keeper");
     // The test cannot wait for a process that it has not started, but the child's exit closes the output.
     let end = worker.0.next_line(SOON).await.unwrap_err();
@@ -110,10 +110,13 @@ async fn a_forked_child_does_not_wait_for_the_release_of_its_parent() {
 
 #[test(timed)]
 async fn the_timeout_of_a_resignation_starts_after_the_margin() {
-    let (bed, builder) = (Bed::new(Layout::Redisson), Keeper::builder().flush_timeout(ms(500)));
-    let keeper = builder.connect(&bed.server().url()).await.unwrap();
+    let (redis, builder) = (
+        ProxiedRedis::new(Layout::Redisson),
+        Keeper::builder().flush_timeout(ms(500)),
+    );
+    let keeper = builder.connect(&redis.server().url()).await.unwrap();
     let candidacy = keeper.election("a").margin(ms(1_000)).stand().unwrap();
-    until("the term", async || candidacy.is_leader()).await;
+    wait_for("the term", async || candidacy.is_leader()).await;
     let _view_of_running_work = candidacy.hold().unwrap();
     time_to_end(candidacy);
     assert_eq!(keeper.election("a").leader().await.unwrap(), None);
@@ -121,14 +124,14 @@ async fn the_timeout_of_a_resignation_starts_after_the_margin() {
 
 #[test(timed)]
 async fn the_end_of_a_thread_waits_for_the_release_of_a_lost_hold() {
-    let (bed, builder) = (
-        Bed::new(Layout::Redisson),
+    let (redis, builder) = (
+        ProxiedRedis::new(Layout::Redisson),
         Keeper::builder().flush_timeout(LONG_TIMEOUT),
     );
-    let keeper = builder.connect(&bed.server().url()).await.unwrap();
+    let keeper = builder.connect(&redis.server().url()).await.unwrap();
     let guard = keeper.mutex("a").max_hold(ms(500)).lock().await.unwrap();
     let _view_of_running_work = guard.view();
     guard.lost().await;
     time_to_end(guard);
-    assert!(!bed.is_locked("a").await);
+    assert!(!redis.is_locked("a").await);
 }

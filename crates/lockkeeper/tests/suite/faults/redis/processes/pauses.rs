@@ -6,19 +6,19 @@ use lockkeeper::{HoldState, Layout, Lease};
 use lockkeeper_testkit::register::RegisterServer;
 
 use crate::fixture::worker::Worker;
-use crate::fixture::{Bed, ms, soon};
+use crate::fixture::{ProxiedRedis, ms, soon};
 
 /// From swarthy/redis-semaphore#24.
 #[test(multi_thread, timed = [Layout::Redisson], long = [Layout::Plain])]
 async fn a_frozen_holder_finds_its_hold_lost_and_its_write_refused(layout: Layout) {
-    let bed = Bed::new(layout);
+    let redis = ProxiedRedis::new(layout);
     let register = RegisterServer::start();
     let address = register.address();
     let lease = ms(800);
-    let mutex = bed
-        .mutex(&bed.direct().await, "frozen")
+    let mutex = redis
+        .mutex(&redis.direct().await, "frozen")
         .lease(Lease::renewed(Duration::from_secs(30)));
-    let mut worker = Worker::start(&bed.server().url(), layout);
+    let mut worker = Worker::start(&redis.server().url(), layout);
     for round in 1..=3 {
         let held = worker.ask(&format!("lock frozen {}", lease.as_millis())).await;
         let token: u64 = held.split(' ').next().unwrap().parse().unwrap();
@@ -49,7 +49,7 @@ async fn a_frozen_holder_finds_its_hold_lost_and_its_write_refused(layout: Layou
         let unlocked = format!(r#"Err(Lost {{ name: "frozen", reason: {reason} }})"#);
         assert_eq!(worker.answer().await, unlocked);
         assert_eq!(next.state(), HoldState::Held, "its late unlock changes nothing");
-        assert_eq!(bed.holder("frozen").await.as_deref(), Some(next.owner()));
+        assert_eq!(redis.holder("frozen").await.as_deref(), Some(next.owner()));
         assert_eq!(register.register().read().value, round);
         assert_eq!(register.register().tally().refused_stale, u64::try_from(round).unwrap());
         next.unlock().await.unwrap();

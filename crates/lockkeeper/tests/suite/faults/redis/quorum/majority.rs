@@ -6,87 +6,87 @@ use redis::cmd;
 
 use super::{FIVE, THREE};
 use crate::fixture::scripts::acquires;
-use crate::fixture::{Bed, SOON, ms, soon, spawn};
+use crate::fixture::{ProxiedRedis, SOON, ms, soon, spawn};
 
 #[test(multi_thread, wire = [THREE], stores = [FIVE])]
-async fn one_holder_on_all_nodes_and_nothing_left_afterwards(bed: Bed) {
-    let (first, second) = (bed.behind_proxy().await, bed.behind_proxy().await);
-    let guard = bed.mutex(&first, "a").lock().await.unwrap();
-    bed.everywhere("a", bed.servers.len()).await;
-    for node in 0..bed.servers.len() {
-        let ttl = bed.ttl_on(node, "a").await;
+async fn one_holder_on_all_nodes_and_nothing_left_afterwards(redis: ProxiedRedis) {
+    let (first, second) = (redis.behind_proxy().await, redis.behind_proxy().await);
+    let guard = redis.mutex(&first, "a").lock().await.unwrap();
+    redis.wait_for_copies("a", redis.servers.len()).await;
+    for node in 0..redis.servers.len() {
+        let ttl = redis.ttl_on(node, "a").await;
         assert!((1..=30_000).contains(&ttl), "node {node}: {ttl}");
     }
     assert!(matches!(
-        bed.mutex(&second, "a").try_lock().await,
+        redis.mutex(&second, "a").try_lock().await,
         Err(Error::Busy { time_left: Some(_), .. })
     ));
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-    bed.everywhere("a", 0).await;
-    let guard = bed.mutex(&second, "a").try_lock().await.unwrap();
+    redis.wait_for_copies("a", 0).await;
+    let guard = redis.mutex(&second, "a").try_lock().await.unwrap();
     drop(guard);
-    bed.everywhere("a", 0).await;
+    redis.wait_for_copies("a", 0).await;
 }
 
 #[test(multi_thread, wire = [THREE], stores = [FIVE])]
-async fn tokens_rise_whichever_majority_grants(bed: Bed) {
-    let keepers = [bed.behind_proxy().await, bed.behind_proxy().await];
-    let nodes = bed.servers.len();
+async fn tokens_rise_whichever_majority_grants(redis: ProxiedRedis) {
+    let keepers = [redis.behind_proxy().await, redis.behind_proxy().await];
+    let nodes = redis.servers.len();
     let minority = nodes / 2;
     let mut last = 0;
     for round in 0..12 {
         // One node's token is far ahead. A different minority is away each round, so the majorities differ.
         if last > 0 && round % 4 == 0 {
-            let ahead = crate::fixture::bed::reserve_tokens("a", last + 1_000_000_000);
-            let () = bed.servers[round % nodes].query(&ahead).await;
+            let ahead = crate::fixture::proxied_redis::reserve_tokens("a", last + 1_000_000_000);
+            let () = redis.servers[round % nodes].query(&ahead).await;
         }
         let away: Vec<_> = (0..minority)
-            .map(|step| bed.proxies[(round + step) % nodes].on(acquires("a")).hold_requests())
+            .map(|step| redis.proxies[(round + step) % nodes].on(acquires("a")).hold_requests())
             .collect();
-        let guard = soon("a grant", bed.mutex(&keepers[round % 2], "a").lock())
+        let guard = soon("a grant", redis.mutex(&keepers[round % 2], "a").lock())
             .await
             .unwrap();
         let token = guard.token().get();
         assert!(token > last, "round {round}: token {token} after {last}");
         last = token;
         away.iter().for_each(lockkeeper_testkit::Rule::remove);
-        bed.proxies.iter().for_each(lockkeeper_testkit::Proxy::clear);
+        redis.proxies.iter().for_each(lockkeeper_testkit::Proxy::clear);
         guard.unlock().await.unwrap();
-        bed.everywhere("a", 0).await;
+        redis.wait_for_copies("a", 0).await;
     }
 }
 
 #[test(stores, multi_thread)]
 async fn a_waiter_is_woken_by_a_release() {
-    let bed = Bed::from(THREE);
-    let (first, second) = (bed.behind_proxy().await, bed.behind_proxy().await);
+    let redis = ProxiedRedis::from(THREE);
+    let (first, second) = (redis.behind_proxy().await, redis.behind_proxy().await);
     for _ in 0..5 {
-        let guard = bed.mutex(&first, "a").lock().await.unwrap();
-        let mutex = bed.mutex(&second, "a");
+        let guard = redis.mutex(&first, "a").lock().await.unwrap();
+        let mutex = redis.mutex(&second, "a");
         let waiting = spawn(async move { mutex.lock().await });
         wait_until("a subscription on a majority", SOON, async || {
             let mut listening = 0;
-            for server in &bed.servers {
+            for server in &redis.servers {
                 let channels = server.pubsub_channels().await;
                 listening += usize::from(channels.iter().any(|channel| channel.contains("{a}")));
             }
-            listening > bed.servers.len() / 2
+            listening > redis.servers.len() / 2
         })
         .await;
         guard.unlock().await.unwrap();
         let guard = soon("the waiter", waiting).await.unwrap().unwrap();
         guard.unlock().await.unwrap();
     }
-    bed.everywhere("a", 0).await;
+    redis.wait_for_copies("a", 0).await;
 }
 
 #[test(stores, multi_thread)]
 async fn a_failed_write_is_reported_by_each_node() {
-    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
-    let keeper = bed.behind_proxy().await;
+    let redis = ProxiedRedis::quorum(3, lockkeeper::Layout::Redisson);
+    let keeper = redis.behind_proxy().await;
     let held = keeper.mutex("held").lock().await.unwrap();
-    bed.everywhere("held", 3).await;
-    for server in &bed.servers[..2] {
+    redis.wait_for_copies("held", 3).await;
+    for server in &redis.servers[..2] {
         let _: () = server.query(cmd("CONFIG").arg("SET").arg("maxmemory").arg(1)).await;
     }
     let error = keeper.mutex("a").try_lock().await.unwrap_err();
@@ -99,11 +99,11 @@ async fn a_failed_write_is_reported_by_each_node() {
     };
     let full = |said: &NodeOutcome| matches!(said, NodeOutcome::Refused(lockkeeper::Refusal::OutOfMemory, _));
     assert_eq!(nodes.iter().filter(|node| full(&node.outcome)).count(), 2, "{nodes:?}");
-    for (node, proxy) in nodes.iter().zip(&bed.proxies) {
+    for (node, proxy) in nodes.iter().zip(&redis.proxies) {
         assert_eq!(node.address, proxy.address().to_string());
         assert!(error.to_string().contains(&node.address));
     }
-    bed.everywhere("a", 0).await;
+    redis.wait_for_copies("a", 0).await;
     // Existing holds can still be extended and released.
     held.extend(ms(40_000)).await.unwrap();
     assert_eq!(held.unlock().await.unwrap(), Unlocked::Freed);

@@ -9,7 +9,7 @@ mod setup;
 use lockkeeper::Layout;
 use lockkeeper_testkit::RedisServer;
 
-use crate::fixture::Bed;
+use crate::fixture::ProxiedRedis;
 
 /// The number of nodes, and the layout.
 #[derive(Clone, Copy, Debug)]
@@ -19,7 +19,7 @@ const THREE: Nodes = Nodes(3, Layout::Redisson);
 const FIVE: Nodes = Nodes(5, Layout::Plain);
 const QUORUMS: [Nodes; 2] = [THREE, FIVE];
 
-impl From<Nodes> for Bed {
+impl From<Nodes> for ProxiedRedis {
     fn from(Nodes(count, layout): Nodes) -> Self {
         Self::quorum(count, layout)
     }
@@ -28,11 +28,11 @@ impl From<Nodes> for Bed {
 const DAY_MS: i64 = 24 * 3_600_000;
 
 /// Three nodes that are older than any lease, and so vote at once.
-fn up_for_a_day() -> Bed {
+fn up_for_a_day() -> ProxiedRedis {
     let start = |_| {
         let server = RedisServer::builder().own_clock().start();
         server.set_clock(DAY_MS);
         server
     };
-    Bed::of((0..3).map(start).collect(), Layout::Redisson)
+    ProxiedRedis::of((0..3).map(start).collect(), Layout::Redisson)
 }

@@ -8,7 +8,7 @@ use lockkeeper::{Error, Layout};
 use redis::aio::MultiplexedConnection;
 use redis::{Script, cmd};
 
-use crate::fixture::{Bed, ms, soon, spawn};
+use crate::fixture::{ProxiedRedis, ms, soon, spawn};
 
 /// It outlasts every test, so the client need not check how long an attempt took.
 const LEASE_MS: u64 = 3_600_000;
@@ -20,8 +20,8 @@ struct Redlock {
 }
 
 impl Redlock {
-    async fn new(bed: &Bed) -> Self {
-        let nodes = join_all(bed.servers.iter().map(|server| server.connection())).await;
+    async fn new(redis: &ProxiedRedis) -> Self {
+        let nodes = join_all(redis.servers.iter().map(|server| server.connection())).await;
         Self {
             nodes,
             value: format!("peer-{}", fastrand::u64(..)),
@@ -66,20 +66,20 @@ impl Redlock {
 
 #[test(multi_thread, wire = [3_usize], stores = [5_usize])]
 async fn each_keeps_the_other_out(nodes: usize) {
-    let bed = Bed::quorum(nodes, Layout::Plain);
-    let keeper = bed.behind_proxy().await;
-    let peer = Redlock::new(&bed).await;
-    let guard = bed.mutex(&keeper, "a").lock().await.unwrap();
-    bed.everywhere("a", nodes).await;
+    let redis = ProxiedRedis::quorum(nodes, Layout::Plain);
+    let keeper = redis.behind_proxy().await;
+    let peer = Redlock::new(&redis).await;
+    let guard = redis.mutex(&keeper, "a").lock().await.unwrap();
+    redis.wait_for_copies("a", nodes).await;
     assert!(!peer.try_lock("a").await);
     guard.unlock().await.unwrap();
-    bed.everywhere("a", 0).await;
+    redis.wait_for_copies("a", 0).await;
     assert!(peer.try_lock("a").await);
-    let busy = bed.mutex(&keeper, "a").try_lock().await;
+    let busy = redis.mutex(&keeper, "a").try_lock().await;
     assert!(matches!(busy, Err(Error::Busy { time_left: Some(_), .. })), "{busy:?}");
     assert_eq!(keeper.inspect("a").await.unwrap().holders[0].owner, peer.value);
     assert_eq!(peer.unlock("a").await, nodes);
-    let guard = soon("a lock that nobody signals", bed.mutex(&keeper, "a").lock())
+    let guard = soon("a lock that nobody signals", redis.mutex(&keeper, "a").lock())
         .await
         .unwrap();
     guard.unlock().await.unwrap();
@@ -88,11 +88,11 @@ async fn each_keeps_the_other_out(nodes: usize) {
 #[test(stores, multi_thread)]
 async fn both_take_turns_and_never_meet() {
     const TURNS: u64 = 10;
-    let bed = Bed::quorum(3, Layout::Plain);
+    let redis = ProxiedRedis::quorum(3, Layout::Plain);
     let counter = Arc::new(AtomicU64::new(0));
     let mut tasks = Vec::new();
     for _ in 0..2 {
-        let peer = Redlock::new(&bed).await;
+        let peer = Redlock::new(&redis).await;
         let seen_by_peer = Arc::clone(&counter);
         tasks.push(spawn(async move {
             for _ in 0..TURNS {
@@ -103,8 +103,8 @@ async fn both_take_turns_and_never_meet() {
                 assert!(peer.unlock("a").await >= 2);
             }
         }));
-        let keeper = bed.behind_proxy().await;
-        let mutex = bed.mutex(&keeper, "a").max_wait(ms(60_000));
+        let keeper = redis.behind_proxy().await;
+        let mutex = redis.mutex(&keeper, "a").max_wait(ms(60_000));
         let counter = Arc::clone(&counter);
         tasks.push(spawn(async move {
             for _ in 0..TURNS {
@@ -120,5 +120,5 @@ async fn both_take_turns_and_never_meet() {
         task.await.unwrap();
     }
     assert_eq!(counter.load(Ordering::SeqCst), 4 * TURNS, "two holders at once");
-    bed.everywhere("a", 0).await;
+    redis.wait_for_copies("a", 0).await;
 }

@@ -4,19 +4,19 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, NodeOutcome, Refusal};
 use lockkeeper_testkit::{RedisServer, wait_until};
 
 use super::up_for_a_day;
-use crate::fixture::{Bed, HOUR, SOON, ms, soon, spawn};
+use crate::fixture::{HOUR, ProxiedRedis, SOON, ms, soon, spawn};
 
 #[test(wire, multi_thread)]
 async fn a_node_that_restarted_empty_is_not_counted_within_the_lease() {
-    let bed = up_for_a_day();
-    let first = Keeper::connect(&bed.forgetful_url()).await.unwrap();
-    let second = Keeper::connect(&bed.forgetful_url()).await.unwrap();
+    let redis = up_for_a_day();
+    let first = Keeper::connect(&redis.forgetful_url()).await.unwrap();
+    let second = Keeper::connect(&redis.forgetful_url()).await.unwrap();
     let guard = first.mutex("a").lease(Lease::fixed(HOUR)).lock().await.unwrap();
-    bed.everywhere("a", 3).await;
-    bed.remove(2, "a").await;
-    bed.servers[1].restart_empty();
+    redis.wait_for_copies("a", 3).await;
+    redis.remove(2, "a").await;
+    redis.servers[1].restart_empty();
     // Only the node that has forgotten the lock could complete a majority.
-    bed.servers[0].kill();
+    redis.servers[0].kill();
     let mutex = second.mutex("a").lease(Lease::fixed(HOUR));
     let counts_in = wait_until("a node that abstains", SOON, async || match mutex.try_lock().await {
         Err(Error::NoQuorum { nodes, .. }) => match nodes[1].outcome {
@@ -30,10 +30,10 @@ async fn a_node_that_restarted_empty_is_not_counted_within_the_lease() {
     assert_eq!(guard.state(), HoldState::Held);
 
     // A day passes.
-    for server in &bed.servers[1..] {
+    for server in &redis.servers[1..] {
         server.set_clock(2 * super::DAY_MS);
     }
-    let late = Keeper::connect(&bed.forgetful_url()).await.unwrap();
+    let late = Keeper::connect(&redis.forgetful_url()).await.unwrap();
     let next = late.mutex("a").lease(Lease::fixed(HOUR));
     let next = soon("a node that counts again", next.lock()).await.unwrap();
     assert!(next.token() > guard.token());
@@ -42,21 +42,21 @@ async fn a_node_that_restarted_empty_is_not_counted_within_the_lease() {
 /// The hold survives while each node in turn restarts without data.
 #[test(long, multi_thread)]
 async fn a_renewed_hold_outlives_a_rolling_restart() {
-    let bed = Bed::quorum(3, lockkeeper::Layout::Plain);
-    let first = Keeper::connect(&bed.forgetful_url()).await.unwrap();
-    let second = Keeper::connect(&bed.forgetful_url()).await.unwrap();
+    let redis = ProxiedRedis::quorum(3, lockkeeper::Layout::Plain);
+    let first = Keeper::connect(&redis.forgetful_url()).await.unwrap();
+    let second = Keeper::connect(&redis.forgetful_url()).await.unwrap();
     let lease = Lease::renewed(ms(1_500));
     let guard = soon("nodes that count", async {
         loop {
-            if let Ok(guard) = bed.mutex(&first, "a").lease(lease).try_lock().await {
+            if let Ok(guard) = redis.mutex(&first, "a").lease(lease).try_lock().await {
                 return guard;
             }
             tokio::time::sleep(ms(20)).await;
         }
     })
     .await;
-    bed.everywhere("a", 3).await;
-    let mutex = bed.mutex(&second, "a").lease(lease);
+    redis.wait_for_copies("a", 3).await;
+    let mutex = redis.mutex(&second, "a").lease(lease);
     let rival = spawn(async move {
         loop {
             if let Ok(guard) = mutex.try_lock().await {
@@ -66,7 +66,7 @@ async fn a_renewed_hold_outlives_a_rolling_restart() {
         }
     });
     for node in 0..3 {
-        bed.servers[node].restart_empty();
+        redis.servers[node].restart_empty();
         wait_until("the record on the node that restarted", SOON, async || {
             let found = first.inspect("a").await;
             found.is_ok_and(|found| {

@@ -5,12 +5,12 @@ use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
 use super::{THREE, up_for_a_day};
-use crate::fixture::{Bed, SOON, assert_unreachable, soon};
+use crate::fixture::{ProxiedRedis, SOON, assert_unreachable, soon};
 
 #[test(stores, multi_thread)]
 async fn unsupported_objects_are_rejected_before_anything_is_sent() {
-    let bed = Bed::from(THREE);
-    let keeper = bed.behind_proxy().await;
+    let redis = ProxiedRedis::from(THREE);
+    let keeper = redis.behind_proxy().await;
     let sent = keeper.round_trips();
     for mutex in [keeper.fair_mutex("a"), keeper.redisson_fenced_mutex("a")] {
         let error = mutex.lock().await.unwrap_err();
@@ -38,7 +38,7 @@ async fn unsupported_objects_are_rejected_before_anything_is_sent() {
     rejected(keeper.barrier("a", 2).wait().await);
     assert_eq!(keeper.round_trips(), sent);
     assert!(
-        bed.servers[0]
+        redis.servers[0]
             .keys()
             .await
             .iter()
@@ -48,8 +48,8 @@ async fn unsupported_objects_are_rejected_before_anything_is_sent() {
 
 #[test(stores, multi_thread)]
 async fn nodes_that_make_no_majority_are_rejected() {
-    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
-    let node = |index: usize| bed.proxies[index].url();
+    let redis = ProxiedRedis::quorum(3, lockkeeper::Layout::Redisson);
+    let node = |index: usize| redis.proxies[index].url();
     for (nodes, fault) in [
         (vec![], "odd number"),
         (vec![node(0)], "odd number"),
@@ -67,18 +67,18 @@ async fn nodes_that_make_no_majority_are_rejected() {
 /// One server with two addresses must not form a majority. The duplicate may be found long after connecting.
 #[test(stores, multi_thread)]
 async fn a_server_by_two_addresses_has_one_vote() {
-    let bed = up_for_a_day();
+    let redis = up_for_a_day();
     let nodes = [
-        bed.servers[0].url(),
-        bed.servers[1].url(),
-        bed.proxies[1].url() + "?quarantine=1ms",
+        redis.servers[0].url(),
+        redis.servers[1].url(),
+        redis.proxies[1].url() + "?quarantine=1ms",
     ];
-    bed.proxies[1].refuse_connections();
+    redis.proxies[1].refuse_connections();
     let keeper = Keeper::connect(&format!("quorum:{}", nodes.join(" "))).await.unwrap();
     let mutex = keeper.mutex("a");
     mutex.lock().await.unwrap().unlock().await.unwrap();
-    bed.proxies[1].accept_connections();
-    bed.servers[0].kill();
+    redis.proxies[1].accept_connections();
+    redis.servers[0].kill();
     wait_until("the second address to be met", SOON, async || {
         let error = mutex.try_lock().await.unwrap_err();
         let Error::NoQuorum { nodes, .. } = &error else {
@@ -130,11 +130,11 @@ async fn credentials_and_the_database_apply_to_all_nodes() {
 
 #[test(wire, multi_thread)]
 async fn connecting_needs_a_majority_and_no_more() {
-    let bed = Bed::quorum(3, lockkeeper::Layout::Redisson);
-    bed.servers[1].kill();
-    let keeper = Keeper::connect(&bed.url()).await.unwrap();
+    let redis = ProxiedRedis::quorum(3, lockkeeper::Layout::Redisson);
+    redis.servers[1].kill();
+    let keeper = Keeper::connect(&redis.url()).await.unwrap();
     let guard = soon("a majority", keeper.mutex("a").lock()).await.unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-    bed.servers[2].kill();
-    assert_unreachable(&soon("an answer", Keeper::connect(&bed.url())).await.unwrap_err());
+    redis.servers[2].kill();
+    assert_unreachable(&soon("an answer", Keeper::connect(&redis.url())).await.unwrap_err());
 }

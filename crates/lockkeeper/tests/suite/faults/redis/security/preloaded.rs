@@ -59,7 +59,7 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
     )
     .await;
     let shortest = || guards.iter().map(MutexGuard::remaining).min().unwrap();
-    clock.until_renewed(shortest).await;
+    clock.wait_for_renewal(shortest).await;
     for (mutex, guard) in mutexes.iter().zip(guards) {
         assert!(mutex.try_lock().await.unwrap_err().is_busy());
         guard.unlock().await.unwrap();

@@ -72,7 +72,7 @@ async fn locks_of_every_shard_are_held_waited_for_and_renewed_over_tls() {
         held.push((guard, waiting));
     }
     let shortest = || held.iter().map(|(guard, _)| guard.remaining()).min().unwrap();
-    clock.until_renewed(shortest).await;
+    clock.wait_for_renewal(shortest).await;
     are_encrypted(cluster.nodes()).await;
     for (guard, waiting) in held {
         guard.unlock().await.unwrap();

@@ -48,7 +48,7 @@ async fn a_quorum_acquires_subscribes_and_renews_over_tls() {
         })
         .await;
     }
-    clock.until_renewed(|| guard.remaining()).await;
+    clock.wait_for_renewal(|| guard.remaining()).await;
     assert_eq!(guard.state(), HoldState::Held);
     are_encrypted(masters.iter()).await;
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);

@@ -8,7 +8,7 @@ use redis::cmd;
 
 use crate::fixture::HOUR;
 use crate::fixture::clock::SteeredClock;
-use crate::fixture::sentinel::{SOON, is_copied, keeper, soon};
+use crate::fixture::sentinel::{SOON, keeper, soon, wait_until_replicated};
 
 const HOUR_MS: i64 = 3_600_000;
 
@@ -43,7 +43,7 @@ async fn a_clock_that_is_put_back_lengthens_nothing_that_is_held() {
     let second = Keeper::connect(&server.url()).await.unwrap();
     let (guard, clock) = hold(&server.url()).await;
     server.set_clock(-2 * HOUR_MS);
-    clock.until_renewed(|| guard.remaining()).await;
+    clock.wait_for_renewal(|| guard.remaining()).await;
     let left: i64 = server.query(cmd("PTTL").arg("a")).await;
     assert!((1..=HOUR_MS + 100).contains(&left), "{left}");
     assert_eq!(guard.state(), HoldState::Held);
@@ -112,7 +112,7 @@ async fn a_master_that_is_back_at_once_without_its_data_is_reported_as_a_loss() 
     let other = Keeper::connect(&group.url()).await.unwrap();
     let (guard, clock) = hold(&group.url()).await;
     for replica in [1, 2] {
-        is_copied(&group, replica, "a").await;
+        wait_until_replicated(&group, replica, "a").await;
     }
     group.nodes()[0].restart_empty();
     clock.put_forward(HOUR / 3);

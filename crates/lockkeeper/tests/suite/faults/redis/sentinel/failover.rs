@@ -8,7 +8,7 @@ use lockkeeper_testkit::{Proxy, RedisFeature, ReplicatedGroup, wait_until};
 use redis::cmd;
 
 use crate::fixture::ms;
-use crate::fixture::sentinel::{SOON, has, is_copied, keeper, soon};
+use crate::fixture::sentinel::{SOON, has, keeper, soon, wait_until_replicated};
 
 /// The master dies. A replicated hold is doubtful until the new master confirms it. Other holds are reported lost.
 /// From redisson/redisson#775.
@@ -32,7 +32,7 @@ async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
         .unwrap();
     for name in ["renewed", "fixed", "gone", "gone-fixed"] {
         for replica in [1, 2] {
-            is_copied(&group, replica, name).await;
+            wait_until_replicated(&group, replica, name).await;
         }
     }
     let deadline = fixed.remaining();
@@ -85,7 +85,7 @@ async fn waiters_retry_on_the_new_master() {
         .await
         .unwrap();
     for replica in [1, 2] {
-        is_copied(&group, replica, "hot").await;
+        wait_until_replicated(&group, replica, "hot").await;
     }
     let hot = waiting.mutex("hot");
     let waiter = tokio::spawn(async move { hot.lock().await });
@@ -119,7 +119,7 @@ async fn an_old_master_that_comes_back_grants_nothing() {
     let (first, second) = (keeper(&group).await, keeper(&group).await);
     let guard = first.mutex("mine").lock().await.unwrap();
     for replica in [1, 2] {
-        is_copied(&group, replica, "mine").await;
+        wait_until_replicated(&group, replica, "mine").await;
     }
     let before = granted(&group, 0).await;
     group.nodes()[0].freeze();
@@ -177,7 +177,7 @@ async fn a_demotion_by_hand_is_noticed_on_open_connections() {
     let group = ReplicatedGroup::builder().replicas(1).start().await;
     let holder = keeper(&group).await;
     let guard = holder.mutex("kept").lock().await.unwrap();
-    is_copied(&group, 1, "kept").await;
+    wait_until_replicated(&group, 1, "kept").await;
     let source = group.nodes()[1].address();
     make_replica(&group, 0, source).await;
     let error = holder.mutex("free").try_lock().await.unwrap_err();
@@ -212,7 +212,7 @@ async fn an_address_that_moves_to_the_new_master_is_followed() {
     let proxy = Proxy::start(group.nodes()[0].address());
     let keeper = Keeper::connect(&proxy.url()).await.unwrap();
     let guard = keeper.mutex("kept").lock().await.unwrap();
-    is_copied(&group, 1, "kept").await;
+    wait_until_replicated(&group, 1, "kept").await;
     group.nodes()[1]
         .query::<()>(cmd("REPLICAOF").arg("NO").arg("ONE"))
         .await;
@@ -236,7 +236,7 @@ async fn a_waiter_resubscribes_at_the_new_master_behind_the_same_address() {
     let guard = holder.mutex("kept").lock().await.unwrap();
     let mutex = waiter.mutex("kept");
     let waiting = tokio::spawn(async move { mutex.lock().await });
-    is_copied(&group, 1, "lockkeeper_queue:{kept}").await;
+    wait_until_replicated(&group, 1, "lockkeeper_queue:{kept}").await;
     let new = &group.nodes()[1];
     new.query::<()>(cmd("REPLICAOF").arg("NO").arg("ONE")).await;
     proxy.set_upstream(new.address());

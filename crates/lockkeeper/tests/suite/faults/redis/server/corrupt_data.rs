@@ -70,7 +70,7 @@ fn keys() -> Vec<String> {
         "redisson_lock_timeout:{n}",
         "{n}:timeout",
         "lockkeeper_token:{n}",
-        crate::fixture::bed::CLOCK_KEY,
+        crate::fixture::proxied_redis::CLOCK_KEY,
         "lockkeeper_tickets:{n}",
         "lockkeeper_readers:{n}",
         "lockkeeper_barrier_parties:{n}",

@@ -7,7 +7,7 @@ use lockkeeper::Layout;
 use lockkeeper_testkit::wait_until;
 use tokio::time::timeout;
 
-use crate::fixture::{ALL_ROUNDS, Bed, SOON, soon};
+use crate::fixture::{ALL_ROUNDS, ProxiedRedis, SOON, soon};
 
 /// Polls `future` at most `polls` times, and drops it if it is still pending.
 async fn polled<F: Future + Unpin>(mut future: F, polls: u32) -> Option<F::Output> {
@@ -34,8 +34,8 @@ async fn dropped_calls_never_mix_replies_up() {
     const ROUNDS: u32 = 60;
     let seed = lockkeeper_testkit::first_seed();
     note!("seed {seed}");
-    let bed = Bed::new(Layout::Redisson);
-    let keeper = bed.behind_proxy().await;
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let keeper = redis.behind_proxy().await;
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0..TASKS {
         let keeper = keeper.clone();
@@ -71,10 +71,10 @@ async fn dropped_calls_never_mix_replies_up() {
     let report = soon("all clean-up", keeper.close()).await;
     assert!(report.unconfirmed.is_empty(), "{report:?}");
     wait_until("all locks free", SOON, async || {
-        let keys = bed.server().keys().await;
+        let keys = redis.server().keys().await;
         let left: Vec<_> = keys.into_iter().filter(|key| key.starts_with("mixed")).collect();
         if left.is_empty() { Ok(()) } else { Err(left) }
     })
     .await;
-    bed.every_key_ends().await;
+    redis.assert_every_key_expires().await;
 }

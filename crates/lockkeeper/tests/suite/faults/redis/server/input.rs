@@ -7,47 +7,47 @@ use lockkeeper::{Error, InvalidInput, Keeper, Layout, Lease, Refusal, Unlocked};
 use lockkeeper_testkit::{RedisServer, assert_invalid, wait_until};
 use redis::cmd;
 
-use crate::fixture::bed::{CLOCK_KEY, reserve_tokens};
+use crate::fixture::proxied_redis::{CLOCK_KEY, reserve_tokens};
 use crate::fixture::scripts::{is_acquire, is_renewal, owners_and_numbers};
-use crate::fixture::{Bed, HOUR, LAYOUTS, SOON, ms, soon, spawn};
+use crate::fixture::{HOUR, LAYOUTS, ProxiedRedis, SOON, ms, soon, spawn};
 
 #[test(multi_thread, wire = LAYOUTS)]
 async fn accepted_leases_reach_the_server_whole(layout: Layout) {
-    let bed = Bed::new(layout);
-    let keeper = bed.behind_proxy().await;
+    let redis = ProxiedRedis::new(layout);
+    let keeper = redis.behind_proxy().await;
     for (longer, expected) in [
         (Duration::from_micros(1), 3_600_001),
         (ms(250), 3_600_250),
         (Duration::from_nanos(999_999_999), 3_601_000),
         (HOUR * 23, 86_400_000),
     ] {
-        bed.proxy().clear_log();
+        redis.proxy().clear_log();
         let name = format!("{longer:?}");
-        let mutex = bed.mutex(&keeper, &name).lease(Lease::fixed(HOUR + longer));
+        let mutex = redis.mutex(&keeper, &name).lease(Lease::fixed(HOUR + longer));
         let guard = mutex.lock().await.unwrap();
         assert!(guard.remaining() < HOUR + longer);
-        let log = bed.proxy().log();
+        let log = redis.proxy().log();
         let acquire = log.iter().find(|request| is_acquire(request)).unwrap();
         let (_, numbers) = owners_and_numbers(acquire);
         assert_eq!(numbers[0], expected.to_string());
-        let left = bed.ttl(&name).await;
+        let left = redis.ttl(&name).await;
         assert!((expected - 60_000..=expected).contains(&left), "{left} of {expected}");
         guard.unlock().await.unwrap();
-        bed.nothing_left().await;
+        redis.wait_until_empty().await;
     }
 }
 
 #[test(multi_thread, wire = LAYOUTS)]
 async fn numbers_travel_as_decimal_text(layout: Layout) {
-    let bed = Bed::new(layout);
-    let keeper = Keeper::connect(&bed.url()).await.unwrap();
-    let guard = bed.mutex(&keeper, "digits").lock().await.unwrap();
+    let redis = ProxiedRedis::new(layout);
+    let keeper = Keeper::connect(&redis.url()).await.unwrap();
+    let guard = redis.mutex(&keeper, "digits").lock().await.unwrap();
     for micros in [1_234_567, 123_456_789] {
         guard.extend(Duration::from_micros(micros)).await.unwrap();
     }
     let is_decimal = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let mut checked = 0;
-    for request in bed.proxy().log() {
+    for request in redis.proxy().log() {
         if is_acquire(&request) || is_renewal(&request) {
             let (owners, mut numbers) = owners_and_numbers(&request);
             assert_eq!(owners, [guard.owner()]);
@@ -67,22 +67,22 @@ const LAST: u64 = (1 << 53) - 1;
 
 #[test(multi_thread, wire = LAYOUTS)]
 async fn the_last_tokens_are_exact_and_then_exhausted(layout: Layout) {
-    let bed = Bed::new(layout);
-    let keeper = bed.cold().await;
+    let redis = ProxiedRedis::new(layout);
+    let keeper = redis.cold().await;
     // The entry of a block, and Redisson's counter, which is a floor.
     let peer = "redisson_lock_token:{peer}";
     for (name, key, start) in [
         ("ours", CLOCK_KEY, reserve_tokens("ours", LAST - 3)),
         ("peer", peer, cmd("SET").arg(peer).arg(LAST - 3).take()),
     ] {
-        let _: () = bed.ask(&start).await;
-        let mutex = bed.mutex(&keeper, name);
+        let _: () = redis.ask(&start).await;
+        let mutex = redis.mutex(&keeper, name);
         for expected in LAST - 2..=LAST {
             let guard = mutex.lock().await.unwrap();
             assert_eq!(guard.token().get(), expected, "each number is exact");
             assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
         }
-        let before: Vec<u8> = bed.ask(cmd("DUMP").arg(key)).await;
+        let before: Vec<u8> = redis.ask(cmd("DUMP").arg(key)).await;
         for failed in [mutex.try_lock().await, mutex.clone().max_wait(SOON).lock().await] {
             assert!(
                 matches!(
@@ -95,9 +95,9 @@ async fn the_last_tokens_are_exact_and_then_exhausted(layout: Layout) {
                 "{failed:?}"
             );
         }
-        assert!(!bed.is_locked(name).await, "nothing is taken");
+        assert!(!redis.is_locked(name).await, "nothing is taken");
         assert_eq!(
-            bed.ask::<Vec<u8>>(cmd("DUMP").arg(key)).await,
+            redis.ask::<Vec<u8>>(cmd("DUMP").arg(key)).await,
             before,
             "nothing is written"
         );
@@ -106,11 +106,11 @@ async fn the_last_tokens_are_exact_and_then_exhausted(layout: Layout) {
 
 #[test(multi_thread, wire = LAYOUTS)]
 async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout) {
-    let bed = Bed::new(layout);
-    let keeper = bed.cold().await;
-    let mutex = bed.mutex(&keeper, "odd");
+    let redis = ProxiedRedis::new(layout);
+    let keeper = redis.cold().await;
+    let mutex = redis.mutex(&keeper, "odd");
     let peer = "redisson_lock_token:{odd}";
-    let written = async || bed.ask::<Vec<String>>(cmd("KEYS").arg("*{*")).await;
+    let written = async || redis.ask::<Vec<String>>(cmd("KEYS").arg("*{*")).await;
     for (key, text) in [
         (CLOCK_KEY, "5"),
         (peer, "0x10"),
@@ -121,7 +121,7 @@ async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout)
         (peer, "9007199254740993"),
         (peer, "99999999999999999999999"),
     ] {
-        let _: () = bed.ask(cmd("SET").arg(key).arg(text)).await;
+        let _: () = redis.ask(cmd("SET").arg(key).arg(text)).await;
         let failed = mutex.try_lock().await;
         assert!(
             matches!(
@@ -134,24 +134,24 @@ async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout)
             "{text:?}: {failed:?}"
         );
         assert_eq!(written().await, [key], "nothing is written for {text:?}");
-        assert_eq!(bed.ask::<String>(cmd("GET").arg(key)).await, text);
-        let _: () = bed.ask(cmd("DEL").arg(key)).await;
+        assert_eq!(redis.ask::<String>(cmd("GET").arg(key)).await, text);
+        let _: () = redis.ask(cmd("DEL").arg(key)).await;
     }
     // A record of another type is no token either.
     for key in [CLOCK_KEY, peer] {
-        let _: () = bed.ask(cmd("RPUSH").arg(key).arg("1")).await;
+        let _: () = redis.ask(cmd("RPUSH").arg(key).arg("1")).await;
         assert!(matches!(mutex.try_lock().await, Err(Error::Refused { .. })));
         assert_eq!(written().await, [key]);
-        let _: () = bed.ask(cmd("DEL").arg(key)).await;
+        let _: () = redis.ask(cmd("DEL").arg(key)).await;
     }
     drop(mutex.try_lock().await.unwrap());
 }
 
 #[test(multi_thread, wire = LAYOUTS)]
 async fn strange_names_work_or_are_rejected(layout: Layout) {
-    let bed = Bed::new(layout);
+    let redis = ProxiedRedis::new(layout);
     let slots = RedisServer::builder().cluster_node().start();
-    let (keeper, other) = (bed.cold().await, bed.cold().await);
+    let (keeper, other) = (redis.cold().await, redis.cold().await);
     let long = "n".repeat(512);
     let wide = "é".repeat(256);
     let names = [
@@ -172,11 +172,11 @@ async fn strange_names_work_or_are_rejected(layout: Layout) {
         wide.as_str(),
     ];
     for name in names {
-        let (first, second) = (bed.mutex(&keeper, name), bed.mutex(&other, name));
+        let (first, second) = (redis.mutex(&keeper, name), redis.mutex(&other, name));
         let guard = soon("a strange lock", first.lock())
             .await
             .unwrap_or_else(|error| panic!("{name:?}: {error}"));
-        assert_eq!(bed.holder(name).await.as_deref(), Some(guard.owner()), "{name:?}");
+        assert_eq!(redis.holder(name).await.as_deref(), Some(guard.owner()), "{name:?}");
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
         assert!(other.inspect(name).await.unwrap().is_held());
         let waiting = spawn(async move { second.lock().await });
@@ -184,8 +184,8 @@ async fn strange_names_work_or_are_rejected(layout: Layout) {
         // the record of a waiter and the ticket queue.
         let expected = if layout == Layout::Plain { 5 } else { 4 };
         let keys = wait_until("a waiter", SOON, async || {
-            let mut keys = bed.server().keys().await;
-            keys.extend(bed.server().pubsub_channels().await);
+            let mut keys = redis.server().keys().await;
+            keys.extend(redis.server().pubsub_channels().await);
             if keys.len() == expected { Ok(keys) } else { Err(keys) }
         })
         .await;
@@ -198,13 +198,13 @@ async fn strange_names_work_or_are_rejected(layout: Layout) {
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
         let next = soon("the strange lock's waiter", waiting).await.unwrap().unwrap();
         assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
-        bed.nothing_left().await;
-        let _: () = bed.ask(&cmd("FLUSHALL")).await;
+        redis.wait_until_empty().await;
+        let _: () = redis.ask(&cmd("FLUSHALL")).await;
     }
     let sent = keeper.round_trips();
     let too_long = "n".repeat(513);
     for name in ["", "a{b", "}x", "a}b{c}", "{}", "{}x", too_long.as_str()] {
-        let rejected = bed.mutex(&keeper, name).lock().await;
+        let rejected = redis.mutex(&keeper, name).lock().await;
         assert!(
             matches!(
                 rejected,

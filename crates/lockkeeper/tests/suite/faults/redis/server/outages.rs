@@ -10,8 +10,8 @@ use lockkeeper_testkit::{Matcher, RedisFeature, Rule, wait_until};
 use redis::cmd;
 use tokio::time::sleep;
 
-use crate::fixture::bed::locking;
-use crate::fixture::{Bed, SOON, assert_unreachable, ends_on_time, ms, soon, spawn};
+use crate::fixture::proxied_redis::locking;
+use crate::fixture::{ProxiedRedis, SOON, assert_fails_on_time, assert_unreachable, ms, soon, spawn};
 
 /// A fault of the server or the network.
 #[derive(Clone, Copy, Debug)]
@@ -26,31 +26,31 @@ enum Fault {
 }
 
 impl Fault {
-    async fn begin(self, bed: &Bed) -> Option<Rule> {
+    async fn begin(self, redis: &ProxiedRedis) -> Option<Rule> {
         match self {
-            Self::Killed => bed.server().kill(),
-            Self::Frozen => bed.server().freeze(),
-            Self::BlackHole => return Some(bed.proxy().on(Matcher::any()).black_hole()),
+            Self::Killed => redis.server().kill(),
+            Self::Frozen => redis.server().freeze(),
+            Self::BlackHole => return Some(redis.proxy().on(Matcher::any()).black_hole()),
             Self::Refusing => {
-                bed.proxy().refuse_connections();
-                bed.proxy().reset_all();
+                redis.proxy().refuse_connections();
+                redis.proxy().reset_all();
             }
             Self::Paused => {
                 RedisFeature::PausingWrites.require();
-                let () = bed.ask(cmd("CLIENT").arg("PAUSE").arg(20_000).arg("WRITE")).await;
+                let () = redis.ask(cmd("CLIENT").arg("PAUSE").arg(20_000).arg("WRITE")).await;
             }
         }
         None
     }
 
-    async fn end(self, bed: &Bed, rule: Option<Rule>) {
+    async fn end(self, redis: &ProxiedRedis, rule: Option<Rule>) {
         match self {
-            Self::Killed => bed.server().restart_empty(),
-            Self::Frozen => bed.server().thaw(),
+            Self::Killed => redis.server().restart_empty(),
+            Self::Frozen => redis.server().thaw(),
             Self::BlackHole => rule.unwrap().remove(),
-            Self::Refusing => bed.proxy().accept_connections(),
+            Self::Refusing => redis.proxy().accept_connections(),
             Self::Paused => {
-                let () = bed.ask(cmd("CLIENT").arg("UNPAUSE")).await;
+                let () = redis.ask(cmd("CLIENT").arg("UNPAUSE")).await;
             }
         }
     }
@@ -66,24 +66,26 @@ impl Fault {
 async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
     let wait_timeout = Duration::from_millis(900);
     let timeout = Duration::from_millis(300);
-    let bed = Bed::new(layout);
-    let keeper = bed.behind_proxy_within(timeout).await;
-    let holder = bed.direct().await;
-    let held = bed.mutex(&holder, "held").lease(Lease::fixed(Duration::from_secs(60)));
+    let redis = ProxiedRedis::new(layout);
+    let keeper = redis.behind_proxy_within(timeout).await;
+    let holder = redis.direct().await;
+    let held = redis
+        .mutex(&holder, "held")
+        .lease(Lease::fixed(Duration::from_secs(60)));
     let guard = held.lock().await.unwrap();
-    let mutex = |name: &str| bed.mutex(&keeper, name).max_wait(wait_timeout);
+    let mutex = |name: &str| redis.mutex(&keeper, name).max_wait(wait_timeout);
     let started = Instant::now();
     let waiting = locking(&mutex("held"));
-    bed.somebody_listens("held").await;
-    let rule = fault.begin(&bed).await;
+    redis.wait_for_subscriber("held").await;
+    let rule = fault.begin(&redis).await;
     let polling = Polling::every(Duration::from_millis(40));
     let (free, tried) = (mutex("free"), mutex("tried"));
     let (zero, polled) = (mutex("zero").max_wait(Duration::ZERO), mutex("polled").polling(polling));
     let (free, tried, zero, polled) = tokio::join!(
-        ends_on_time(wait_timeout, free.lock()),
-        ends_on_time(timeout, tried.try_lock()),
-        ends_on_time(timeout, zero.lock()),
-        ends_on_time(wait_timeout, polled.lock()),
+        assert_fails_on_time(wait_timeout, free.lock()),
+        assert_fails_on_time(timeout, tried.try_lock()),
+        assert_fails_on_time(timeout, zero.lock()),
+        assert_fails_on_time(wait_timeout, polled.lock()),
     );
     for error in [&free, &tried, &zero, &polled] {
         assert_unreachable(error);
@@ -95,17 +97,17 @@ async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
         "{waited:?} after {:?}",
         started.elapsed()
     );
-    fault.end(&bed, rule).await;
-    let mutex = bed.mutex(&keeper, "afterwards").max_wait(SOON);
+    fault.end(&redis, rule).await;
+    let mutex = redis.mutex(&keeper, "afterwards").max_wait(SOON);
     let again = soon("a call after the fault", mutex.lock())
         .await
         .expect("the same keeper works on");
     again.unlock().await.unwrap();
     drop(guard);
     // The proxy keeps black-holed connections open on the server's side, including a subscription.
-    bed.proxy().reset_all();
+    redis.proxy().reset_all();
     for name in ["held", "free", "tried", "zero", "polled"] {
-        bed.nothing_is_left_of(name).await;
+        redis.wait_for_cleanup(name).await;
     }
 }
 
@@ -144,26 +146,26 @@ fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
 /// All connections are half-open. The keeper replaces them by itself.
 #[test(timed, multi_thread)]
 async fn a_black_hole_without_a_reset_is_found_out() {
-    let bed = Bed::new(Redisson);
+    let redis = ProxiedRedis::new(Redisson);
     let timeout = Duration::from_millis(250);
-    let keeper = bed.behind_proxy_within(timeout).await;
+    let keeper = redis.behind_proxy_within(timeout).await;
     let lease = Lease::renewed(Duration::from_secs(3));
-    let guard = bed.mutex(&keeper, "kept").lease(lease).lock().await.unwrap();
+    let guard = redis.mutex(&keeper, "kept").lease(lease).lock().await.unwrap();
     // Black-hole only the open connections. New ones work.
-    let connections = bed.proxy().connections();
-    let hole = bed
+    let connections = redis.proxy().connections();
+    let hole = redis
         .proxy()
         .on(Matcher::any().when(move |request| request.connection <= connections))
         .black_hole();
-    let call = bed.mutex(&keeper, "found-out").max_wait(Duration::from_secs(4));
+    let call = redis.mutex(&keeper, "found-out").max_wait(Duration::from_secs(4));
     let found = soon("the lock on a new connection", call.lock())
         .await
         .expect("within its wait");
     hole.fired().await;
-    assert!(bed.proxy().connections() > connections);
+    assert!(redis.proxy().connections() > connections);
     // The renewal connection is replaced in time too.
     wait_until("a renewal on a new connection", SOON, async || {
-        let log = bed.proxy().log();
+        let log = redis.proxy().log();
         log.iter()
             .any(|request| request.connection > connections && request.contains("kept"))
     })
@@ -180,16 +182,16 @@ async fn a_black_hole_without_a_reset_is_found_out() {
 #[test(timed, multi_thread)]
 async fn a_restart_is_no_storm_of_connections() {
     const KEEPERS: u64 = 20;
-    let bed = Bed::new(Redisson);
+    let redis = ProxiedRedis::new(Redisson);
     let mut keepers = Vec::new();
     for _ in 0..KEEPERS {
-        keepers.push(bed.behind_proxy().await);
+        keepers.push(redis.behind_proxy().await);
     }
     let waiting: Vec<_> = keepers
         .iter()
         .enumerate()
         .map(|(number, keeper)| {
-            let mutex = bed
+            let mutex = redis
                 .mutex(keeper, &format!("storm{}", number % 4))
                 .max_wait(Duration::from_secs(20));
             spawn(async move {
@@ -203,14 +205,14 @@ async fn a_restart_is_no_storm_of_connections() {
             })
         })
         .collect();
-    bed.somebody_listens("storm").await;
-    let before = bed.proxy().connections();
+    redis.wait_for_subscriber("storm").await;
+    let before = redis.proxy().connections();
     let away = Instant::now();
-    bed.server().kill();
+    redis.server().kill();
     sleep(Duration::from_millis(2_000)).await;
-    let attempts = bed.proxy().connections() - before;
+    let attempts = redis.proxy().connections() - before;
     let away = away.elapsed();
-    bed.server().restart_empty();
+    redis.server().restart_empty();
     // The backoff doubles from 10 ms to 1 s, and jitter may halve it. That allows about 11 attempts in two seconds for
     // each of three connections.
     let most = KEEPERS * 3 * (12 + away.as_secs().saturating_sub(2) * 2);
@@ -225,7 +227,7 @@ async fn a_restart_is_no_storm_of_connections() {
         }
     }
     for keeper in &keepers {
-        let mutex = bed.mutex(keeper, "together").max_wait(SOON);
+        let mutex = redis.mutex(keeper, "together").max_wait(SOON);
         soon("every keeper back", mutex.lock())
             .await
             .unwrap()
@@ -238,24 +240,24 @@ async fn a_restart_is_no_storm_of_connections() {
 /// No renewal succeeds, so the hold is lost at its deadline. The renewals that the server runs late do not revive it.
 #[test(multi_thread, timed = [(Redisson, Fault::Frozen)], long = [(Redisson, Fault::Paused), (Plain, Fault::Paused)])]
 async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it((layout, fault): (Layout, Fault)) {
-    let bed = Bed::new(layout);
-    let (keeper, other) = (bed.behind_proxy().await, bed.direct().await);
-    let guard = bed
+    let redis = ProxiedRedis::new(layout);
+    let (keeper, other) = (redis.behind_proxy().await, redis.direct().await);
+    let guard = redis
         .mutex(&keeper, "paused")
         .lease(Lease::renewed(ms(1_000)))
         .lock()
         .await
         .unwrap();
-    let (rule, started) = (fault.begin(&bed).await, Instant::now());
+    let (rule, started) = (fault.begin(&redis).await, Instant::now());
     wait_until("doubt", SOON, async || guard.state() != HoldState::Held).await;
     assert_eq!(guard.state(), HoldState::Doubtful, "time is still left");
     let reason = soon("the loss", guard.lost()).await;
     assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
     assert_in_time!(started.elapsed() < ms(1_400), "{:?}", started.elapsed());
-    let waiting = locking(&bed.mutex(&other, "paused"));
+    let waiting = locking(&redis.mutex(&other, "paused"));
     sleep(ms(200)).await;
     assert!(!waiting.is_finished());
-    fault.end(&bed, rule).await;
+    fault.end(&redis, rule).await;
     let (next, _) = soon("the lock after the pause", waiting).await.unwrap().unwrap();
     assert!(next.token() > guard.token());
     assert_lost!(guard.unlock().await, reason);
@@ -266,14 +268,14 @@ async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it((layout,
         Unlocked::Freed,
         "the clean-up left it alone"
     );
-    bed.nothing_is_left_of("paused").await;
+    redis.wait_for_cleanup("paused").await;
 }
 
 #[test(timed, multi_thread)]
 async fn an_outage_is_reported_with_the_address_and_the_name() {
-    let bed = Bed::new(Redisson);
-    let (keeper, wait) = (bed.behind_proxy().await, ms(600));
-    bed.server().freeze();
+    let redis = ProxiedRedis::new(Redisson);
+    let (keeper, wait) = (redis.behind_proxy().await, ms(600));
+    redis.server().freeze();
     let errors = <[Error; 10]>::from(tokio::join!(
         async { keeper.mutex("a").max_wait(wait).lock().await.unwrap_err() },
         async { (keeper.mutex("b").layout(Plain).max_wait(wait).lock().await).unwrap_err() },
@@ -284,11 +286,11 @@ async fn an_outage_is_reported_with_the_address_and_the_name() {
         async { keeper.semaphore("h").max_wait(wait).acquire().await.unwrap_err() },
         async { keeper.election("i").max_wait(wait).campaign().await.unwrap_err() },
         async { keeper.latch("j").max_wait(wait).wait().await.unwrap_err() },
-        async { (Keeper::connect(&format!("{}?connect-timeout=100ms", bed.url())).await).unwrap_err() },
+        async { (Keeper::connect(&format!("{}?connect-timeout=100ms", redis.url())).await).unwrap_err() },
     ));
     for error in &errors {
         assert!(
-            error.to_string().contains(&bed.proxy().address().to_string()),
+            error.to_string().contains(&redis.proxy().address().to_string()),
             "{error}"
         );
     }

@@ -10,10 +10,10 @@ use lockkeeper_testkit::{RedisFeature, RedisServer, free_address, wait_until};
 use redis::aio::MultiplexedConnection;
 use redis::cmd;
 
-use crate::fixture::bed::{locking, traffic};
 use crate::fixture::clock::SteeredClock;
+use crate::fixture::proxied_redis::{locking, traffic};
 use crate::fixture::scripts::{is_acquire, owners_and_numbers};
-use crate::fixture::{Bed, HOUR, LAYOUTS, SOON, ends_on_time, ms, soon, spawn};
+use crate::fixture::{HOUR, LAYOUTS, ProxiedRedis, SOON, assert_fails_on_time, ms, soon, spawn};
 
 /// A password that must not appear in any message.
 const CANARY: &str = "canary-5f2b";
@@ -26,9 +26,9 @@ async fn refused<T: Debug>(call: impl Future<Output = Result<T, Error>>) -> Refu
 }
 
 /// Asserts that no acquire was retried. A hedged request does not count, because it takes another connection.
-fn assert_no_retry(bed: &Bed) {
+fn assert_no_retry(redis: &ProxiedRedis) {
     let mut seen = HashSet::new();
-    for request in bed.proxy().log().iter().filter(|request| is_acquire(request)) {
+    for request in redis.proxy().log().iter().filter(|request| is_acquire(request)) {
         // The general script follows a small one that has declined.
         let script = request.argument(0).into_owned();
         let is_first = seen.insert((request.connection, script, owners_and_numbers(request).0));
@@ -38,8 +38,8 @@ fn assert_no_retry(bed: &Bed) {
 }
 
 /// Loads all scripts, so that no request is retried because its script was missing.
-async fn load_scripts(bed: &Bed) {
-    let loaded = Keeper::builder().load_scripts(&bed.server().url()).await;
+async fn load_scripts(redis: &ProxiedRedis) {
+    let loaded = Keeper::builder().load_scripts(&redis.server().url()).await;
     loaded.unwrap()[0].result.as_ref().unwrap();
 }
 
@@ -53,32 +53,34 @@ fn refusal_of(error: &Error) -> Refusal {
     }
 }
 
-async fn configure(bed: &Bed, name: &str, value: &str) {
-    let () = bed.ask(cmd("CONFIG").arg("SET").arg(name).arg(value)).await;
+async fn configure(redis: &ProxiedRedis, name: &str, value: &str) {
+    let () = redis.ask(cmd("CONFIG").arg("SET").arg(name).arg(value)).await;
 }
 
 #[test(multi_thread, wire = LAYOUTS)]
 async fn out_of_memory_refuses_acquires_and_nothing_else(layout: Layout) {
-    let bed = Bed::new(layout);
+    let redis = ProxiedRedis::new(layout);
     let clock = SteeredClock::running();
-    let keeper = bed.behind_proxy_with(Keeper::builder().clock(clock.clone()), "").await;
+    let keeper = redis
+        .behind_proxy_with(Keeper::builder().clock(clock.clone()), "")
+        .await;
     let lease = Lease::renewed(HOUR);
-    let guard = bed.mutex(&keeper, "full").lease(lease).lock().await.unwrap();
-    load_scripts(&bed).await;
-    configure(&bed, "maxmemory", "1").await;
-    bed.proxy().clear_log();
-    let other = bed.mutex(&keeper, "other").max_wait(HOUR);
+    let guard = redis.mutex(&keeper, "full").lease(lease).lock().await.unwrap();
+    load_scripts(&redis).await;
+    configure(&redis, "maxmemory", "1").await;
+    redis.proxy().clear_log();
+    let other = redis.mutex(&keeper, "other").max_wait(HOUR);
     assert_eq!(refused(other.try_lock()).await, Refusal::OutOfMemory);
     assert_eq!(refused(other.lock()).await, Refusal::OutOfMemory);
-    assert!(!bed.is_locked("other").await);
-    assert_no_retry(&bed);
-    clock.until_renewed(|| guard.remaining()).await;
+    assert!(!redis.is_locked("other").await);
+    assert_no_retry(&redis);
+    clock.wait_for_renewal(|| guard.remaining()).await;
     assert_eq!(guard.state(), HoldState::Held);
     guard.extend(HOUR * 2).await.unwrap();
-    assert!(bed.ttl("full").await > 7_000_000);
+    assert!(redis.ttl("full").await > 7_000_000);
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-    assert!(!bed.is_locked("full").await);
-    configure(&bed, "maxmemory", "0").await;
+    assert!(!redis.is_locked("full").await);
+    configure(&redis, "maxmemory", "0").await;
     drop(other.try_lock().await.unwrap());
 }
 
@@ -119,19 +121,19 @@ impl Condition {
     }
 
     /// Returns a connection for [`end`](Self::end), because a busy server refuses new ones.
-    async fn begin(self, bed: &Bed) -> MultiplexedConnection {
-        let mut admin = bed.server().connection().await;
+    async fn begin(self, redis: &ProxiedRedis) -> MultiplexedConnection {
+        let mut admin = redis.server().connection().await;
         match self {
             Self::Replica | Self::WithoutMaster => {
                 let serves = if self == Self::Replica { "yes" } else { "no" };
-                configure(bed, "replica-serve-stale-data", serves).await;
-                let () = bed
+                configure(redis, "replica-serve-stale-data", serves).await;
+                let () = redis
                     .ask(cmd("REPLICAOF").arg("127.0.0.1").arg(free_address().port()))
                     .await;
             }
             Self::Busy => {
-                configure(bed, "lua-time-limit", "50").await;
-                let (mut culprit, endless) = (bed.server().connection().await, "while true do end");
+                configure(redis, "lua-time-limit", "50").await;
+                let (mut culprit, endless) = (redis.server().connection().await, "while true do end");
                 spawn(async move { cmd("EVAL").arg(endless).arg(0).exec_async(&mut culprit).await });
                 wait_until("a busy server", SOON, async || {
                     let reported = cmd("PING").exec_async(&mut admin).await;
@@ -141,14 +143,14 @@ impl Condition {
             }
             Self::TooFewReplicas => {
                 RedisFeature::MinReplicasInScripts.require();
-                configure(bed, "min-replicas-to-write", "1").await;
+                configure(redis, "min-replicas-to-write", "1").await;
             }
             Self::CannotPersist => {
-                fs::create_dir(bed.server().folder().join("dump.rdb")).unwrap();
-                configure(bed, "save", "3600 1000000").await;
-                let () = bed.ask(&cmd("BGSAVE")).await;
+                fs::create_dir(redis.server().folder().join("dump.rdb")).unwrap();
+                configure(redis, "save", "3600 1000000").await;
+                let () = redis.ask(&cmd("BGSAVE")).await;
                 wait_until("a failed snapshot", SOON, async || {
-                    bed.server().info_field("persistence", "rdb_last_bgsave_status").await == "err"
+                    redis.server().info_field("persistence", "rdb_last_bgsave_status").await == "err"
                 })
                 .await;
             }
@@ -172,29 +174,29 @@ impl Condition {
 /// An acquire, an extension and a release are each retried until the server accepts them.
 #[test(multi_thread, wire = Condition::all_with(Layout::Redisson), stores = Condition::all_with(Layout::Plain))]
 async fn a_transient_refusal_is_waited_for((layout, condition): (Layout, Condition)) {
-    let bed = Bed::new(layout);
-    let keeper = bed.behind_proxy().await;
-    let mutex = |name| bed.mutex(&keeper, name);
+    let redis = ProxiedRedis::new(layout);
+    let keeper = redis.behind_proxy().await;
+    let mutex = |name| redis.mutex(&keeper, name);
     let lock = async |name| mutex(name).lease(Lease::fixed(HOUR)).lock().await.unwrap();
     let (held, unlocked) = (lock("held").await, lock("unlocked").await);
-    load_scripts(&bed).await;
-    let admin = condition.begin(&bed).await;
-    bed.proxy().clear_log();
-    let connections = bed.proxy().connections();
+    load_scripts(&redis).await;
+    let admin = condition.begin(&redis).await;
+    redis.proxy().clear_log();
+    let connections = redis.proxy().connections();
     let waiting = locking(&mutex("awaited").max_wait(HOUR));
     let extending = spawn(async move { held.extend(HOUR * 2).await.map(|()| held) });
     let unlocking = spawn(unlocked.unlock());
     wait_until("two refusals of each", SOON, async || {
         // A known replica gets no requests. Each retry opens a connection instead.
         if condition.refusal() == Refusal::ReadOnly {
-            return bed.proxy().connections() >= connections + 9;
+            return redis.proxy().connections() >= connections + 9;
         }
-        let [awaited, held, unlocked] = ["awaited", "held", "unlocked"].map(|name| traffic(bed.proxy(), name));
+        let [awaited, held, unlocked] = ["awaited", "held", "unlocked"].map(|name| traffic(redis.proxy(), name));
         awaited.acquires.min(held.renewals).min(unlocked.releases) >= 2
     })
     .await;
     assert!(!waiting.is_finished() && !extending.is_finished() && !unlocking.is_finished());
-    let log = bed.proxy().log();
+    let log = redis.proxy().log();
     assert!(log.iter().all(|request| request.command != "SCRIPT"), "{log:?}");
     condition.end(admin).await;
     assert_eq!(soon("the release", unlocking).await.unwrap().unwrap(), Unlocked::Freed);
@@ -204,45 +206,49 @@ async fn a_transient_refusal_is_waited_for((layout, condition): (Layout, Conditi
     let (guard, _) = soon("the lock", waiting).await.unwrap().unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     for name in ["awaited", "held", "unlocked"] {
-        bed.nothing_is_left_of(name).await;
+        redis.wait_for_cleanup(name).await;
     }
 }
 
 #[test(multi_thread, timed = Condition::all_with(Layout::Redisson), long = Condition::all_with(Layout::Plain))]
 async fn a_wait_that_ends_first_reports_the_refusal((layout, condition): (Layout, Condition)) {
-    let (bed, wait_timeout) = (Bed::new(layout), ms(400));
-    let keeper = bed.behind_proxy().await;
-    let admin = condition.begin(&bed).await;
-    let error = ends_on_time(wait_timeout, bed.mutex(&keeper, "short").max_wait(wait_timeout).lock()).await;
+    let (redis, wait_timeout) = (ProxiedRedis::new(layout), ms(400));
+    let keeper = redis.behind_proxy().await;
+    let admin = condition.begin(&redis).await;
+    let error = assert_fails_on_time(
+        wait_timeout,
+        redis.mutex(&keeper, "short").max_wait(wait_timeout).lock(),
+    )
+    .await;
     assert_eq!(refusal_of(&error), condition.refusal());
     let most = if condition.refusal() == Refusal::Durability {
         11
     } else {
         20
     };
-    assert!(traffic(bed.proxy(), "short").acquires <= most, "no storm");
+    assert!(traffic(redis.proxy(), "short").acquires <= most, "no storm");
     condition.end(admin).await;
-    bed.nothing_is_left_of("short").await;
+    redis.wait_for_cleanup("short").await;
 }
 
 /// LOADING, while the server slowly reads its data set.
 #[test(timed, multi_thread)]
 async fn a_loading_server_is_waited_for() {
-    let bed = Bed::new(Layout::Redisson);
-    let keeper = bed.behind_proxy().await;
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let keeper = redis.behind_proxy().await;
     let fill = "for i = 1, 3000 do redis.call('SET', 'fill:' .. i, string.rep('x', 1000)) end";
-    let () = bed.ask(cmd("EVAL").arg(fill).arg(0)).await;
-    configure(&bed, "loading-process-events-interval-bytes", "2048").await;
-    configure(&bed, "key-load-delay", "400").await;
-    let mut connection = bed.server().connection().await;
-    let mut probe = bed.server().connection().await;
+    let () = redis.ask(cmd("EVAL").arg(fill).arg(0)).await;
+    configure(&redis, "loading-process-events-interval-bytes", "2048").await;
+    configure(&redis, "key-load-delay", "400").await;
+    let mut connection = redis.server().connection().await;
+    let mut probe = redis.server().connection().await;
     let reload = spawn(async move { cmd("DEBUG").arg("RELOAD").exec_async(&mut connection).await });
     wait_until("a loading server", SOON, async || {
         let reported = cmd("GET").arg("x").query_async::<Option<String>>(&mut probe).await;
         reported.is_err_and(|error| error.code() == Some("LOADING"))
     })
     .await;
-    let error = bed
+    let error = redis
         .mutex(&keeper, "short")
         .max_wait(Duration::from_millis(400))
         .lock()
@@ -251,11 +257,11 @@ async fn a_loading_server_is_waited_for() {
     assert!(!error.is_busy(), "{error:?}");
     let guard = soon(
         "the lock afterwards",
-        bed.mutex(&keeper, "loaded").max_wait(SOON).lock(),
+        redis.mutex(&keeper, "loaded").max_wait(SOON).lock(),
     )
     .await
     .unwrap();
-    assert!(traffic(bed.proxy(), "loaded").acquires >= 2, "it was refused before");
+    assert!(traffic(redis.proxy(), "loaded").acquires >= 2, "it was refused before");
     guard.unlock().await.unwrap();
     soon("the end of the reload", reload).await.unwrap().unwrap();
 }
@@ -269,18 +275,18 @@ async fn a_missing_permission_is_reported_at_once(layout: Layout) {
         .user("weak", &format!("on >{CANARY} ~* &* +@all {write}"))
         .user("blind", &format!("on >{CANARY} ~elsewhere* &* +@all"))
         .start();
-    let bed = Bed::on(server, layout);
-    load_scripts(&bed).await;
+    let redis = ProxiedRedis::on(server, layout);
+    load_scripts(&redis).await;
     for user in ["mute", "weak", "blind"] {
-        let url = format!("redis://{user}:{CANARY}@{}/", bed.proxy().address());
+        let url = format!("redis://{user}:{CANARY}@{}/", redis.proxy().address());
         let keeper = Keeper::connect(&url).await.unwrap();
-        let mutex = bed.mutex(&keeper, "denied").max_wait(SOON);
-        bed.proxy().clear_log();
+        let mutex = redis.mutex(&keeper, "denied").max_wait(SOON);
+        redis.proxy().clear_log();
         for call in [mutex.try_lock().await, mutex.lock().await] {
             assert_eq!(refusal_of(&call.unwrap_err()), Refusal::Permission, "{user}");
         }
-        assert_no_retry(&bed);
-        wait_until("no lock", SOON, async || !bed.is_locked("denied").await).await;
+        assert_no_retry(&redis);
+        wait_until("no lock", SOON, async || !redis.is_locked("denied").await).await;
     }
 }
 
@@ -339,28 +345,28 @@ async fn a_user_that_was_disabled_is_reported_at_once() {
     let server = RedisServer::builder()
         .user("gone", &format!("on >{CANARY} ~* &* +@all"))
         .start();
-    let bed = Bed::on(server, Layout::Redisson);
-    let keeper = Keeper::connect(&format!("redis://gone:{CANARY}@{}/", bed.proxy().address()))
+    let redis = ProxiedRedis::on(server, Layout::Redisson);
+    let keeper = Keeper::connect(&format!("redis://gone:{CANARY}@{}/", redis.proxy().address()))
         .await
         .unwrap();
-    drop(bed.mutex(&keeper, "before").lock().await.unwrap());
-    let () = bed.ask(cmd("ACL").arg("SETUSER").arg("gone").arg("off")).await;
-    bed.proxy().reset_all();
-    let mutex = bed.mutex(&keeper, "after").max_wait(HOUR);
+    drop(redis.mutex(&keeper, "before").lock().await.unwrap());
+    let () = redis.ask(cmd("ACL").arg("SETUSER").arg("gone").arg("off")).await;
+    redis.proxy().reset_all();
+    let mutex = redis.mutex(&keeper, "after").max_wait(HOUR);
     // The reset may have hit an in-flight request, so the effect may be unknown.
     let error = soon("a refusal", mutex.lock()).await.unwrap_err();
     assert_eq!(refusal_of(&error), Refusal::Permission);
-    let () = bed.ask(cmd("ACL").arg("SETUSER").arg("gone").arg("on")).await;
+    let () = redis.ask(cmd("ACL").arg("SETUSER").arg("gone").arg("on")).await;
     drop(soon("the lock afterwards", mutex.lock()).await.unwrap());
 }
 
 /// `maxclients` is reached. This may be transient, so calls retry within their wait.
 #[test(wire, multi_thread)]
 async fn a_full_server_is_reported_and_waited_for() {
-    let bed = Bed::new(Layout::Redisson);
-    let keeper = bed.behind_proxy().await;
-    let mut admin = bed.server().connection().await;
-    let connected: usize = bed.server().client_list().await.len();
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let keeper = redis.behind_proxy().await;
+    let mut admin = redis.server().connection().await;
+    let connected: usize = redis.server().client_list().await.len();
     let limit = async |connection: &mut MultiplexedConnection, most: usize| {
         let mut command = cmd("CONFIG");
         command.arg("SET").arg("maxclients").arg(most);
@@ -373,7 +379,7 @@ async fn a_full_server_is_reported_and_waited_for() {
     .await;
     let list: String = cmd("CLIENT").arg("LIST").query_async(&mut admin).await.unwrap();
     limit(&mut admin, list.lines().count()).await;
-    let error = Keeper::connect(&bed.server().url()).await.unwrap_err();
+    let error = Keeper::connect(&redis.server().url()).await.unwrap_err();
     assert!(!error.is_busy(), "{error:?}");
     // The server closes the connection right after its error reply, which may get lost.
     let reported = matches!(
@@ -384,14 +390,14 @@ async fn a_full_server_is_reported_and_waited_for() {
         } | Error::Unreachable { .. }
     );
     assert!(reported, "{error:?}");
-    drop(bed.mutex(&keeper, "inside").lock().await.expect("who is in stays in"));
+    drop(redis.mutex(&keeper, "inside").lock().await.expect("who is in stays in"));
     // The limit comes first, because the release of that guard reconnects at once.
     limit(&mut admin, 1).await;
-    bed.proxy().reset_all();
-    let waiting = locking(&bed.mutex(&keeper, "outside").max_wait(SOON));
-    let before = bed.proxy().connections();
+    redis.proxy().reset_all();
+    let waiting = locking(&redis.mutex(&keeper, "outside").max_wait(SOON));
+    let before = redis.proxy().connections();
     wait_until("two attempts to connect", SOON, async || {
-        bed.proxy().connections() >= before + 2
+        redis.proxy().connections() >= before + 2
     })
     .await;
     assert!(!waiting.is_finished());

@@ -7,8 +7,8 @@ use lockkeeper::{Effect, Error, Keeper, Layout, Lease, Refusal};
 use lockkeeper_testkit::{RedisServer, free_address, wait_until};
 use redis::cmd;
 
-use crate::fixture::bed::locking;
-use crate::fixture::{Bed, HOUR, SOON, hour, hourly, runs, soon, succeeding};
+use crate::fixture::proxied_redis::locking;
+use crate::fixture::{HOUR, ProxiedRedis, SOON, hour, hourly, runs, soon, succeeding};
 
 /// Makes a server a replica that keeps its data, and never catches up.
 async fn demote(server: &RedisServer) {
@@ -17,21 +17,21 @@ async fn demote(server: &RedisServer) {
         .await;
 }
 
-/// Starts an empty replica, and leads the bed's new connections there.
-async fn divert(bed: &Bed) -> RedisServer {
+/// Starts an empty replica, and leads the proxy's new connections there.
+async fn divert(redis: &ProxiedRedis) -> RedisServer {
     let replica = RedisServer::start();
     demote(&replica).await;
-    bed.proxy().set_upstream(replica.address());
+    redis.proxy().set_upstream(replica.address());
     replica
 }
 
 /// A keeper whose connections lead to a replica. Those that it opens later reach the master.
-async fn keeper_on_replica(bed: &Bed) -> (Keeper, RedisServer) {
-    let replica = divert(bed).await;
-    let keeper = Keeper::connect(&bed.proxy().url()).await.unwrap();
+async fn keeper_on_replica(redis: &ProxiedRedis) -> (Keeper, RedisServer) {
+    let replica = divert(redis).await;
+    let keeper = Keeper::connect(&redis.proxy().url()).await.unwrap();
     assert!(!keeper.inspect("any").await.unwrap().is_held());
 
-    bed.proxy().set_upstream(bed.server().address());
+    redis.proxy().set_upstream(redis.server().address());
     (keeper, replica)
 }
 
@@ -53,15 +53,15 @@ fn assert_refused<T: Debug>(result: Result<T, Error>) {
 
 #[test(wire, multi_thread)]
 async fn calls_that_only_read_get_the_masters_data() {
-    let bed = Bed::new(Layout::Redisson);
-    let direct = Keeper::connect(&bed.server().url()).await.unwrap();
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let direct = Keeper::connect(&redis.server().url()).await.unwrap();
     let _term = direct.election("leader").campaign().await.unwrap();
     assert!(runs(&hourly(&direct, "job")).await.unwrap());
 
-    let (keeper, _replica) = keeper_on_replica(&bed).await;
+    let (keeper, _replica) = keeper_on_replica(&redis).await;
     assert!(keeper.election("leader").leader().await.unwrap().is_some());
 
-    let (keeper, replica) = keeper_on_replica(&bed).await;
+    let (keeper, replica) = keeper_on_replica(&redis).await;
     let scripts = replica.calls("evalsha").await;
     assert!(!runs(&hourly(&keeper, "job")).await.unwrap());
     assert_eq!(replica.calls("evalsha").await, scripts);
@@ -70,10 +70,10 @@ async fn calls_that_only_read_get_the_masters_data() {
 /// Without the master's mark, the loop would take the job for a new one, and wait for the next scheduled time.
 #[test(wire, multi_thread)]
 async fn a_repeated_job_catches_up_by_the_masters_mark() {
-    let bed = Bed::new(Layout::Redisson);
-    let direct = bed.cold().await;
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let direct = redis.cold().await;
     assert!(runs(&hourly(&direct, "job")).await.unwrap());
-    let (keeper, _replica) = keeper_on_replica(&bed).await;
+    let (keeper, _replica) = keeper_on_replica(&redis).await;
 
     let job = keeper.job("job").once_per(HOUR);
     let one_run = job.repeat(|_| succeeding(keeper.close().map(drop)));
@@ -84,23 +84,23 @@ async fn a_repeated_job_catches_up_by_the_masters_mark() {
 
 #[test(wire, multi_thread)]
 async fn any_mutex_finds_the_name_that_is_free_on_the_master() {
-    let bed = Bed::new(Layout::Redisson);
+    let redis = ProxiedRedis::new(Layout::Redisson);
     let names: Vec<_> = (0..50).map(|number| format!("worker:{number}")).collect();
     let replica = RedisServer::start();
     for name in &names {
-        for server in [bed.server(), &replica] {
+        for server in [redis.server(), &replica] {
             let () = server.query(cmd("HSET").arg((name, "other:1", 1))).await;
         }
     }
-    let () = bed.ask(cmd("DEL").arg("worker:7")).await;
+    let () = redis.ask(cmd("DEL").arg("worker:7")).await;
 
     demote(&replica).await;
-    bed.proxy().set_upstream(replica.address());
+    redis.proxy().set_upstream(replica.address());
     // The names are read on the background connection. A scan opens it, and a refused write would replace it.
     let builder = Keeper::builder().record_process(false);
-    let keeper = builder.connect(&bed.proxy().url()).await.unwrap();
+    let keeper = builder.connect(&redis.proxy().url()).await.unwrap();
     keeper.scan("nothing").unwrap().next().await.unwrap();
-    bed.proxy().set_upstream(bed.server().address());
+    redis.proxy().set_upstream(redis.server().address());
 
     let guard = keeper.any_mutex(&names).try_lock().await.unwrap();
 
@@ -109,9 +109,9 @@ async fn any_mutex_finds_the_name_that_is_free_on_the_master() {
 
 #[test(wire, multi_thread)]
 async fn a_replica_serves_only_inspections_until_it_is_promoted() {
-    let bed = Bed::new(Layout::Redisson);
-    let replica = divert(&bed).await;
-    let keeper = Keeper::connect(&bed.proxy().url()).await.unwrap();
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let replica = divert(&redis).await;
+    let keeper = Keeper::connect(&redis.proxy().url()).await.unwrap();
 
     assert_refused(keeper.optimistic().unwrap().update(&["stock"], |_, _| ()).await);
     assert_refused(keeper.force_unlock("a").await);
@@ -125,19 +125,19 @@ async fn a_replica_serves_only_inspections_until_it_is_promoted() {
 /// The master does not see a replica's subscribers, and would skip the waiter in each hand-off.
 #[test(wire, multi_thread)]
 async fn a_waiter_subscribes_on_the_master() {
-    let bed = Bed::new(Layout::Redisson);
-    let direct = Keeper::connect(&bed.server().url()).await.unwrap();
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let direct = Keeper::connect(&redis.server().url()).await.unwrap();
     let guard = direct.mutex("a").lock().await.unwrap();
-    let keeper = bed.behind_proxy().await;
+    let keeper = redis.behind_proxy().await;
     assert!(keeper.inspect("a").await.unwrap().is_held());
 
-    let replica = divert(&bed).await;
+    let replica = divert(&redis).await;
     let waiting = locking(&keeper.mutex("a"));
     wait_until("a handshake", SOON, async || replica.calls("time").await > 0).await;
-    bed.proxy().set_upstream(bed.server().address());
+    redis.proxy().set_upstream(redis.server().address());
 
     wait_until("a subscription", SOON, async || {
-        !bed.server().pubsub_channels().await.is_empty()
+        !redis.server().pubsub_channels().await.is_empty()
     })
     .await;
     drop(guard);
@@ -147,20 +147,20 @@ async fn a_waiter_subscribes_on_the_master() {
 /// Otherwise a job could get its lock from the new master, and read its mark from the old one.
 #[test(wire, multi_thread)]
 async fn a_demotion_that_one_connection_meets_replaces_the_others() {
-    let bed = Bed::new(Layout::Redisson);
-    let keeper = bed.behind_proxy().await;
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let keeper = redis.behind_proxy().await;
     let guard = keeper.mutex("a").lease(Lease::fixed(HOUR)).lock().await.unwrap();
     let promoted = RedisServer::start();
     let direct = Keeper::connect(&promoted.url()).await.unwrap();
     let _term = direct.election("leader").campaign().await.unwrap();
 
-    demote(bed.server()).await;
-    bed.proxy().set_upstream(promoted.address());
-    let connections = bed.proxy().connections();
+    demote(redis.server()).await;
+    redis.proxy().set_upstream(promoted.address());
+    let connections = redis.proxy().connections();
     // The release of a dropped guard takes the background connection.
     drop(guard);
     wait_until("a new connection", SOON, async || {
-        bed.proxy().connections() > connections
+        redis.proxy().connections() > connections
     })
     .await;
 

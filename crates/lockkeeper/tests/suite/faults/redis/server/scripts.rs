@@ -8,9 +8,9 @@ use lockkeeper::{HoldState, Keeper, Layout, Lease, Unlocked};
 use lockkeeper_testkit::{Matcher, Proxy};
 use redis::cmd;
 
-use crate::fixture::bed::locking;
 use crate::fixture::clock::SteeredClock;
-use crate::fixture::{Bed, HOUR, LAYOUTS, SOON, soon, until};
+use crate::fixture::proxied_redis::locking;
+use crate::fixture::{HOUR, LAYOUTS, ProxiedRedis, SOON, soon, wait_for};
 
 /// Each operation is one `EVALSHA`, or the three commands of a native release. No script's source is sent again.
 /// From mike-marcacci/node-redlock#77.
@@ -18,21 +18,21 @@ use crate::fixture::{Bed, HOUR, LAYOUTS, SOON, soon, until};
 /// It is timed, because a stall adds a hedged request.
 #[test(multi_thread, timed = LAYOUTS)]
 async fn calls_carry_hashes_and_few_bytes(layout: Layout) {
-    let bed = Bed::new(layout);
-    let keeper = bed.behind_proxy().await;
-    let mutex = bed.mutex(&keeper, "bytes");
-    bed.proxy().clear_log();
-    let requests = bed.proxy().requests();
+    let redis = ProxiedRedis::new(layout);
+    let keeper = redis.behind_proxy().await;
+    let mutex = redis.mutex(&keeper, "bytes");
+    redis.proxy().clear_log();
+    let requests = redis.proxy().requests();
     for _ in 0..100 {
         mutex.lock().await.unwrap().unlock().await.unwrap();
     }
     let per_pair = if layout == Layout::Plain { 2 } else { 4 };
-    assert_eq!(bed.proxy().requests() - requests, 100 * per_pair);
+    assert_eq!(redis.proxy().requests() - requests, 100 * per_pair);
     let guard = mutex.lock().await.unwrap();
     guard.extend(Duration::from_secs(40)).await.unwrap();
     guard.unlock().await.unwrap();
-    assert_eq!(bed.proxy().requests() - requests, 101 * per_pair + 1);
-    for request in bed.proxy().log() {
+    assert_eq!(redis.proxy().requests() - requests, 101 * per_pair + 1);
+    for request in redis.proxy().log() {
         assert!(
             ["EVALSHA", "HDEL", "PUBLISH", "EXISTS"].contains(&&*request.command),
             "{request:?}"
@@ -45,30 +45,34 @@ async fn calls_carry_hashes_and_few_bytes(layout: Layout) {
 /// Renewal and release reload flushed scripts. From mike-marcacci/node-redlock#77.
 #[test(wire, multi_thread)]
 async fn a_flush_while_held_is_not_noticed() {
-    let bed = Bed::new(Layout::Redisson);
+    let redis = ProxiedRedis::new(Layout::Redisson);
     let clock = SteeredClock::running();
-    let keeper = bed.behind_proxy_with(Keeper::builder().clock(clock.clone()), "").await;
-    let (other, lease) = (bed.direct().await, Lease::renewed(HOUR));
-    let guard = bed.mutex(&keeper, "flushed").lease(lease).lock().await.unwrap();
-    let flush = async || bed.ask::<()>(cmd("SCRIPT").arg("FLUSH")).await;
+    let keeper = redis
+        .behind_proxy_with(Keeper::builder().clock(clock.clone()), "")
+        .await;
+    let (other, lease) = (redis.direct().await, Lease::renewed(HOUR));
+    let guard = redis.mutex(&keeper, "flushed").lease(lease).lock().await.unwrap();
+    let flush = async || redis.ask::<()>(cmd("SCRIPT").arg("FLUSH")).await;
     flush().await;
-    clock.until_renewed(|| guard.remaining()).await;
+    clock.wait_for_renewal(|| guard.remaining()).await;
     assert_eq!(guard.state(), HoldState::Held);
-    assert!(bed.ttl("flushed").await > 0);
+    assert!(redis.ttl("flushed").await > 0);
     flush().await;
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     flush().await;
-    let guard = soon("the lock", bed.mutex(&other, "flushed").try_lock()).await.unwrap();
+    let guard = soon("the lock", redis.mutex(&other, "flushed").try_lock())
+        .await
+        .unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// In each round, one of four callers flushes the scripts while the others use them.
 #[test(wire, multi_thread)]
 async fn flushes_all_the_time_are_not_noticed() {
-    let bed = Bed::new(Layout::Redisson);
+    let redis = ProxiedRedis::new(Layout::Redisson);
     let (keepers, connection) = (
-        [bed.direct().await, bed.direct().await],
-        bed.server().connection().await,
+        [redis.direct().await, redis.direct().await],
+        redis.server().connection().await,
     );
     join_all((0..4).map(async |task| {
         let mutex = keepers[task % 2].mutex(format!("flushes{}", task / 2)).max_wait(SOON);
@@ -91,26 +95,26 @@ async fn flushes_all_the_time_are_not_noticed() {
 /// Whenever the script was loaded, it is flushed before the call that needs it.
 #[test(timed, multi_thread)]
 async fn a_flush_right_before_the_call_every_time_is_not_noticed() {
-    let bed = Bed::new(Layout::Redisson);
-    let keeper = bed.behind_proxy().await;
-    let mut connection = bed.server().connection().await;
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let keeper = redis.behind_proxy().await;
+    let mut connection = redis.server().connection().await;
     let mut flushes = 0;
     cmd("SCRIPT").arg("FLUSH").exec_async(&mut connection).await.unwrap();
     // Hold the reply to the load, so that the flush runs before the client's next request.
     let hold_next_load = || {
-        let loads = bed
+        let loads = redis
             .proxy()
             .log()
             .into_iter()
             .filter(|request| request.command == "SCRIPT");
         let last = loads.map(|request| request.number).max().unwrap_or_default();
         let later = Matcher::command("SCRIPT").when(move |request| request.number > last);
-        bed.proxy().on(later).nth(1).hold_replies()
+        redis.proxy().on(later).nth(1).hold_replies()
     };
     let mut load = hold_next_load();
-    let call = locking(&bed.mutex(&keeper, "worst").max_wait(SOON));
+    let call = locking(&redis.mutex(&keeper, "worst").max_wait(SOON));
     while flushes < 6 {
-        until("a load or the grant", async || {
+        wait_for("a load or the grant", async || {
             load.times_fired() > 0 || call.is_finished()
         })
         .await;
@@ -131,17 +135,17 @@ async fn a_flush_right_before_the_call_every_time_is_not_noticed() {
 /// From redis/redis-py#818.
 #[test(multi_thread, wire = LAYOUTS)]
 async fn every_prefix_of_requests_leaves_only_keys_that_end(layout: Layout) {
-    let bed = Bed::new(layout);
+    let redis = ProxiedRedis::new(layout);
     let mut seen = BTreeSet::new();
     let mut complete = false;
     for prefix in 1..=40 {
         // A new proxy, which clients of earlier rounds cannot use.
-        let proxy = Proxy::start(bed.server().address());
+        let proxy = Proxy::start(redis.server().address());
         let cut = proxy.on(Matcher::any()).nth(prefix).cut_after_request();
         let name = format!("prefix{prefix}");
         let client_run = async {
             let keeper = Keeper::connect(&proxy.url()).await?;
-            let mutex = bed.mutex(&keeper, &name);
+            let mutex = redis.mutex(&keeper, &name);
             let scope = lockkeeper::Scope::new();
             let guard = scope.lock(&mutex).await?;
             guard.extend(Duration::from_secs(35)).await?;
@@ -164,8 +168,8 @@ async fn every_prefix_of_requests_leaves_only_keys_that_end(layout: Layout) {
             }
         }
         drop(proxy);
-        for key in bed.server().keys().await {
-            let ttl = bed.ttl(&key).await;
+        for key in redis.server().keys().await {
+            let ttl = redis.ttl(&key).await;
             assert!(ttl != -1, "{key} never ends after {prefix} requests");
             if ttl > 0 && key.contains(&name) {
                 seen.insert(key.replace(&name, "NAME"));

@@ -9,8 +9,8 @@ use lockkeeper_testkit::{Matcher, wait_until};
 use redis::cmd;
 use tokio::task::JoinHandle;
 
-use crate::fixture::bed::locking;
-use crate::fixture::{Bed, SOON, soon};
+use crate::fixture::proxied_redis::locking;
+use crate::fixture::{ProxiedRedis, SOON, soon};
 
 /// Less than the second after which a waiter without a subscription retries.
 const MOMENT: Duration = Duration::from_millis(900);
@@ -25,13 +25,13 @@ struct Listening {
 }
 
 impl Listening {
-    async fn on(bed: &Bed, name: &str) -> Self {
-        let holder = bed.direct().await;
-        let waiter = bed.behind_proxy().await;
-        let guard = bed.mutex(&holder, name).lock().await.unwrap();
-        let waiting = locking(&bed.mutex(&waiter, name).max_wait(Duration::from_secs(60)));
-        bed.somebody_listens(name).await;
-        let log = bed.proxy().log();
+    async fn on(redis: &ProxiedRedis, name: &str) -> Self {
+        let holder = redis.direct().await;
+        let waiter = redis.behind_proxy().await;
+        let guard = redis.mutex(&holder, name).lock().await.unwrap();
+        let waiting = locking(&redis.mutex(&waiter, name).max_wait(Duration::from_secs(60)));
+        redis.wait_for_subscriber(name).await;
+        let log = redis.proxy().log();
         let connection = log
             .iter()
             .find(|request| request.command == "SUBSCRIBE")
@@ -46,107 +46,107 @@ impl Listening {
     }
 
     /// Waits until a new connection has resubscribed, while the lock is still held.
-    async fn is_replaced(&self, bed: &Bed) {
+    async fn is_replaced(&self, redis: &ProxiedRedis) {
         wait_until("another subscription", SOON, async || {
-            let log = bed.proxy().log();
+            let log = redis.proxy().log();
             let subscribe = |request: &&Arc<Request>| request.command == "SUBSCRIBE";
             log.iter()
                 .filter(subscribe)
                 .any(|request| request.connection > self.connection)
         })
         .await;
-        self.bury(bed);
+        self.bury(redis);
     }
 
     /// Closes the server's side of the black-holed connection, which still has the subscription.
-    fn bury(&self, bed: &Bed) {
-        bed.proxy().reset(&Matcher::any().on_connection(self.connection));
+    fn bury(&self, redis: &ProxiedRedis) {
+        redis.proxy().reset(&Matcher::any().on_connection(self.connection));
     }
 
     /// Asserts that a release wakes the waiter promptly, and that the next wait has a working subscription.
-    async fn recovers(self, bed: &Bed, name: &str) {
+    async fn recovers(self, redis: &ProxiedRedis, name: &str) {
         let connection = self.connection;
         self.guard.unlock().await.unwrap();
         let freed = Instant::now();
         let (guard, got) = soon("the freed lock", self.waiting).await.unwrap().unwrap();
         assert!(got - freed < Duration::from_secs(2), "{:?}", got - freed);
         guard.unlock().await.unwrap();
-        bed.proxy().reset(&Matcher::any().on_connection(connection));
-        let other = bed.direct().await;
-        let guard = bed.mutex(&other, name).lock().await.unwrap();
-        let waiting = locking(&bed.mutex(&self.waiter, name));
-        bed.somebody_listens(name).await;
+        redis.proxy().reset(&Matcher::any().on_connection(connection));
+        let other = redis.direct().await;
+        let guard = redis.mutex(&other, name).lock().await.unwrap();
+        let waiting = locking(&redis.mutex(&self.waiter, name));
+        redis.wait_for_subscriber(name).await;
         guard.unlock().await.unwrap();
         let freed = Instant::now();
         let (guard, got) = soon("the lock after its signal", waiting).await.unwrap().unwrap();
         assert!(got - freed < MOMENT, "{:?}", got - freed);
         guard.unlock().await.unwrap();
-        bed.nothing_is_left_of(name).await;
+        redis.wait_for_cleanup(name).await;
     }
 }
 
 /// The connection delivers neither messages nor errors. Only the heartbeat detects that. From redis-rs/redis-rs#404.
 #[test(timed, multi_thread)]
 async fn a_silent_signal_connection_is_found_out() {
-    let bed = Bed::new(Layout::Redisson);
-    let listening = Listening::on(&bed, "silent").await;
-    let hole = bed
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let listening = Listening::on(&redis, "silent").await;
+    let hole = redis
         .proxy()
         .on(Matcher::any().on_connection(listening.connection))
         .black_hole();
     hole.fired().await;
-    listening.is_replaced(&bed).await;
-    listening.recovers(&bed, "silent").await;
+    listening.is_replaced(&redis).await;
+    listening.recovers(&redis, "silent").await;
 }
 
 /// The release message itself is lost in the black hole. From redis-rs/redis-rs#404.
 #[test(timed, multi_thread)]
 async fn a_release_during_a_black_hole_is_found_within_two_probes() {
-    let bed = Bed::new(Layout::Redisson);
-    let listening = Listening::on(&bed, "dark").await;
-    let hole = bed
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let listening = Listening::on(&redis, "dark").await;
+    let hole = redis
         .proxy()
         .on(Matcher::any().on_connection(listening.connection))
         .black_hole();
     hole.fired().await;
-    listening.recovers(&bed, "dark").await;
+    listening.recovers(&redis, "dark").await;
 }
 
 /// The server closes a subscriber whose output is larger than its limit. From redis-rs/redis-rs#404.
 #[test(timed, multi_thread)]
 async fn a_signal_connection_closed_by_its_output_limit_is_replaced() {
-    let bed = Bed::new(Layout::Redisson);
-    let listening = Listening::on(&bed, "output").await;
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let listening = Listening::on(&redis, "output").await;
     let limit = "pubsub 1024 1024 1";
-    let () = bed
+    let () = redis
         .ask(cmd("CONFIG").arg("SET").arg("client-output-buffer-limit").arg(limit))
         .await;
-    let channel = bed.server().pubsub_channels().await.remove(0);
-    let reported: u64 = bed.ask(cmd("PUBLISH").arg(channel).arg("x".repeat(4 << 20))).await;
+    let channel = redis.server().pubsub_channels().await.remove(0);
+    let reported: u64 = redis.ask(cmd("PUBLISH").arg(channel).arg("x".repeat(4 << 20))).await;
     assert_eq!(reported, 1);
-    listening.is_replaced(&bed).await;
-    listening.recovers(&bed, "output").await;
+    listening.is_replaced(&redis).await;
+    listening.recovers(&redis, "output").await;
 }
 
 /// From redis-rs/redis-rs#404.
 #[test(timed, multi_thread)]
 async fn a_reset_signal_connection_is_replaced() {
-    let bed = Bed::new(Layout::Redisson);
-    let listening = Listening::on(&bed, "reset").await;
-    assert_eq!(bed.proxy().reset(&Matcher::subscribers()), 1);
-    listening.is_replaced(&bed).await;
-    listening.recovers(&bed, "reset").await;
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let listening = Listening::on(&redis, "reset").await;
+    assert_eq!(redis.proxy().reset(&Matcher::subscribers()), 1);
+    listening.is_replaced(&redis).await;
+    listening.recovers(&redis, "reset").await;
 }
 
 /// Subscriptions that are cut all the time cost speed at most.
 #[test(long, multi_thread)]
 async fn subscribers_killed_again_and_again_lose_no_wake_up() {
-    let bed = Bed::new(Layout::Redisson);
-    let keepers = [bed.direct().await, bed.direct().await];
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let keepers = [redis.direct().await, redis.direct().await];
     let work = async {
         let mut tasks = tokio::task::JoinSet::new();
         for task in 0..8 {
-            let mutex = bed.mutex(&keepers[task % 2], "killed").max_wait(SOON);
+            let mutex = redis.mutex(&keepers[task % 2], "killed").max_wait(SOON);
             tasks.spawn(async move {
                 for _ in 0..15 {
                     let guard = mutex.lock().await.expect("only slower");
@@ -166,11 +166,11 @@ async fn subscribers_killed_again_and_again_lose_no_wake_up() {
         tokio::select! {
             () = &mut work => break,
             () = tokio::time::sleep(Duration::from_millis(100)) => {
-                killed += bed.ask::<u64>(cmd("CLIENT").arg("KILL").arg("TYPE").arg("pubsub")).await;
+                killed += redis.ask::<u64>(cmd("CLIENT").arg("KILL").arg("TYPE").arg("pubsub")).await;
             }
         }
         assert_in_time!(started.elapsed() < SOON, "a wake-up was lost");
     }
     assert!(killed > 0, "nobody was killed: nothing was tried");
-    bed.nothing_is_left_of("killed").await;
+    redis.wait_for_cleanup("killed").await;
 }

@@ -6,17 +6,17 @@ use futures_util::future::select_all;
 use lockkeeper::{Keeper, Layout, Lease, MutexGuard, Unlocked};
 use lockkeeper_testkit::{Matcher, Rule, free_address, wait_until};
 
-use crate::fixture::{Bed, SOON, ms, soon};
+use crate::fixture::{ProxiedRedis, SOON, ms, soon};
 
 /// Black-holes all open connections.
-fn silence(bed: &Bed) -> Rule {
-    silence_until(bed, bed.proxy().connections())
+fn silence(redis: &ProxiedRedis) -> Rule {
+    silence_until(redis, redis.proxy().connections())
 }
 
 /// Black-holes all connections up to number `connections`.
-fn silence_until(bed: &Bed, connections: u64) -> Rule {
+fn silence_until(redis: &ProxiedRedis, connections: u64) -> Rule {
     let old = Matcher::any().when(move |request| request.connection <= connections);
-    bed.proxy().on(old).black_hole()
+    redis.proxy().on(old).black_hole()
 }
 
 /// Asserts that no hold is lost within `length`.
@@ -30,16 +30,16 @@ async fn are_kept(guards: &[MutexGuard], length: Duration) {
 /// For every lease length, renewal moves to a new connection in time, repeatedly.
 #[test(long, multi_thread)]
 async fn holds_outlive_silent_connections() {
-    let bed = Bed::new(Layout::Redisson);
+    let redis = ProxiedRedis::new(Layout::Redisson);
     let mut guards = Vec::new();
     for lease in [ms(500), ms(2_000), ms(7_000)] {
         // Use one keeper per hold, so that no hold profits from another's reconnect.
-        let mutex = bed.behind_proxy().await.mutex(format!("{lease:?}"));
+        let mutex = redis.behind_proxy().await.mutex(format!("{lease:?}"));
         guards.push(mutex.lease(Lease::renewed(lease)).lock().await.unwrap());
     }
     for _ in 0..3 {
         // The first new connection hangs too, as after a lost packet.
-        let silent = silence_until(&bed, bed.proxy().connections() + 1);
+        let silent = silence_until(&redis, redis.proxy().connections() + 1);
         are_kept(&guards, ms(3_000)).await;
         silent.fired().await;
     }
@@ -48,9 +48,9 @@ async fn holds_outlive_silent_connections() {
 /// No lock was held during the outage, so the keeper has not noticed that its renewal connection is dead.
 #[test(timed, multi_thread)]
 async fn the_next_hold_after_an_outage_survives() {
-    let bed = Bed::new(Layout::Redisson);
-    let mutex = bed.behind_proxy().await.mutex("next");
-    silence(&bed);
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let mutex = redis.behind_proxy().await.mutex("next");
+    silence(&redis);
     wait_until("a lock afterwards", SOON, async || mutex.try_lock().await.map(drop)).await;
     let guard = mutex.lease(Lease::renewed(ms(1_500))).lock().await.unwrap();
     are_kept(&[guard], ms(4_000)).await;
@@ -59,22 +59,22 @@ async fn the_next_hold_after_an_outage_survives() {
 /// Begins an outage in which the keeper's own thread tries to release a lock, and ends it just after an attempt.
 ///
 /// The pause before the next attempt has then grown beyond `lease`.
-async fn the_next_hold_survives(bed: &Bed, outage: impl FnOnce(), length: Duration, lease: Duration) {
-    let keeper = Keeper::connect(&format!("{}?connect-timeout=30s", bed.proxy().url())).await;
+async fn the_next_hold_survives(redis: &ProxiedRedis, outage: impl FnOnce(), length: Duration, lease: Duration) {
+    let keeper = Keeper::connect(&format!("{}?connect-timeout=30s", redis.proxy().url())).await;
     let keeper = keeper.unwrap();
-    let guard = bed.mutex(&keeper, "before").lock().await.unwrap();
+    let guard = redis.mutex(&keeper, "before").lock().await.unwrap();
     outage();
     drop(guard);
     tokio::time::sleep(length).await;
-    let hellos = || bed.proxy().requests_of("HELLO");
-    let (attempts, before) = (bed.proxy().connections(), hellos());
-    let has_failed = || hellos() > before || bed.proxy().open_connections() == 0;
+    let hellos = || redis.proxy().requests_of("HELLO");
+    let (attempts, before) = (redis.proxy().connections(), hellos());
+    let has_failed = || hellos() > before || redis.proxy().open_connections() == 0;
     wait_until("an attempt", SOON, async || {
-        bed.proxy().connections() > attempts && has_failed()
+        redis.proxy().connections() > attempts && has_failed()
     })
     .await;
-    bed.proxy().clear();
-    bed.proxy().set_upstream(bed.server().address());
+    redis.proxy().clear();
+    redis.proxy().set_upstream(redis.server().address());
 
     let guard = keeper.mutex("next").lease(Lease::renewed(lease)).lock().await.unwrap();
     are_kept(&[guard], lease * 3 / 2).await;
@@ -82,24 +82,24 @@ async fn the_next_hold_survives(bed: &Bed, outage: impl FnOnce(), length: Durati
 
 #[test(long, multi_thread)]
 async fn a_renewal_does_not_wait_for_an_attempt_from_an_outage() {
-    let bed = Bed::new(Layout::Redisson);
-    let outage = || drop(bed.proxy().on(Matcher::any()).black_hole());
-    the_next_hold_survives(&bed, outage, ms(3_000), ms(1_500)).await;
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let outage = || drop(redis.proxy().on(Matcher::any()).black_hole());
+    the_next_hold_survives(&redis, outage, ms(3_000), ms(1_500)).await;
 }
 
 #[test(timed, multi_thread)]
 async fn a_renewal_does_not_wait_for_the_backoff_from_an_outage() {
-    let bed = Bed::new(Layout::Redisson);
+    let redis = ProxiedRedis::new(Layout::Redisson);
     let outage = || {
-        bed.proxy().set_upstream(free_address());
-        bed.proxy().reset_all();
+        redis.proxy().set_upstream(free_address());
+        redis.proxy().reset_all();
     };
-    the_next_hold_survives(&bed, outage, ms(2_000), ms(500)).await;
+    the_next_hold_survives(&redis, outage, ms(2_000), ms(500)).await;
 }
 
 /// Black-holes the open connections and asserts that `call` still finishes within the response timeout.
-async fn around_the_silence<T>(bed: &Bed, what: &str, call: impl Future<Output = T>) -> T {
-    let silent = silence(bed);
+async fn around_the_silence<T>(redis: &ProxiedRedis, what: &str, call: impl Future<Output = T>) -> T {
+    let silent = silence(redis);
     let started = Instant::now();
     let outcome = soon(what, call).await;
     assert_in_time!(started.elapsed() < ms(2_000), "{what}: {:?}", started.elapsed());
@@ -109,29 +109,29 @@ async fn around_the_silence<T>(bed: &Bed, what: &str, call: impl Future<Output =
 
 #[test(timed, multi_thread)]
 async fn calls_find_their_way_around_a_silent_connection() {
-    let bed = Bed::new(Layout::Redisson);
-    let keeper = bed.behind_proxy().await;
-    let mutex = bed.mutex(&keeper, "found");
-    let guard = around_the_silence(&bed, "a try", mutex.try_lock()).await.unwrap();
-    around_the_silence(&bed, "an extension", guard.extend(ms(40_000)))
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let keeper = redis.behind_proxy().await;
+    let mutex = redis.mutex(&keeper, "found");
+    let guard = around_the_silence(&redis, "a try", mutex.try_lock()).await.unwrap();
+    around_the_silence(&redis, "an extension", guard.extend(ms(40_000)))
         .await
         .unwrap();
-    let seen = around_the_silence(&bed, "a check", keeper.inspect("found"))
+    let seen = around_the_silence(&redis, "a check", keeper.inspect("found"))
         .await
         .unwrap();
     assert_eq!(seen.holders[0].owner, guard.owner());
-    let freed = around_the_silence(&bed, "an unlock", guard.unlock()).await;
+    let freed = around_the_silence(&redis, "an unlock", guard.unlock()).await;
     assert_eq!(freed.unwrap(), Unlocked::Freed);
-    let guard = around_the_silence(&bed, "a lock", mutex.lock()).await.unwrap();
+    let guard = around_the_silence(&redis, "a lock", mutex.lock()).await.unwrap();
     let freeing = async {
         drop(guard);
-        wait_until("a free lock", SOON, async || !bed.is_locked("found").await).await;
+        wait_until("a free lock", SOON, async || !redis.is_locked("found").await).await;
     };
-    around_the_silence(&bed, "a drop", freeing).await;
+    around_the_silence(&redis, "a drop", freeing).await;
     // Wait for the earlier release, whose reply may still be in flight.
     mutex.lock().await.unwrap().unlock().await.unwrap();
     let short = mutex.max_wait(ms(500));
-    let guard = around_the_silence(&bed, "a short wait", short.lock()).await.unwrap();
+    let guard = around_the_silence(&redis, "a short wait", short.lock()).await.unwrap();
     guard.unlock().await.unwrap();
 }
 
@@ -139,46 +139,46 @@ async fn calls_find_their_way_around_a_silent_connection() {
 /// that is only slow.
 #[test(timed, multi_thread)]
 async fn a_silent_connection_is_replaced_though_nobody_waits_long() {
-    let bed = Bed::new(Layout::Redisson);
-    let keeper = bed.behind_proxy().await;
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let keeper = redis.behind_proxy().await;
     let (brief, dropped) = (
-        bed.mutex(&keeper, "brief").max_wait(ms(5)),
-        bed.mutex(&keeper, "dropped"),
+        redis.mutex(&keeper, "brief").max_wait(ms(5)),
+        redis.mutex(&keeper, "dropped"),
     );
-    silence(&bed);
+    silence(&redis);
     wait_until("an answer on a new connection", SOON, async || {
         brief.lock().await.map(drop)
     })
     .await;
-    silence(&bed);
+    silence(&redis);
     wait_until("an answer on a new connection", SOON, async || {
         tokio::time::timeout(ms(5), dropped.lock()).await.map(drop)
     })
     .await;
 
-    let slow = bed.proxy().on(Matcher::any()).delay_replies(ms(15));
-    let connections = bed.proxy().connections();
+    let slow = redis.proxy().on(Matcher::any()).delay_replies(ms(15));
+    let connections = redis.proxy().connections();
     for _ in 0..60 {
         drop(brief.lock().await);
         drop(tokio::time::timeout(ms(5), dropped.lock()).await);
     }
     assert!(slow.times_fired() > 0);
-    let made = bed.proxy().connections() - connections;
+    let made = redis.proxy().connections() - connections;
     assert!(made < 5, "it is slow, and well: {made}");
 }
 
 /// Each reply takes longer than the hedge delay, but comes before a new connection is open.
 #[test(timed, multi_thread)]
 async fn a_slow_server_keeps_its_connection() {
-    let bed = Bed::new(Layout::Redisson);
-    let latch = bed.behind_proxy().await.latch("slow");
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let latch = redis.behind_proxy().await.latch("slow");
     latch.count().await.unwrap();
-    let _slow = bed.proxy().on(Matcher::any()).delay_replies(ms(400));
-    bed.proxy().clear_log();
+    let _slow = redis.proxy().on(Matcher::any()).delay_replies(ms(400));
+    redis.proxy().clear_log();
     for _ in 0..5 {
         latch.count().await.unwrap();
     }
-    let log = bed.proxy().log();
+    let log = redis.proxy().log();
     let scripts = log.iter().filter(|request| request.command == "EVALSHA");
     let connections = Vec::from_iter(scripts.map(|request| request.connection));
     assert_eq!(connections, [connections[0]; 5]);

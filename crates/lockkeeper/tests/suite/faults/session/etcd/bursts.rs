@@ -6,23 +6,23 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::*;
-use crate::fixture::Site;
+use crate::fixture::RelayedNamespace;
 
 const BURST: usize = 5_000;
 
 /// Runs a burst on a keeper whose other hold must never be doubtful.
 ///
 /// The replies first come in waves, so the last callers wait for longer than a call may go without a reply.
-async fn on_a_slow_server(site: &Site, burst: impl AsyncFnOnce(&Keeper)) {
+async fn on_a_slow_server(namespace: &RelayedNamespace, burst: impl AsyncFnOnce(&Keeper)) {
     let builder = Keeper::builder().unreachable_after(Duration::from_secs(3));
-    let keeper = builder.connect(&site.relayed_url()).await.unwrap();
+    let keeper = builder.connect(&namespace.relayed_url()).await.unwrap();
     let unrelated = keeper.mutex("unrelated").lock().await.unwrap();
     let waves = async {
         for _ in 0..25 {
-            site.relay.hold_replies();
+            namespace.relay.hold_replies();
             sleep(Duration::from_millis(200)).await;
             let sent = keeper.round_trips();
-            site.relay.release();
+            namespace.relay.release();
             // On a busy machine, the relay could miss a pause of a fixed length. New requests show that it has not.
             let has_reacted = async {
                 while keeper.round_trips() == sent {
@@ -46,10 +46,10 @@ async fn on_a_slow_server(site: &Site, burst: impl AsyncFnOnce(&Keeper)) {
 
 #[test(long, multi_thread)]
 async fn thousands_of_fair_waiters_are_all_served() {
-    let site = Site::on(Store::Etcd).await;
-    let other = site.keeper().await;
+    let namespace = RelayedNamespace::on(Store::Etcd).await;
+    let other = namespace.keeper().await;
     let guard = other.fair_mutex("hot").lock().await.unwrap();
-    on_a_slow_server(&site, async |keeper| {
+    on_a_slow_server(&namespace, async |keeper| {
         let mutexes = (0..BURST).map(|_| keeper.fair_mutex("hot"));
         let mut waiters = JoinSet::from_iter(mutexes.map(async |mutex| mutex.lock().await?.unlock().await));
         while !(other.inspect("hot").await).is_ok_and(|state| state.waiting.len() == BURST) {
@@ -66,8 +66,8 @@ async fn thousands_of_fair_waiters_are_all_served() {
 
 #[test(long, multi_thread)]
 async fn thousands_of_tries_on_free_names_all_succeed() {
-    let site = Site::on(Store::Etcd).await;
-    on_a_slow_server(&site, async |keeper| {
+    let namespace = RelayedNamespace::on(Store::Etcd).await;
+    on_a_slow_server(&namespace, async |keeper| {
         let mutexes = (0..BURST).map(|number| keeper.mutex(format!("row{number}")));
         let tries = JoinSet::from_iter(mutexes.map(async |mutex| mutex.try_lock().await));
         let guards = tries.join_all().await.into_iter().map(Result::unwrap);
@@ -76,5 +76,5 @@ async fn thousands_of_tries_on_free_names_all_succeed() {
         assert!(failure.is_none(), "{failure:?}");
     })
     .await;
-    site.is_without("row").await;
+    namespace.wait_for_cleanup("row").await;
 }

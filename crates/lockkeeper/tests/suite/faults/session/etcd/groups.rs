@@ -10,7 +10,7 @@ use lockkeeper::{MutexGuard, Unlocked};
 
 use super::access::{assert_denied, with_user};
 use super::*;
-use crate::fixture::{LONG_TIMEOUT, Site};
+use crate::fixture::{LONG_TIMEOUT, RelayedNamespace};
 
 /// Further calls wait for a reply to one of so many requests.
 const SENDERS: u64 = 8;
@@ -54,8 +54,8 @@ async fn transactions_with(server: &Ensemble, code: &str) -> u64 {
 
 #[test(timed)]
 async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() {
-    let site = Site::on(Store::Etcd).await;
-    let (keeper, other) = (site.keeper().await, site.keeper().await);
+    let namespace = RelayedNamespace::on(Store::Etcd).await;
+    let (keeper, other) = (namespace.keeper().await, namespace.keeper().await);
     open_session(&keeper, Lease::default()).await.unlock().await.unwrap();
     wait_until("a group around the busy name", LONG_TIMEOUT, async || {
         let names = new_names();
@@ -72,7 +72,7 @@ async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() 
         was_inside && keeper.round_trips() - before <= CALLERS as u64 * 2 / 3
     })
     .await;
-    site.is_without("row").await;
+    namespace.wait_for_cleanup("row").await;
 }
 
 /// Older servers check no permissions inside a nested transaction.
@@ -123,41 +123,47 @@ async fn a_full_server_refuses_a_group_and_still_releases_its_names() {
 }
 
 /// The create revisions of the entries of the callers, one for each key.
-fn revisions(site: &Site) -> Vec<String> {
-    let fields = etcdctl(site.ensemble(), &format!("get --prefix -w fields {}", site.path("row")));
+fn revisions(namespace: &RelayedNamespace) -> Vec<String> {
+    let fields = etcdctl(
+        namespace.ensemble(),
+        &format!("get --prefix -w fields {}", namespace.path("row")),
+    );
     let lines = fields.lines().filter(|line| line.contains("CreateRevision"));
     lines.map(str::to_owned).collect()
 }
 
 #[test(timed, multi_thread)]
 async fn each_call_recovers_from_the_lost_reply_of_its_group() {
-    let site = Site::on(Store::Etcd).await;
-    let keeper = site.relayed(LASTING).await;
+    let namespace = RelayedNamespace::on(Store::Etcd).await;
+    let keeper = namespace.relayed(LASTING).await;
     open_session(&keeper, Lease::default()).await.unlock().await.unwrap();
     // Returns whether the lost replies included that of a group.
     let lose_grants = async || {
         let is_stuck = |stored: Vec<String>| {
             stored.len() == CALLERS - 1 || BTreeSet::from_iter(stored).len() as u64 >= SENDERS - 1
         };
-        wait_until("the grants", LONG_TIMEOUT, async || is_stuck(revisions(&site))).await;
-        let stored = revisions(&site);
-        site.lose_replies();
+        wait_until("the grants", LONG_TIMEOUT, async || is_stuck(revisions(&namespace))).await;
+        let stored = revisions(&namespace);
+        namespace.lose_replies();
         BTreeSet::from_iter(&stored).len() < stored.len()
     };
     let lose_releases = async || {
-        wait_until("a release", LONG_TIMEOUT, async || revisions(&site).len() < CALLERS - 1).await;
-        site.lose_replies();
+        wait_until("a release", LONG_TIMEOUT, async || {
+            revisions(&namespace).len() < CALLERS - 1
+        })
+        .await;
+        namespace.lose_replies();
     };
     wait_until("a lost group", LONG_TIMEOUT, async || {
         let names = new_names();
         let lock = async |name: &String| keeper.mutex(name).max_wait(LONG_TIMEOUT).lock().await;
-        site.relay.hold_replies();
+        namespace.relay.hold_replies();
         let (results, was_grouped) = tokio::join!(join_all(names.iter().map(lock)), lose_grants());
         let guards = unwrap_all(results);
-        assert_eq!(revisions(&site).len(), CALLERS - 1);
-        site.relay.hold_replies();
+        assert_eq!(revisions(&namespace).len(), CALLERS - 1);
+        namespace.relay.hold_replies();
         tokio::join!(unlock_all(guards), lose_releases());
-        assert_eq!(revisions(&site), [""; 0]);
+        assert_eq!(revisions(&namespace), [""; 0]);
         was_grouped
     })
     .await;

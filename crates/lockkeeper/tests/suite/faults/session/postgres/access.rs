@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use lockkeeper::{Credentials, Error, Keeper, Refusal, StoreUrl};
 use lockkeeper_testkit::{Authority, Identity, Need, PostgresServer, assert_invalid, needs, with_parameters};
 
-use super::{assert_refused, is_busy, lock, quiet, site, try_connect};
+use super::{assert_refused, is_busy, lock, namespace, quiet, try_connect};
 
 #[track_caller]
 fn assert_tls_fault(result: Result<Keeper, Error>, expected: &str) {
@@ -118,7 +118,7 @@ async fn a_certificate_that_is_its_own_authority_still_expires() {
 
 #[test(stores, multi_thread)]
 async fn a_server_without_tls_is_rejected_only_on_request() {
-    let url = site().await.url();
+    let url = namespace().await.url();
     quiet(&with_parameters(&url, "sslmode=prefer")).await;
     assert_tls_fault(try_connect(&with_parameters(&url, "sslmode=require")).await, "not TLS");
 }
@@ -157,9 +157,9 @@ async fn a_changed_password_is_fetched_for_the_next_connection() {
 
 #[test(stores, multi_thread)]
 async fn each_form_of_the_url_leads_to_the_same_locks() {
-    let site = site().await;
-    let _guard = lock(&quiet(&site.url()).await, "a").await;
-    let (server, schema) = (site.postgres(), &site.root);
+    let namespace = namespace().await;
+    let _guard = lock(&quiet(&namespace.url()).await, "a").await;
+    let (server, schema) = (namespace.postgres(), &namespace.root);
     let (folder, port) = (server.folder().to_str().unwrap(), server.address().port());
     for url in [
         format!("postgresql:///postgres?host={folder}&port={port}&user=postgres"),
@@ -213,7 +213,7 @@ fn a_setting_that_cannot_be_followed_is_rejected() {
 
 #[test(stores, multi_thread)]
 async fn a_missing_database_or_role_is_named() {
-    let url = site().await.url();
+    let url = namespace().await.url();
     let without = async |parameter| try_connect(&with_parameters(&url, parameter)).await;
     assert_refused(
         without("dbname=shop").await,
@@ -229,9 +229,9 @@ async fn a_missing_database_or_role_is_named() {
 
 #[test(stores, multi_thread)]
 async fn a_server_without_free_connections_says_so() {
-    let site = site().await;
-    let role = &site.root;
-    site.sql(&format!("CREATE USER {role} CONNECTION LIMIT 0")).await;
-    let refused = try_connect(&with_parameters(&site.url(), &format!("user={role}"))).await;
+    let namespace = namespace().await;
+    let role = &namespace.root;
+    namespace.sql(&format!("CREATE USER {role} CONNECTION LIMIT 0")).await;
+    let refused = try_connect(&with_parameters(&namespace.url(), &format!("user={role}"))).await;
     assert_refused(refused, Refusal::TooManyClients, "four connections");
 }

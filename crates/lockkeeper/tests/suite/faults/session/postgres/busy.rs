@@ -8,8 +8,11 @@ use lockkeeper_testkit::{Need, Pgpool, PostgresServer, Relay, Replication, State
 use tokio::time::{sleep, timeout};
 
 use super::roles::{Database, HELD, OWNER, READER, SUPERUSER, look_at, url_for};
-use super::{LONG_TIMEOUT, Site, assert_refused, beating, enqueue, lock, next_heartbeat, quiet, site, try_connect};
-use crate::fixture::{HOUR, soon, spawn, until};
+use super::{
+    LONG_TIMEOUT, RelayedNamespace, assert_refused, beating, enqueue, lock, namespace, next_heartbeat, quiet,
+    try_connect,
+};
+use crate::fixture::{HOUR, soon, spawn, wait_for};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Link {
@@ -18,18 +21,18 @@ enum Link {
 }
 
 /// A server, a relay before it that can delay each statement, and the network that leads to that relay.
-async fn slow_site() -> (Site, StatementRelay, Relay) {
-    let site = site().await;
-    let pooler = StatementRelay::start(site.postgres().address()).await;
+async fn slow_namespace() -> (RelayedNamespace, StatementRelay, Relay) {
+    let namespace = namespace().await;
+    let pooler = StatementRelay::start(namespace.postgres().address()).await;
     let network = Relay::start(pooler.address());
-    (site, pooler, network)
+    (namespace, pooler, network)
 }
 
 /// The delay is longer than the default response timeout, and shorter than a tenth of the default lease.
 #[test(long = [Link::Kept, Link::Cut], multi_thread)]
 async fn a_hold_survives_when_every_statement_is_slow(link: Link) {
-    let (site, pooler, network) = slow_site().await;
-    let keeper = Keeper::connect(&site.url_of(&[network.address()])).await.unwrap();
+    let (namespace, pooler, network) = slow_namespace().await;
+    let keeper = Keeper::connect(&namespace.url_of(&[network.address()])).await.unwrap();
     let guard = keeper.mutex("a").lock().await.unwrap();
     pooler.delay_each_by(Duration::from_millis(2_650));
     if link == Link::Cut {
@@ -40,7 +43,7 @@ async fn a_hold_survives_when_every_statement_is_slow(link: Link) {
     let _second = keeper.mutex("b").max_wait(LONG_TIMEOUT).lock().await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);
     drop(guard);
-    site.is_without("a").await;
+    namespace.wait_for_cleanup("a").await;
 }
 
 /// What a keeper has when its pooler becomes slow.
@@ -55,9 +58,9 @@ enum Warmth {
 #[test(timed = [Warmth::Session], long = [Warmth::Nothing, Warmth::Connection, Warmth::SessionWithoutConnection], multi_thread)]
 async fn a_free_name_is_locked_when_every_statement_is_slow(warmth: Warmth) {
     const DELAY: Duration = Duration::from_millis(2_650);
-    let (site, pooler, network) = slow_site().await;
-    let _installer = quiet(&site.url()).await;
-    let url = site.url_of(&[network.address()]);
+    let (namespace, pooler, network) = slow_namespace().await;
+    let _installer = quiet(&namespace.url()).await;
+    let url = namespace.url_of(&[network.address()]);
     let keeper = if warmth == Warmth::Nothing {
         pooler.delay_each_by(DELAY);
         Keeper::connect_lazy(&url).unwrap()
@@ -147,7 +150,7 @@ async fn short_lived_keepers_leave_few_backends_while_the_standby_is_away() {
         join_all((0..5).map(run)).await;
     }
     let backends = format!("SELECT wait_event FROM pg_stat_activity WHERE usename = '{OWNER}'");
-    until("at most four backends", async || {
+    wait_for("at most four backends", async || {
         let left = database.admin.sql(&backends).await;
         if left.len() <= 4 { Ok(()) } else { Err(left) }
     })
@@ -179,8 +182,8 @@ async fn a_live_holder_keeps_its_lock_after_the_clock_steps_back() {
 
 #[test(long, multi_thread)]
 async fn a_waiter_for_any_of_many_names_wakes_promptly() {
-    let site = site().await;
-    let (holder, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
+    let namespace = namespace().await;
+    let (holder, other) = (quiet(&namespace.url()).await, quiet(&namespace.url()).await);
     let names = Vec::from_iter((0..1_024).map(|number| format!("slot{number}")));
     let mut guards = join_all(names.iter().map(|name| lock(&holder, name))).await;
     let mut delays = Vec::new();
@@ -200,11 +203,11 @@ async fn a_waiter_for_any_of_many_names_wakes_promptly() {
 
 #[test(timed, multi_thread)]
 async fn a_short_hold_survives_a_new_connection_that_is_never_answered() {
-    let site = site().await;
-    let guard = beating(&site.url_of(&[site.relay.address()]), "a", 2).await;
+    let namespace = namespace().await;
+    let guard = beating(&namespace.url_of(&[namespace.relay.address()]), "a", 2).await;
     next_heartbeat(&guard).await;
-    site.relay.swallow_connections(1);
-    site.relay.cut();
+    namespace.relay.swallow_connections(1);
+    namespace.relay.cut();
     let loss = timeout(Duration::from_secs(3), guard.lost()).await;
     assert!(loss.is_err(), "{loss:?}");
 }
@@ -212,36 +215,38 @@ async fn a_short_hold_survives_a_new_connection_that_is_never_answered() {
 /// With the pauses that other calls make, so many attempts would outlast the lease.
 #[test(timed, multi_thread)]
 async fn a_heartbeat_reconnects_at_its_own_pace_during_a_restart() {
-    let site = site().await;
-    let guard = beating(&site.url_of(&[site.relay.address()]), "a", 4).await;
+    let namespace = namespace().await;
+    let guard = beating(&namespace.url_of(&[namespace.relay.address()]), "a", 4).await;
     next_heartbeat(&guard).await;
-    site.relay.refuse_connections(15);
-    site.relay.cut();
+    namespace.relay.refuse_connections(15);
+    namespace.relay.cut();
     let loss = timeout(Duration::from_secs(5), guard.lost()).await;
     assert!(loss.is_err(), "{loss:?}");
 }
 
 #[test(timed = [3_u64], long = [11_u64], multi_thread)]
 async fn a_heartbeat_adds_few_logins_to_a_server_that_answers_none(seconds: u64) {
-    let site = site().await;
-    let keeper = Keeper::connect(&site.url_of(&[site.relay.address()])).await.unwrap();
+    let namespace = namespace().await;
+    let keeper = Keeper::connect(&namespace.url_of(&[namespace.relay.address()]))
+        .await
+        .unwrap();
     let lease = Lease::fixed(Duration::from_secs(seconds));
     let guard = keeper.mutex("a").lease(lease).lock().await.unwrap();
     guard.extend(HOUR).await.unwrap();
     next_heartbeat(&guard).await;
-    let before = site.relay.accepted();
-    site.relay.swallow_connections(100);
-    site.relay.cut();
+    let before = namespace.relay.accepted();
+    namespace.relay.swallow_connections(100);
+    namespace.relay.cut();
     guard.lost().await;
-    let logins = site.relay.accepted() - before;
+    let logins = namespace.relay.accepted() - before;
     // The pool and the heartbeat each start one about every two seconds.
     assert!(logins as u64 <= seconds + 1, "{logins}");
 }
 
 #[test(long, multi_thread)]
 async fn the_heartbeats_of_other_leases_cost_no_hold_on_a_slow_server() {
-    let (site, pooler, network) = slow_site().await;
-    let keeper = try_connect(&site.url_of(&[network.address()])).await.unwrap();
+    let (namespace, pooler, network) = slow_namespace().await;
+    let keeper = try_connect(&namespace.url_of(&[network.address()])).await.unwrap();
     let mut guards = Vec::new();
     for seconds in 6..12 {
         let lease = Lease::renewed(Duration::from_secs(seconds));
@@ -260,8 +265,8 @@ async fn the_heartbeats_of_other_leases_cost_no_hold_on_a_slow_server() {
 
 #[test(long = [Link::Kept, Link::Cut], multi_thread)]
 async fn a_silent_connection_is_replaced_in_time_after_a_slow_reply(link: Link) {
-    let (site, pooler, network) = slow_site().await;
-    let keeper = quiet(&site.url_of(&[network.address()])).await;
+    let (namespace, pooler, network) = slow_namespace().await;
+    let keeper = quiet(&namespace.url_of(&[network.address()])).await;
     pooler.delay_each_by(Duration::from_millis(1_800));
     let _first = lock(&keeper, "a").await;
     pooler.delay_each_by(Duration::from_secs(3));
@@ -283,8 +288,8 @@ async fn a_silent_connection_is_replaced_in_time_after_a_slow_reply(link: Link) 
 /// A statement that outlasts twice the response timeout is given up, so the server may then count as unreachable.
 #[test(long = [3_u64, 5], multi_thread)]
 async fn the_wait_at_an_open_latch_ends_when_every_statement_is_slow(seconds: u64) {
-    let (site, pooler, network) = slow_site().await;
-    let keeper = try_connect(&site.url_of(&[network.address()])).await.unwrap();
+    let (namespace, pooler, network) = slow_namespace().await;
+    let keeper = try_connect(&namespace.url_of(&[network.address()])).await.unwrap();
     let _guard = keeper.mutex("a").lock().await.unwrap();
     pooler.delay_each_by(Duration::from_secs(seconds));
     let end = timeout(Duration::from_secs(45), keeper.latch("l").wait()).await;
@@ -296,8 +301,8 @@ async fn the_wait_at_an_open_latch_ends_when_every_statement_is_slow(seconds: u6
 
 #[test(long, multi_thread)]
 async fn the_first_call_on_a_new_connection_to_a_slow_server_does_not_time_out() {
-    let (site, pooler, network) = slow_site().await;
-    let keeper = quiet(&site.url_of(&[network.address()])).await;
+    let (namespace, pooler, network) = slow_namespace().await;
+    let keeper = quiet(&namespace.url_of(&[network.address()])).await;
     pooler.delay_each_by(Duration::from_millis(1_100));
     let _first = lock(&keeper, "a").await;
     pooler.delay_each_by(Duration::from_millis(1_300));
@@ -305,5 +310,5 @@ async fn the_first_call_on_a_new_connection_to_a_slow_server_does_not_time_out()
     sleep(Duration::from_millis(300)).await;
     let _second = lock(&keeper, "b").await;
     // A write without a reply would have ended the generation.
-    assert_eq!(site.sql("SELECT generation FROM lockkeeper.session").await, ["0"]);
+    assert_eq!(namespace.sql("SELECT generation FROM lockkeeper.session").await, ["0"]);
 }

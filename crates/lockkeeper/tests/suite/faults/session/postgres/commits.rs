@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::yield_now;
 
-use super::{Duration, LONG_TIMEOUT, Lease, enqueue, is_busy, lock, mutex, quiet, site, try_connect};
+use super::{Duration, LONG_TIMEOUT, Lease, enqueue, is_busy, lock, mutex, namespace, quiet, try_connect};
 use crate::fixture::{soon, spawn};
 
 /// Part of each request that adds the entry of a mutex.
@@ -19,12 +19,12 @@ const ADDITION: &str = ".add_v1(";
 /// Without the lock on the name's slot, both would find the count 5.
 #[test(stores, multi_thread)]
 async fn a_condition_is_checked_only_after_the_change_before_it() {
-    let site = site().await;
-    let latches = join_all([(); 2].map(async |()| quiet(&site.url()).await.latch("l"))).await;
+    let namespace = namespace().await;
+    let latches = join_all([(); 2].map(async |()| quiet(&namespace.url()).await.latch("l"))).await;
     latches[0].try_set_count(5).await.unwrap();
-    let stall = site.stall_writes("counter").await;
+    let stall = namespace.stall_writes("counter").await;
     let (one, two, ()) = tokio::join!(latches[0].count_down(), latches[1].count_down(), async {
-        site.has_blocked_backends(2).await;
+        namespace.has_blocked_backends(2).await;
         drop(stall);
     });
     assert_eq!(
@@ -67,10 +67,13 @@ async fn relay_until_addition(listener: TcpListener, server: SocketAddr, is_sile
 /// A function would commit only at the `Sync`, and keep the name's slot locked. From liquibase/liquibase#872.
 #[test(long, multi_thread)]
 async fn a_link_that_falls_silent_within_a_request_costs_one_session_timeout() {
-    let (site, listener) = (site().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
-    let (url, is_silent) = (site.url_of(&[listener.local_addr().unwrap()]), AtomicBool::new(false));
+    let (namespace, listener) = (namespace().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (url, is_silent) = (
+        namespace.url_of(&[listener.local_addr().unwrap()]),
+        AtomicBool::new(false),
+    );
     let test = async {
-        let (other, vanishing) = (quiet(&site.url()).await, try_connect(&url).await.unwrap());
+        let (other, vanishing) = (quiet(&namespace.url()).await, try_connect(&url).await.unwrap());
         let _call = spawn(async move {
             vanishing
                 .mutex("a")
@@ -79,12 +82,12 @@ async fn a_link_that_falls_silent_within_a_request_costs_one_session_timeout() {
                 .await
         });
         let entries = "SELECT count(*) FROM lockkeeper.entry WHERE name = 'a'";
-        soon("the commit", site.wait_for_rows(entries, &["1"])).await;
+        soon("the commit", namespace.wait_for_rows(entries, &["1"])).await;
         assert!(is_silent.load(Ordering::SeqCst));
         drop(lock(&other, "a").await);
     };
     tokio::select! {
-        () = relay_until_addition(listener, site.postgres().address(), &is_silent) => panic!("the relay has failed"),
+        () = relay_until_addition(listener, namespace.postgres().address(), &is_silent) => panic!("the relay has failed"),
         () = test => {}
     }
 }
@@ -92,37 +95,38 @@ async fn a_link_that_falls_silent_within_a_request_costs_one_session_timeout() {
 /// From transact-rs/sqlx#4198.
 #[test(stores, multi_thread)]
 async fn a_cancelled_acquire_that_arrives_late_is_refused() {
-    let site = site().await;
-    let keeper = quiet(&site.relayed_url()).await;
-    site.relay.hold_requests_from(ADDITION);
+    let namespace = namespace().await;
+    let keeper = quiet(&namespace.relayed_url()).await;
+    namespace.relay.hold_requests_from(ADDITION);
     tokio::select! {
         _ = lock(&keeper, "a") => panic!("the request was not held"),
-        () = wait_until("the request", LONG_TIMEOUT, async || site.relay.held_bytes() > 0) => {}
+        () = wait_until("the request", LONG_TIMEOUT, async || namespace.relay.held_bytes() > 0) => {}
     }
-    let stranded = site.sql("SELECT now()").await.remove(0);
-    site.relay.strand();
+    let stranded = namespace.sql("SELECT now()").await.remove(0);
+    namespace.relay.strand();
     let has_settled = "SELECT bool_or(generation > 0) FROM lockkeeper.session";
-    site.wait_for_rows(has_settled, &["t"]).await;
+    namespace.wait_for_rows(has_settled, &["t"]).await;
     assert!(!is_busy(&keeper, "a").await);
 
-    site.relay.release();
+    namespace.relay.release();
     let is_late = format!("state = 'idle' AND backend_start < '{stranded}' AND query_start > '{stranded}'");
-    site.wait_for_rows(&site.backends("count(*) > 0", &is_late), &["t"])
+    namespace
+        .wait_for_rows(&namespace.backends("count(*) > 0", &is_late), &["t"])
         .await;
-    assert_eq!(site.postgres_names("a").await, [""; 0]);
+    assert_eq!(namespace.postgres_names("a").await, [""; 0]);
 }
 
 /// A keeper that looked for the entry now would not find it, and never remove it.
 #[test(stores, multi_thread)]
 async fn a_cancelled_acquire_that_still_runs_is_awaited_and_undone() {
-    let site = site().await;
-    let keeper = quiet(&site.relayed_url()).await;
-    let stall = site.stall_writes("entry").await;
+    let namespace = namespace().await;
+    let keeper = quiet(&namespace.relayed_url()).await;
+    let stall = namespace.stall_writes("entry").await;
     tokio::select! {
         _ = lock(&keeper, "a") => panic!("the request was not stalled"),
-        () = site.has_blocked_backends(1) => {}
+        () = namespace.has_blocked_backends(1) => {}
     }
-    site.relay.cut();
+    namespace.relay.cut();
     // The keeper cannot end the generation while a commit of that generation runs.
     let generations = "SELECT max(generation) FROM lockkeeper.session";
     let before = keeper.round_trips();
@@ -130,18 +134,20 @@ async fn a_cancelled_acquire_that_still_runs_is_awaited_and_undone() {
         keeper.round_trips() > before + 1
     })
     .await;
-    assert_eq!(site.sql(generations).await, ["0"]);
+    assert_eq!(namespace.sql(generations).await, ["0"]);
     drop(stall);
-    drop(lock(&quiet(&site.url()).await, "a").await);
+    drop(lock(&quiet(&namespace.url()).await, "a").await);
 }
 
 /// A standby that has missed these tokens starts at its clock, so their lead must grow slowly.
 #[test(stores, multi_thread)]
 async fn tokens_that_lead_the_clock_come_in_small_blocks() {
-    let site = site().await;
-    let keepers = [quiet(&site.url()).await, quiet(&site.url()).await];
+    let namespace = namespace().await;
+    let keepers = [quiet(&namespace.url()).await, quiet(&namespace.url()).await];
     lock(&keepers[0], "a").await.unlock().await.unwrap();
-    site.sql("UPDATE lockkeeper.counter SET last = last + 3600e6").await;
+    namespace
+        .sql("UPDATE lockkeeper.counter SET last = last + 3600e6")
+        .await;
     let tokens = Mutex::new(Vec::new());
     join_all(keepers.iter().cycle().take(100).map(async |keeper| {
         let guard = lock(keeper, "a").await;
@@ -212,14 +218,18 @@ async fn a_contended_lock_lets_an_index_be_built_concurrently() {
 /// A backend that waited without a timeout would outlive its connection, and each retry would add another.
 #[test(stores = [("entry", "transact"), ("counter", "open")], multi_thread)]
 async fn a_step_gives_up_on_a_locked_table_and_blames_no_standby((table, step): (&'static str, &'static str)) {
-    let site = site().await;
-    site.postgres()
-        .sql(&lockkeeper::postgres::schema(&site.root).unwrap())
+    let namespace = namespace().await;
+    namespace
+        .postgres()
+        .sql(&lockkeeper::postgres::schema(&namespace.root).unwrap())
         .await;
-    let (vacuum, client) = (site.postgres().client().await, site.postgres().client().await);
-    vacuum.sql(&format!("BEGIN; LOCK {}.{table}", site.root)).await;
+    let (vacuum, client) = (namespace.postgres().client().await, namespace.postgres().client().await);
+    vacuum.sql(&format!("BEGIN; LOCK {}.{table}", namespace.root)).await;
     let request = r#"{"ms": 1, "locks": [], "reads": [{"name": "a"}]}"#;
-    let call = format!("CALL {}.perform_v1(NULL, 1, '{step}', '{request}', NULL)", site.root);
+    let call = format!(
+        "CALL {}.perform_v1(NULL, 1, '{step}', '{request}', NULL)",
+        namespace.root
+    );
     assert_eq!(
         soon("the timeout", client.try_sql(&call)).await.unwrap_err().code,
         "55P03"
@@ -229,15 +239,18 @@ async fn a_step_gives_up_on_a_locked_table_and_blames_no_standby((table, step): 
 /// Two inserts of one session can meet in its second unique index. A trigger stands in for that narrow race.
 #[test(stores, multi_thread)]
 async fn a_collision_of_two_inserts_of_one_session_is_retried() {
-    let site = site().await;
-    let _first = lock(&quiet(&site.url()).await, "a").await;
+    let namespace = namespace().await;
+    let _first = lock(&quiet(&namespace.url()).await, "a").await;
     let collide_once = "CREATE SEQUENCE lockkeeper.inserts;
         CREATE FUNCTION lockkeeper.collide() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
             IF nextval('lockkeeper.inserts') = 1 THEN RAISE unique_violation USING TABLE = TG_TABLE_NAME; END IF;
             RETURN NULL;
         END $$;
         CREATE TRIGGER collide BEFORE INSERT ON lockkeeper.session EXECUTE FUNCTION lockkeeper.collide()";
-    site.sql(collide_once).await;
-    let _second = lock(&try_connect(&site.url()).await.unwrap(), "b").await;
-    assert_eq!(site.sql("SELECT last_value > 1 FROM lockkeeper.inserts").await, ["t"]);
+    namespace.sql(collide_once).await;
+    let _second = lock(&try_connect(&namespace.url()).await.unwrap(), "b").await;
+    assert_eq!(
+        namespace.sql("SELECT last_value > 1 FROM lockkeeper.inserts").await,
+        ["t"]
+    );
 }

@@ -170,9 +170,9 @@ async fn a_keeper_does_not_walk_the_dead_rows_of_its_session() {
 
 #[test(timed, multi_thread)]
 async fn callers_with_alternating_leases_share_their_requests() {
-    let site = super::site().await;
-    let relay = StatementRelay::start(site.postgres().address()).await;
-    let keeper = super::quiet(&site.url_of(&[relay.address()])).await;
+    let namespace = super::namespace().await;
+    let relay = StatementRelay::start(namespace.postgres().address()).await;
+    let keeper = super::quiet(&namespace.url_of(&[relay.address()])).await;
     let lock = async |number: u32| {
         let lease = Lease::renewed(HOUR * (1 + number % 2));
         super::mutex(&keeper, &number.to_string()).lease(lease).lock().await

@@ -6,7 +6,7 @@ use lockkeeper::HoldState;
 use lockkeeper_testkit::{Need, PostgresServer, Relay, needs, wait_until};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{LONG_TIMEOUT, beating, enqueue, is_busy, lock, mutex, next_heartbeat, quiet, site};
+use super::{LONG_TIMEOUT, beating, enqueue, is_busy, lock, mutex, namespace, next_heartbeat, quiet};
 use crate::fixture::{hourly, runs, spawn};
 
 /// A server that flushes only on request, a relay in front of it, and the URL of that.
@@ -153,41 +153,50 @@ async fn tokens_rise_and_holds_stay_when_the_clock_steps_back() {
 /// one.
 #[test(long, multi_thread)]
 async fn a_keeper_removes_its_entries_that_a_backup_has_restored() {
-    let site = site().await;
-    let keeper = lockkeeper::Keeper::connect(&site.url()).await.unwrap();
+    let namespace = namespace().await;
+    let keeper = lockkeeper::Keeper::connect(&namespace.url()).await.unwrap();
     let (_kept, released) = (
         keeper.mutex("kept").lock().await.unwrap(),
         keeper.mutex("released").lock().await.unwrap(),
     );
-    site.sql("CREATE TABLE lockkeeper.backup AS SELECT * FROM lockkeeper.entry WHERE name = 'released'")
+    namespace
+        .sql("CREATE TABLE lockkeeper.backup AS SELECT * FROM lockkeeper.entry WHERE name = 'released'")
         .await;
     released.unlock().await.unwrap();
-    site.wait_for_rows("SELECT max(heartbeat) >= 4 FROM lockkeeper.session", &["t"])
+    namespace
+        .wait_for_rows("SELECT max(heartbeat) >= 4 FROM lockkeeper.session", &["t"])
         .await;
-    site.sql("INSERT INTO lockkeeper.entry TABLE lockkeeper.backup; UPDATE lockkeeper.session SET heartbeat = 0")
+    namespace
+        .sql("INSERT INTO lockkeeper.entry TABLE lockkeeper.backup; UPDATE lockkeeper.session SET heartbeat = 0")
         .await;
-    site.wait_for_rows("SELECT name FROM lockkeeper.holders", &["kept"])
+    namespace
+        .wait_for_rows("SELECT name FROM lockkeeper.holders", &["kept"])
         .await;
 }
 
 /// The entry returns to the session in which its caller waited, as on a standby that lacked the last commits.
 #[test(stores, multi_thread)]
 async fn an_undone_move_does_not_block_the_name() {
-    let site = site().await;
-    let (keeper, other) = (site.keeper().await, site.keeper().await);
+    let namespace = namespace().await;
+    let (keeper, other) = (namespace.keeper().await, namespace.keeper().await);
     let _keeps_the_session_open = keeper.mutex("b").lock().await.unwrap();
     let held = lock(&other, "a").await;
     let waiting = mutex(&keeper, "a");
     let waiter = spawn(async move { waiting.lock().await });
-    site.sql("CREATE TABLE lockkeeper.standby (LIKE lockkeeper.entry)")
+    namespace
+        .sql("CREATE TABLE lockkeeper.standby (LIKE lockkeeper.entry)")
         .await;
     let copy = "INSERT INTO lockkeeper.standby
         SELECT e.* FROM lockkeeper.entry e JOIN lockkeeper.session s ON s.id = e.session
         WHERE name = 'a' AND timeout = '30s' RETURNING id";
-    wait_until("the waiter", LONG_TIMEOUT, async || !site.sql(copy).await.is_empty()).await;
+    wait_until("the waiter", LONG_TIMEOUT, async || {
+        !namespace.sql(copy).await.is_empty()
+    })
+    .await;
     held.unlock().await.unwrap();
     let guard = waiter.await.unwrap().unwrap();
-    site.sql("DELETE FROM lockkeeper.entry WHERE name = 'a'; INSERT INTO lockkeeper.entry TABLE lockkeeper.standby")
+    namespace
+        .sql("DELETE FROM lockkeeper.entry WHERE name = 'a'; INSERT INTO lockkeeper.entry TABLE lockkeeper.standby")
         .await;
     drop(guard);
     lock(&keeper, "a").await.unlock().await.unwrap();

@@ -5,7 +5,7 @@ use lockkeeper::doctor::{Diagnosis, Severity, Verdict};
 use lockkeeper::postgres::schema;
 use lockkeeper_testkit::{PgBouncer, PostgresServer, Replication, free_address, with_parameters};
 
-use super::{is_busy, quiet, site};
+use super::{is_busy, namespace, quiet};
 
 async fn diagnose(url: &str, name: Option<&str>) -> Vec<Diagnosis> {
     let url = with_parameters(url, "connect-timeout=20s");
@@ -65,13 +65,14 @@ async fn it_says_whether_a_failover_can_give_two_holders() {
 /// From rails/rails#31190.
 #[test(stores, multi_thread)]
 async fn it_reports_a_pooler_and_finds_that_all_objects_work_through_it() {
-    let (url, site) = (PgBouncer::shared().await.fresh_url(), site().await);
+    let (url, namespace) = (PgBouncer::shared().await.fresh_url(), namespace().await);
     assert!(!is_busy(&quiet(&url).await, "a").await);
-    site.sql(&format!(
-        "CREATE SCHEMA shop_{0}; CREATE TABLE shop_{0}.stock ()",
-        site.root
-    ))
-    .await;
+    namespace
+        .sql(&format!(
+            "CREATE SCHEMA shop_{0}; CREATE TABLE shop_{0}.stock ()",
+            namespace.root
+        ))
+        .await;
     let diagnoses = diagnose(&url, Some("order")).await;
     assert_found(&diagnoses, "shared-pool", "the application's pool");
     assert_found(&diagnoses, "pooler", "notifications do not arrive");
@@ -81,8 +82,8 @@ async fn it_reports_a_pooler_and_finds_that_all_objects_work_through_it() {
         .iter()
         .filter(|trial| trial.verdict == Verdict::Works);
     assert!(works.count() > 0, "{diagnoses:#?}");
-    site.postgres().sql(&schema(&site.root).unwrap()).await;
-    let direct = diagnose(&site.url(), None).await;
+    namespace.postgres().sql(&schema(&namespace.root).unwrap()).await;
+    let direct = diagnose(&namespace.url(), None).await;
     assert_eq!(found(&direct, "pooler").or(found(&direct, "shared-pool")), None);
 }
 
@@ -114,15 +115,15 @@ async fn it_reports_unsafe_settings_and_an_old_snapshot() {
 
 #[test(stores, multi_thread)]
 async fn it_reports_missing_rights() {
-    let site = site().await;
-    let role = &site.root;
-    site.sql(&format!("CREATE USER {role}")).await;
-    let url = with_parameters(&site.url(), &format!("user={role}"));
+    let namespace = namespace().await;
+    let role = &namespace.root;
+    namespace.sql(&format!("CREATE USER {role}")).await;
+    let url = with_parameters(&namespace.url(), &format!("user={role}"));
     assert_found(&diagnose(&url, None).await, "missing-rights", "CREATE");
-    site.postgres().sql(&schema(role).unwrap()).await;
+    namespace.postgres().sql(&schema(role).unwrap()).await;
     assert_found(&diagnose(&url, None).await, "missing-rights", "USAGE on the schema");
 
-    let grant = async |rights| site.sql(&format!("GRANT {rights} SCHEMA {role} TO {role}")).await;
+    let grant = async |rights| namespace.sql(&format!("GRANT {rights} SCHEMA {role} TO {role}")).await;
     grant("USAGE ON").await;
     grant("SELECT, INSERT, UPDATE ON ALL TABLES IN").await;
     assert_found(&diagnose(&url, None).await, "missing-rights", "DELETE on entry");
@@ -185,15 +186,17 @@ async fn it_warns_of_a_published_schema_only_if_a_subscriber_is_away() {
 
 #[test(stores, multi_thread)]
 async fn it_skips_the_trials_where_it_can_only_read() {
-    let site = site().await;
-    let role = &site.root;
-    site.postgres().sql(&schema(role).unwrap()).await;
-    site.sql(&format!("CREATE USER {role} IN ROLE pg_read_all_data")).await;
+    let namespace = namespace().await;
+    let role = &namespace.root;
+    namespace.postgres().sql(&schema(role).unwrap()).await;
+    namespace
+        .sql(&format!("CREATE USER {role} IN ROLE pg_read_all_data"))
+        .await;
     for (parameter, id, text) in [
         (&*format!("user={role}"), "missing-rights", "INSERT"),
         ("options[default_transaction_read_only]=on", "read-only", "read-only"),
     ] {
-        let diagnoses = diagnose(&with_parameters(&site.url(), parameter), Some("order")).await;
+        let diagnoses = diagnose(&with_parameters(&namespace.url(), parameter), Some("order")).await;
         assert_found(&diagnoses, id, text);
         assert_found(&diagnoses, "trials-skipped", "skipped: ");
         assert_eq!(diagnoses[0].trials, []);
@@ -202,16 +205,16 @@ async fn it_skips_the_trials_where_it_can_only_read() {
 
 #[test(stores, multi_thread)]
 async fn it_reports_what_an_administrator_should_change() {
-    let site = site().await;
-    let role = &site.root;
-    site.postgres().sql(&schema(role).unwrap()).await;
+    let namespace = namespace().await;
+    let role = &namespace.root;
+    namespace.postgres().sql(&schema(role).unwrap()).await;
     let changes = format!(
         "CREATE USER {role} CONNECTION LIMIT 3; ALTER USER {role} SET log_min_duration_statement = 0;
         GRANT CREATE ON SCHEMA {role} TO PUBLIC; ALTER TABLE lockkeeper.entry ENABLE ROW LEVEL SECURITY;
         CREATE FUNCTION lockkeeper.version_12() RETURNS integer LANGUAGE sql RETURN 12"
     );
-    site.sql(&changes).await;
-    let diagnoses = diagnose(&with_parameters(&site.url(), &format!("user={role}")), None).await;
+    namespace.sql(&changes).await;
+    let diagnoses = diagnose(&with_parameters(&namespace.url(), &format!("user={role}")), None).await;
     assert_found(&diagnoses, "few-connections", "of the 3 connections");
     assert_found(&diagnoses, "log-volume", "log_min_duration_statement = 0");
     assert_found(&diagnoses, "foreign-code", "any role");

@@ -6,100 +6,103 @@ use lockkeeper::{Error, HoldState};
 use lockkeeper_testkit::{wait_until, with_parameters};
 use tokio::time::timeout;
 
-use super::{LONG_TIMEOUT, beating, is_busy, lock, next_heartbeat, quiet, site};
-use crate::fixture::{Site, hourly, runs, soon, succeeding};
+use super::{LONG_TIMEOUT, beating, is_busy, lock, namespace, next_heartbeat, quiet};
+use crate::fixture::{RelayedNamespace, hourly, runs, soon, succeeding};
 
 /// Lets the time run out for the holder of "a".
 const RUN_OUT: &str = "UPDATE lockkeeper.session SET expires_at = now()
     WHERE id = (SELECT session FROM lockkeeper.exclusive_holder('a'))";
 
 /// Makes the keeper behind the relay a dead holder of "a".
-async fn die(site: &Site) {
-    site.relay.hold();
-    site.sql(RUN_OUT).await;
+async fn die(namespace: &RelayedNamespace) {
+    namespace.relay.hold();
+    namespace.sql(RUN_OUT).await;
 }
 
 #[test(wire, multi_thread)]
 async fn a_late_heartbeat_revives_no_session() {
-    let site = site().await;
-    let _guard = lock(&quiet(&site.relayed_url()).await, "a").await;
-    let session = site.sql("SELECT id FROM lockkeeper.session").await.remove(0);
+    let namespace = namespace().await;
+    let _guard = lock(&quiet(&namespace.relayed_url()).await, "a").await;
+    let session = namespace.sql("SELECT id FROM lockkeeper.session").await.remove(0);
     let heartbeat = format!("CALL lockkeeper.perform_v1(NULL, {session}, 'heartbeat', '{{}}', NULL)");
-    assert_eq!(site.sql(&heartbeat).await, ["[0, []]"]);
-    die(&site).await;
-    assert_eq!(site.sql(&heartbeat).await, [r#""gone""#]);
-    assert_eq!(site.sql("TABLE lockkeeper.holders").await, [""; 0]);
+    assert_eq!(namespace.sql(&heartbeat).await, ["[0, []]"]);
+    die(&namespace).await;
+    assert_eq!(namespace.sql(&heartbeat).await, [r#""gone""#]);
+    assert_eq!(namespace.sql("TABLE lockkeeper.holders").await, [""; 0]);
 }
 
 /// Until that commit, every read finds the session expired.
 #[test(wire, multi_thread)]
 async fn a_lock_stays_while_its_timely_heartbeat_is_committing() {
-    let site = site().await;
-    let (holder, other) = (quiet(&site.relayed_url()).await, quiet(&site.url()).await);
-    let (_guard, heartbeat) = (lock(&holder, "a").await, site.postgres().client().await);
-    die(&site).await;
-    let extend = site.localized(&RUN_OUT.replace("now()", "now() + '1h'"));
+    let namespace = namespace().await;
+    let (holder, other) = (quiet(&namespace.relayed_url()).await, quiet(&namespace.url()).await);
+    let (_guard, heartbeat) = (lock(&holder, "a").await, namespace.postgres().client().await);
+    die(&namespace).await;
+    let extend = namespace.localized(&RUN_OUT.replace("now()", "now() + '1h'"));
     heartbeat.sql(&format!("BEGIN; {extend}")).await;
     let attempt = is_busy(&other, "a");
     let (is_busy, _) = tokio::join!(attempt, async {
-        soon("the attempt to expire it", site.has_blocked_backends(1)).await;
+        soon("the attempt to expire it", namespace.has_blocked_backends(1)).await;
         heartbeat.sql("COMMIT").await
     });
     assert!(is_busy, "two holders");
-    assert_eq!(site.sql("SELECT name FROM lockkeeper.holders").await, ["a"]);
+    assert_eq!(namespace.sql("SELECT name FROM lockkeeper.holders").await, ["a"]);
 }
 
 /// The holder has more entries than one request removes.
 #[test(stores, multi_thread)]
 async fn one_attempt_gets_a_dead_holders_lock() {
-    let site = site().await;
-    let (holder, other) = (quiet(&site.relayed_url()).await, quiet(&site.url()).await);
+    let namespace = namespace().await;
+    let (holder, other) = (quiet(&namespace.relayed_url()).await, quiet(&namespace.url()).await);
     let _others = join_all((0..250).map(async |number| lock(&holder, &format!("b{number}")).await)).await;
     let guard = lock(&holder, "a").await;
-    die(&site).await;
+    die(&namespace).await;
     assert!(other.mutex("a").try_lock().await.unwrap().token() > guard.token());
-    site.is_without("b").await;
+    namespace.wait_for_cleanup("b").await;
 }
 
 /// The waiter finds the holder alive. On a slow machine it finds it dead at once, with the same result.
 #[test(stores, multi_thread)]
 async fn a_waiter_gets_a_dead_holders_lock() {
-    let site = site().await;
-    let (holder, other) = (quiet(&site.relayed_url()).await, quiet(&site.url()).await);
+    let namespace = namespace().await;
+    let (holder, other) = (quiet(&namespace.relayed_url()).await, quiet(&namespace.url()).await);
     let _guard = lock(&holder, "a").await;
-    site.relay.hold();
-    site.sql(&RUN_OUT.replace("now()", "now() + '2s'")).await;
+    namespace.relay.hold();
+    namespace.sql(&RUN_OUT.replace("now()", "now() + '2s'")).await;
     drop(soon("the waiter", lock(&other, "a")).await);
 }
 
 /// The session has no entry, so no read of a name finds it.
 #[test(timed, multi_thread)]
 async fn a_heartbeat_removes_a_dead_session_that_blocks_no_caller() {
-    let site = site().await;
-    let _bystander = beating(&site.url(), "b", 6).await;
-    site.sql("INSERT INTO lockkeeper.session VALUES (7, '1s', now())").await;
+    let namespace = namespace().await;
+    let _bystander = beating(&namespace.url(), "b", 6).await;
+    namespace
+        .sql("INSERT INTO lockkeeper.session VALUES (7, '1s', now())")
+        .await;
     let dead = "SELECT id FROM lockkeeper.session WHERE id = 7";
-    soon("the removal", site.wait_for_rows(dead, &[])).await;
+    soon("the removal", namespace.wait_for_rows(dead, &[])).await;
 }
 
 /// From cirello-io/pglock#18 and cirello-io/pglock#40.
 #[test(timed, multi_thread)]
 async fn a_hold_survives_failed_heartbeats_and_terminated_backends() {
-    let site = site().await;
-    let guard = beating(&site.url(), "a", 12).await;
+    let namespace = namespace().await;
+    let guard = beating(&namespace.url(), "a", 12).await;
     // So many heartbeats would take the whole session timeout, unless they are retried sooner.
-    site.sql(
-        "CREATE SEQUENCE lockkeeper.attempts;
+    namespace
+        .sql(
+            "CREATE SEQUENCE lockkeeper.attempts;
         CREATE FUNCTION lockkeeper.fail() RETURNS trigger LANGUAGE plpgsql
             AS 'BEGIN ASSERT nextval(''lockkeeper.attempts'') > 6; RETURN NULL; END';
         CREATE TRIGGER fail BEFORE UPDATE ON lockkeeper.session EXECUTE FUNCTION lockkeeper.fail()",
-    )
-    .await;
+        )
+        .await;
     let has_failed = "SELECT last_value > 6 FROM lockkeeper.attempts";
-    soon("the retries", site.wait_for_rows(has_failed, &["t"])).await;
+    soon("the retries", namespace.wait_for_rows(has_failed, &["t"])).await;
     assert!(
-        !site
-            .sql(&site.backends("pg_terminate_backend(pid)", "true"))
+        !namespace
+            .sql(&namespace.backends("pg_terminate_backend(pid)", "true"))
             .await
             .is_empty()
     );
@@ -111,10 +114,10 @@ async fn a_hold_survives_failed_heartbeats_and_terminated_backends() {
 /// From lukas-krecan/ShedLock#91.
 #[test(stores, multi_thread)]
 async fn clients_in_different_time_zones_agree() {
-    let site = site().await;
+    let namespace = namespace().await;
     let in_zone = async |zone| {
         let options = format!("options=-cTimeZone%3D{zone}%20-cDateStyle%3DGerman");
-        quiet(&with_parameters(&site.url(), &options)).await
+        quiet(&with_parameters(&namespace.url(), &options)).await
     };
     let (east, west) = (in_zone("EAST-12").await, in_zone("WEST12").await);
     for (one, other, name) in [(&east, &west, "a"), (&west, &east, "b")] {
@@ -126,7 +129,7 @@ async fn clients_in_different_time_zones_agree() {
         assert!(!runs(&hourly(other, name)).await.unwrap());
     }
     let lasts = "SELECT expires_at - now() BETWEEN '170 min' AND '180 min' FROM lockkeeper.entry WHERE role = 'mark'";
-    assert_eq!(site.sql(lasts).await, ["t", "t"]);
+    assert_eq!(namespace.sql(lasts).await, ["t", "t"]);
 }
 
 /// From lukas-krecan/ShedLock#27.
@@ -134,11 +137,11 @@ async fn clients_in_different_time_zones_agree() {
 async fn holds_are_lost_with_their_rows_and_locking_goes_on() {
     let truncate = "TRUNCATE lockkeeper.session, lockkeeper.entry, lockkeeper.record, lockkeeper.counter";
     for is_dropped in [false, true] {
-        let site = site().await;
-        let keeper = quiet(&site.url()).await;
+        let namespace = namespace().await;
+        let keeper = quiet(&namespace.url()).await;
         let guard = lock(&keeper, "a").await;
-        let drop_schema = format!("DROP SCHEMA {} CASCADE", site.root);
-        let (client, removal) = (site.postgres().client().await, site.localized(truncate));
+        let drop_schema = format!("DROP SCHEMA {} CASCADE", namespace.root);
+        let (client, removal) = (namespace.postgres().client().await, namespace.localized(truncate));
         // The statement may lose a deadlock with the holder's poll.
         let remove = async || client.try_sql(if is_dropped { &drop_schema } else { &removal }).await;
         wait_until("the removal", LONG_TIMEOUT, remove).await;

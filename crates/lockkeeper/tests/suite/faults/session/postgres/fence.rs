@@ -6,8 +6,8 @@ use futures_util::future::join_all;
 use lockkeeper::postgres::{is_stale, schema};
 use lockkeeper_testkit::SqlClient;
 
-use super::site;
-use crate::fixture::{Site, soon};
+use super::namespace;
+use crate::fixture::{RelayedNamespace, soon};
 
 pub(super) const STALE: &str = "LK001";
 
@@ -24,16 +24,17 @@ async fn attempt(client: &SqlClient, statements: &str) -> Result<(), String> {
 }
 
 /// A schema that no keeper uses, as for locks on another store, with a table of the user.
-async fn installed() -> Site {
-    let site = site().await;
-    site.postgres().sql(&schema(&site.root).unwrap()).await;
-    site.sql("CREATE TABLE lockkeeper.writes (token bigint, earlier bigint)")
+async fn installed() -> RelayedNamespace {
+    let namespace = namespace().await;
+    namespace.postgres().sql(&schema(&namespace.root).unwrap()).await;
+    namespace
+        .sql("CREATE TABLE lockkeeper.writes (token bigint, earlier bigint)")
         .await;
-    site
+    namespace
 }
 
-async fn client(site: &Site) -> SqlClient {
-    let (client, name) = (site.postgres().client().await, &site.root);
+async fn client(namespace: &RelayedNamespace) -> SqlClient {
+    let (client, name) = (namespace.postgres().client().await, &namespace.root);
     client
         .sql(&format!("SET search_path = {name}; SET application_name = {name}"))
         .await;
@@ -73,8 +74,8 @@ async fn a_value_that_cannot_be_a_token_is_rejected() {
 
 #[test(stores, multi_thread)]
 async fn a_successor_waits_for_the_open_transaction() {
-    let site = installed().await;
-    let (first, second) = (client(&site).await, client(&site).await);
+    let namespace = installed().await;
+    let (first, second) = (client(&namespace).await, client(&namespace).await);
     // Above READ COMMITTED its snapshot lacks the first one's writes, so it must start again.
     let cases = [
         (1, "READ COMMITTED", Ok(())),
@@ -84,7 +85,7 @@ async fn a_successor_waits_for_the_open_transaction() {
         first.sql(&format!("BEGIN; SELECT fence('a', {token})")).await;
         let next = format!("SET TRANSACTION ISOLATION LEVEL {level}; SELECT fence('a', {token} + 1)");
         let (result, _) = tokio::join!(attempt(&second, &next), async {
-            soon("the wait", site.has_blocked_backends(1)).await;
+            soon("the wait", namespace.has_blocked_backends(1)).await;
             first.sql("COMMIT").await
         });
         assert_eq!(result, expected);
@@ -94,27 +95,27 @@ async fn a_successor_waits_for_the_open_transaction() {
 /// Each transaction counts the earlier ones, and pauses before it writes. All writers use the same tokens.
 #[test(stores, multi_thread)]
 async fn fenced_transactions_never_overlap_and_commit_in_token_order() {
-    let site = installed().await;
+    let namespace = installed().await;
     join_all((0..4).map(async |_| {
-        let client = client(&site).await;
+        let client = client(&namespace).await;
         for token in 1..=25 {
             // untimed: the pause only gives a second transaction the time to overlap.
             let pause = "pg_sleep(0.002)";
             let write = format!("INSERT INTO writes SELECT {token}, (SELECT count(*) FROM writes) FROM {pause}");
-            let result = fenced(&client, &site.root, token, &write).await;
+            let result = fenced(&client, &namespace.root, token, &write).await;
             assert!(result.as_ref().err().is_none_or(|code| code == STALE), "{result:?}");
         }
     }))
     .await;
     let writes = "SELECT count(*) >= 25, count(DISTINCT earlier) = count(*),
         array_agg(token ORDER BY earlier) = array_agg(token ORDER BY token) FROM lockkeeper.writes";
-    assert_eq!(site.sql(writes).await, ["t|t|t"], "an overlap or a lower token");
+    assert_eq!(namespace.sql(writes).await, ["t|t|t"], "an overlap or a lower token");
 }
 
 #[test(stores, multi_thread)]
 async fn an_idle_transaction_is_ended_and_commits_nothing() {
-    let site = installed().await;
-    let (frozen, successor) = (client(&site).await, client(&site).await);
+    let namespace = installed().await;
+    let (frozen, successor) = (client(&namespace).await, client(&namespace).await);
     frozen
         .sql("BEGIN; SELECT fence('a', 1, 200); INSERT INTO writes VALUES (1)")
         .await;
@@ -143,21 +144,23 @@ async fn the_idle_timeout_is_never_loosened_and_ends_with_the_transaction() {
 /// One huge token would block a name, so not every role may call it.
 #[test(stores, multi_thread)]
 async fn a_role_needs_only_the_right_to_call_it() {
-    let site = installed().await;
-    let (name, client) = (&site.root, client(&site).await);
-    site.sql(&format!("CREATE ROLE {name}; GRANT USAGE ON SCHEMA {name} TO {name}"))
+    let namespace = installed().await;
+    let (name, client) = (&namespace.root, client(&namespace).await);
+    namespace
+        .sql(&format!("CREATE ROLE {name}; GRANT USAGE ON SCHEMA {name} TO {name}"))
         .await;
     client.sql(&format!("SET ROLE {name}")).await;
     assert_eq!(fenced(&client, name, 1, "").await, Err("42501".to_owned()));
-    site.sql(&format!("GRANT EXECUTE ON FUNCTION lockkeeper.fence TO {name}"))
+    namespace
+        .sql(&format!("GRANT EXECUTE ON FUNCTION lockkeeper.fence TO {name}"))
         .await;
     assert_eq!(fenced(&client, name, 1, "").await, Ok(()));
 }
 
 #[test(stores, multi_thread)]
 async fn pruning_lets_no_stale_token_pass() {
-    let site = installed().await;
-    let (client, early) = (client(&site).await, client(&site).await);
+    let namespace = installed().await;
+    let (client, early) = (client(&namespace).await, client(&namespace).await);
     // Its snapshot has neither the row nor the pruning.
     early.sql("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;
     let rows = format!(
@@ -168,7 +171,7 @@ async fn pruning_lets_no_stale_token_pass() {
     assert_eq!(client.sql("SELECT prune_fence('1 day')").await, ["1"]);
     for client in [&client, &early] {
         assert_eq!(
-            fenced(client, &site.root, OLD - 1, "").await,
+            fenced(client, &namespace.root, OLD - 1, "").await,
             Err(STALE.to_owned()),
             "a stale token"
         );

@@ -25,10 +25,10 @@ use lockkeeper::{Error, Keeper, Lease, Mutex, MutexGuard, Refusal};
 use lockkeeper_testkit::{SqlClient, wait_until, with_parameters};
 
 use super::{LONG_TIMEOUT, enqueue};
-use crate::fixture::{HOUR, SessionStore, Site};
+use crate::fixture::{HOUR, RelayedNamespace, SessionStore};
 
-async fn site() -> Site {
-    Site::on(SessionStore::Postgres).await
+async fn namespace() -> RelayedNamespace {
+    RelayedNamespace::on(SessionStore::Postgres).await
 }
 
 async fn try_connect(url: &str) -> Result<Keeper, Error> {
@@ -98,8 +98,8 @@ fn assert_refused<T: Debug>(result: Result<T, Error>, expected: Refusal, advice:
     assert!(result.as_ref().is_err_and(is_expected), "{result:?}");
 }
 
-impl Site {
-    /// A query for `columns` of those connections of the site's keepers that meet a condition.
+impl RelayedNamespace {
+    /// A query for `columns` of those connections of the namespace's keepers that meet a condition.
     fn backends(&self, columns: &str, condition: &str) -> String {
         let name = &self.root;
         format!("SELECT {columns} FROM pg_stat_activity WHERE application_name = '{name}' AND {condition}")
@@ -120,7 +120,7 @@ impl Site {
         .await;
     }
 
-    /// A query for the number of the site's connections that listen. It needs the [spy](Self::spy_on_listeners).
+    /// A query for the number of the namespace's connections that listen. It needs the [spy](Self::spy_on_listeners).
     fn listeners(&self) -> String {
         self.backends(
             "count(*)",

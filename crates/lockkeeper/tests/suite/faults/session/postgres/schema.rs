@@ -5,16 +5,21 @@ use lockkeeper::postgres::schema;
 use lockkeeper::{Error, Keeper, Refusal};
 use lockkeeper_testkit::{wait_until, with_parameters};
 
-use super::{HOUR, LONG_TIMEOUT, assert_refused, enqueue, is_busy, lock, quiet, site, try_start};
+use super::{HOUR, LONG_TIMEOUT, assert_refused, enqueue, is_busy, lock, namespace, quiet, try_start};
 use crate::fixture::{hourly, runs, spawn};
 
 #[test(stores, multi_thread)]
 async fn keepers_that_start_at_once_all_succeed() {
-    let site = site().await;
-    let url = with_parameters(&site.url(), "options=-cdefault_transaction_isolation%3Dserializable");
+    let namespace = namespace().await;
+    let url = with_parameters(
+        &namespace.url(),
+        "options=-cdefault_transaction_isolation%3Dserializable",
+    );
     // The keepers find no schema, and then wait for this transaction, so that they all go on together.
-    let installer = site.postgres().client().await;
-    installer.sql(&format!("BEGIN; {}", schema(&site.root).unwrap())).await;
+    let installer = namespace.postgres().client().await;
+    installer
+        .sql(&format!("BEGIN; {}", schema(&namespace.root).unwrap()))
+        .await;
     let start = async |_| {
         let is_only_slow = |error: &Error| error.is_unreachable() || error.to_string().contains("lock timeout");
         wait_until("a start", LONG_TIMEOUT, async || match try_start(&url).await {
@@ -24,7 +29,7 @@ async fn keepers_that_start_at_once_all_succeed() {
         .await
     };
     let (keepers, _) = tokio::join!(join_all((0..4).map(start)), async {
-        site.has_blocked_backends(2).await;
+        namespace.has_blocked_backends(2).await;
         installer.sql("ROLLBACK").await
     });
     let _guard = lock(&keepers[0], "a").await;
@@ -33,14 +38,14 @@ async fn keepers_that_start_at_once_all_succeed() {
 
 #[test(stores, multi_thread)]
 async fn a_role_without_rights_is_told_the_statements_that_it_needs() {
-    let site = site().await;
-    let role = &site.root;
-    site.sql(&format!("CREATE ROLE {role} LOGIN")).await;
-    let url = site.url().replace("postgres@", &format!("{role}@"));
+    let namespace = namespace().await;
+    let role = &namespace.root;
+    namespace.sql(&format!("CREATE ROLE {role} LOGIN")).await;
+    let url = namespace.url().replace("postgres@", &format!("{role}@"));
     let command = format!("`lockkeeper schema {role}`");
     assert_refused(try_start(&url).await, Refusal::Permission, &command);
 
-    site.postgres().sql(&schema(role).unwrap()).await;
+    namespace.postgres().sql(&schema(role).unwrap()).await;
     let message = try_start(&url).await.unwrap_err().to_string();
     assert!(
         message.contains("its first lines list the GRANTs") && message.len() < 300,
@@ -48,7 +53,8 @@ async fn a_role_without_rights_is_told_the_statements_that_it_needs() {
     );
     let sql = schema(role).unwrap();
     let grants = sql.lines().find_map(|line| line.strip_prefix("-- GRANT")).unwrap();
-    site.sql(&format!("GRANT{}", grants.replace("TO app", &format!("TO {role}"))))
+    namespace
+        .sql(&format!("GRANT{}", grants.replace("TO app", &format!("TO {role}"))))
         .await;
     let keeper = quiet(&url).await;
     let (guard, waiter) = (lock(&keeper, "a").await, enqueue(&quiet(&url).await, "a").await);
@@ -59,46 +65,48 @@ async fn a_role_without_rights_is_told_the_statements_that_it_needs() {
 
 #[test(stores, multi_thread)]
 async fn a_schema_that_no_longer_serves_this_version_stays_untouched() {
-    let site = site().await;
-    site.postgres().sql(&schema(&site.root).unwrap()).await;
-    site.sql("ALTER FUNCTION lockkeeper.version_1 RENAME TO version_2")
+    let namespace = namespace().await;
+    namespace.postgres().sql(&schema(&namespace.root).unwrap()).await;
+    namespace
+        .sql("ALTER FUNCTION lockkeeper.version_1 RENAME TO version_2")
         .await;
     assert_refused(
-        Keeper::connect(&site.url()).await,
+        Keeper::connect(&namespace.url()).await,
         Refusal::Unsupported,
         "version 2 or later",
     );
-    let lazy = Keeper::connect_lazy(&site.url()).unwrap();
+    let lazy = Keeper::connect_lazy(&namespace.url()).unwrap();
     assert_refused(
         lazy.mutex("a").try_lock().await,
         Refusal::Unsupported,
         "version 2 or later",
     );
-    site.postgres().sql(&schema(&site.root).unwrap()).await;
+    namespace.postgres().sql(&schema(&namespace.root).unwrap()).await;
     let state = "SELECT to_regproc('lockkeeper.version_1'), count(*) FROM lockkeeper.session";
-    assert_eq!(site.sql(state).await, ["|0"]);
+    assert_eq!(namespace.sql(state).await, ["|0"]);
 }
 
 #[test(stores, multi_thread)]
 async fn installing_leaves_the_settings_of_a_migration_as_they_were() {
-    let site = site().await;
+    let namespace = namespace().await;
     let (before, after) = (
         "SET LOCAL search_path = app; SET LOCAL lock_timeout = '1h'",
         "SHOW search_path; SHOW lock_timeout",
     );
-    let migration = format!("{before};\n{}{after}", schema(&site.root).unwrap());
-    assert_eq!(site.postgres().sql(&migration).await, ["app", "1h"]);
+    let migration = format!("{before};\n{}{after}", schema(&namespace.root).unwrap());
+    assert_eq!(namespace.postgres().sql(&migration).await, ["app", "1h"]);
 }
 
 #[test(stores, multi_thread)]
 async fn names_with_any_bytes_stay_distinct_in_any_encoding() {
-    let site = site().await;
-    let database = &site.root;
-    site.sql(&format!(
-        "CREATE DATABASE {database} ENCODING 'LATIN1' TEMPLATE template0"
-    ))
-    .await;
-    let url = site.url().replace("/postgres?", &format!("/{database}?"));
+    let namespace = namespace().await;
+    let database = &namespace.root;
+    namespace
+        .sql(&format!(
+            "CREATE DATABASE {database} ENCODING 'LATIN1' TEMPLATE template0"
+        ))
+        .await;
+    let url = namespace.url().replace("/postgres?", &format!("/{database}?"));
     let (keeper, other) = (quiet(&url).await, quiet(&url).await);
     let longest = "🔒".repeat(128);
     let mut names = [
@@ -138,10 +146,10 @@ async fn names_with_any_bytes_stay_distinct_in_any_encoding() {
 /// From symfony/symfony#58838.
 #[test(stores, multi_thread)]
 async fn names_of_one_slot_stay_distinct() {
-    let site = site().await;
-    let (keeper, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
+    let namespace = namespace().await;
+    let (keeper, other) = (quiet(&namespace.url()).await, quiet(&namespace.url()).await);
     let neighbour = "SELECT n FROM generate_series(1, 100000) n WHERE lockkeeper.slot(n::text) = lockkeeper.slot('a')";
-    let neighbour = site.sql(neighbour).await.remove(0);
+    let neighbour = namespace.sql(neighbour).await.remove(0);
     let _guard = lock(&keeper, "a").await;
     assert!(!is_busy(&other, &neighbour).await);
     assert!(is_busy(&other, "a").await, "two holders");
@@ -149,8 +157,8 @@ async fn names_of_one_slot_stay_distinct() {
 
 #[test(stores, multi_thread)]
 async fn the_view_shows_who_holds_and_who_waits() {
-    let site = site().await;
-    let named = async |name| quiet(&with_parameters(&site.url(), &format!("client-name={name}"))).await;
+    let namespace = namespace().await;
+    let named = async |name| quiet(&with_parameters(&namespace.url(), &format!("client-name={name}"))).await;
     let (shop, report) = (named("shop").await, named("report").await);
     let (guard, _waiter) = (lock(&shop, "a").await, enqueue(&report, "a").await);
     assert!(runs(&hourly(&shop, "job")).await.unwrap());
@@ -172,20 +180,21 @@ async fn the_view_shows_who_holds_and_who_waits() {
         "rw|writer|waiting|report",
     ];
     let all = "SELECT name, kind, state, program FROM lockkeeper.holders";
-    site.wait_for_rows(all, &expected).await;
+    namespace.wait_for_rows(all, &expected).await;
     let details = "SELECT host <> '', pid, token, now() BETWEEN since AND expires_at FROM lockkeeper.holders LIMIT 1";
     let expected = format!("t|{}|{}|t", std::process::id(), guard.token());
-    assert_eq!(site.sql(details).await, [expected]);
+    assert_eq!(namespace.sql(details).await, [expected]);
 }
 
 /// The tables are usually almost empty when they are analysed, and a plan outlives that state.
 #[test(stores, multi_thread)]
 async fn no_step_scans_a_whole_table() {
-    let site = site().await;
-    site.postgres().sql(&schema(&site.root).unwrap()).await;
-    site.sql("ANALYZE lockkeeper.session, lockkeeper.entry, lockkeeper.record, lockkeeper.counter")
+    let namespace = namespace().await;
+    namespace.postgres().sql(&schema(&namespace.root).unwrap()).await;
+    namespace
+        .sql("ANALYZE lockkeeper.session, lockkeeper.entry, lockkeeper.record, lockkeeper.counter")
         .await;
-    let (keeper, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
+    let (keeper, other) = (quiet(&namespace.url()).await, quiet(&namespace.url()).await);
     let (guard, waiter) = (lock(&keeper, "a").await, enqueue(&other, "a").await);
     guard.unlock().await.unwrap();
     waiter.await.unwrap().unwrap().unlock().await.unwrap();
@@ -196,13 +205,14 @@ async fn no_step_scans_a_whole_table() {
     tokio::join!(keeper.close(), other.close());
 
     // A backend reports its counts when it ends.
-    site.sql(&site.backends("pg_terminate_backend(pid, 60000)", "true"))
+    namespace
+        .sql(&namespace.backends("pg_terminate_backend(pid, 60000)", "true"))
         .await;
-    let name = &site.root;
+    let name = &namespace.root;
     let counts =
         format!("SELECT sum(n_tup_ins) > 0, sum(seq_tup_read) FROM pg_stat_user_tables WHERE schemaname = '{name}'");
     let reported = async || {
-        site.sql(&counts).await[0]
+        namespace.sql(&counts).await[0]
             .strip_prefix("t|")
             .map(str::to_owned)
             .ok_or(())
@@ -212,28 +222,30 @@ async fn no_step_scans_a_whole_table() {
 
 #[test(wire, multi_thread)]
 async fn a_waiter_reads_neither_its_whole_queue_nor_its_whole_session() {
-    let site = site().await;
-    site.postgres().sql(&schema(&site.root).unwrap()).await;
-    site.sql(
-        "ALTER TABLE lockkeeper.entry SET (autovacuum_enabled = off);
+    let namespace = namespace().await;
+    namespace.postgres().sql(&schema(&namespace.root).unwrap()).await;
+    namespace
+        .sql(
+            "ALTER TABLE lockkeeper.entry SET (autovacuum_enabled = off);
         ANALYZE lockkeeper.entry;
         INSERT INTO lockkeeper.entry (session, id, position, is_shared, owner, name, role)
         SELECT 1, n, n, false, n, 'a', 'mutex' FROM generate_series(1, 1000) n",
-    )
-    .await;
+        )
+        .await;
     let read = r#"SELECT lockkeeper.enter(NULL);
         SELECT lockkeeper.snapshots('[{"name": "a", "owners": ["500"]}]', 1);
         SELECT idx_tup_fetch + seq_tup_read FROM pg_stat_xact_user_tables WHERE relid = 'lockkeeper.entry'::regclass"#;
-    let rows: u32 = site.sql(read).await.pop().unwrap().parse().unwrap();
+    let rows: u32 = namespace.sql(read).await.pop().unwrap().parse().unwrap();
     assert!((17..50).contains(&rows), "{rows}");
 }
 
 #[test(stores, multi_thread)]
 async fn the_age_of_a_hold_counts_from_its_grant() {
-    let site = site().await;
-    let (holder, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
+    let namespace = namespace().await;
+    let (holder, other) = (quiet(&namespace.url()).await, quiet(&namespace.url()).await);
     let (guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
-    site.sql("UPDATE lockkeeper.entry SET since = since - interval '1h'")
+    namespace
+        .sql("UPDATE lockkeeper.entry SET since = since - interval '1h'")
         .await;
     let hours = async || {
         holder.inspect("a").await.unwrap().holders[0]
@@ -250,8 +262,8 @@ async fn the_age_of_a_hold_counts_from_its_grant() {
 
 #[test(wire, multi_thread)]
 async fn the_permits_of_others_are_counted_until_their_session_is_overdue() {
-    let site = site().await;
-    let (holder, other) = (quiet(&site.relayed_url()).await, quiet(&site.url()).await);
+    let namespace = namespace().await;
+    let (holder, other) = (quiet(&namespace.relayed_url()).await, quiet(&namespace.url()).await);
     let pool = |keeper: &Keeper| {
         keeper
             .semaphore("pool")
@@ -260,11 +272,11 @@ async fn the_permits_of_others_are_counted_until_their_session_is_overdue() {
     };
     let _many = pool(&holder).acquire_many(50).await.unwrap();
     let counts = "SELECT cardinality(entries), older FROM lockkeeper.count_permits('pool', 1, '{}')";
-    assert_eq!(site.sql(counts).await, ["1|49"]);
+    assert_eq!(namespace.sql(counts).await, ["1|49"]);
     let tries = join_all((0..20).map(async |_| pool(&other).try_acquire().await)).await;
     assert_eq!(tries.iter().flatten().count(), 10, "two holders of a permit, or none");
-    site.relay.hold();
-    site.sql(
+    namespace.relay.hold();
+    namespace.sql(
         "UPDATE lockkeeper.session SET expires_at = now() WHERE id = (SELECT session FROM lockkeeper.head('pool', true, 1))",
     )
     .await;

@@ -4,17 +4,18 @@ use futures_util::future::join_all;
 use lockkeeper::Keeper;
 use lockkeeper_testkit::wait_until;
 
-use super::{LONG_TIMEOUT, enqueue, lock, mutex, next_heartbeat, quiet, site};
+use super::{LONG_TIMEOUT, enqueue, lock, mutex, namespace, next_heartbeat, quiet};
 use crate::fixture::{soon, spawn};
 
 #[test(stores, multi_thread)]
 async fn polling_finds_a_release_that_sent_no_notification() {
-    let site = site().await;
-    site.spy_on_listeners().await;
-    let (holder, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
+    let namespace = namespace().await;
+    namespace.spy_on_listeners().await;
+    let (holder, other) = (quiet(&namespace.url()).await, quiet(&namespace.url()).await);
     let (guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
-    site.wait_for_rows(&site.listeners(), &["1"]).await;
-    site.sql(&format!("DELETE FROM lockkeeper.entry WHERE token = {}", guard.token()))
+    namespace.wait_for_rows(&namespace.listeners(), &["1"]).await;
+    namespace
+        .sql(&format!("DELETE FROM lockkeeper.entry WHERE token = {}", guard.token()))
         .await;
     drop(soon("the waiter", waiter).await.unwrap().unwrap());
     soon("the loss", guard.lost()).await;
@@ -23,24 +24,25 @@ async fn polling_finds_a_release_that_sent_no_notification() {
 /// A notification locks the whole server until its commit ends. From LFDT-Panurus/panurus#1934.
 #[test(stores, multi_thread)]
 async fn only_the_next_waiter_is_notified_and_never_in_a_flushed_commit() {
-    let site = site().await;
-    site.spy_on_listeners().await;
-    let (spy, url) = (&site.root, site.url());
+    let namespace = namespace().await;
+    namespace.spy_on_listeners().await;
+    let (spy, url) = (&namespace.root, namespace.url());
     // The keepers find this function before the built-in one.
-    site.sql(&format!(
-        "CREATE TABLE {spy}.sent (channel text, flush text);
+    namespace
+        .sql(&format!(
+            "CREATE TABLE {spy}.sent (channel text, flush text);
         CREATE FUNCTION {spy}.pg_notify(text, text) RETURNS void LANGUAGE sql AS $$
             INSERT INTO {spy}.sent SELECT $1, current_setting('synchronous_commit');
             SELECT pg_catalog.pg_notify($1, $2)
         $$;
         ALTER FUNCTION {spy}.send SET search_path = {spy}, pg_catalog"
-    ))
-    .await;
+        ))
+        .await;
     let (operator, next, last) = (quiet(&url).await, quiet(&url).await, quiet(&url).await);
     for _ in 0..3 {
         lock(&next, "a").await.unlock().await.unwrap();
     }
-    assert_eq!(site.sql(&format!("TABLE {spy}.sent")).await, [""; 0]);
+    assert_eq!(namespace.sql(&format!("TABLE {spy}.sent")).await, [""; 0]);
 
     let _guard = lock(&operator, "a").await;
     let (first, _second) = (enqueue(&next, "a").await, enqueue(&last, "a").await);
@@ -51,43 +53,43 @@ async fn only_the_next_waiter_is_notified_and_never_in_a_flushed_commit() {
     let sent = format!(
         "SELECT channel = 'lockkeeper_' || (session >> 32), flush FROM {spy}.sent, lockkeeper.exclusive_holder('a')"
     );
-    assert_eq!(site.sql(&sent).await, ["t|off"]);
+    assert_eq!(namespace.sql(&sent).await, ["t|off"]);
 }
 
 /// Each listening connection slows down every notification on the server.
 #[test(stores, multi_thread)]
 async fn a_keeper_listens_only_while_callers_wait() {
-    let site = site().await;
-    site.spy_on_listeners().await;
-    let (holder, other) = (quiet(&site.url()).await, quiet(&site.url()).await);
+    let namespace = namespace().await;
+    namespace.spy_on_listeners().await;
+    let (holder, other) = (quiet(&namespace.url()).await, quiet(&namespace.url()).await);
     let (guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
-    site.wait_for_rows(&site.listeners(), &["1"]).await;
+    namespace.wait_for_rows(&namespace.listeners(), &["1"]).await;
     guard.unlock().await.unwrap();
     let _held = waiter.await.unwrap().unwrap();
-    site.wait_for_rows(&site.listeners(), &["0"]).await;
+    namespace.wait_for_rows(&namespace.listeners(), &["0"]).await;
 }
 
 /// From pikkujs/pikku#1314.
 #[test(long, multi_thread)]
 async fn a_thousand_holds_and_a_thousand_waiters_use_four_connections() {
-    let site = site().await;
-    site.spy_on_listeners().await;
+    let namespace = namespace().await;
+    namespace.spy_on_listeners().await;
     let lock_all = async |keeper: &Keeper, start| {
         join_all((0..1_000).map(async |number| lock(keeper, &format!("{start}{number}")).await)).await
     };
-    let other = quiet(&site.url().replace("application_name=", "application_name=other_")).await;
-    let keeper = quiet(&site.url()).await;
+    let other = quiet(&namespace.url().replace("application_name=", "application_name=other_")).await;
+    let keeper = quiet(&namespace.url()).await;
     let (_held, wanted) = (lock_all(&keeper, "held").await, lock_all(&other, "wanted").await);
     let waiters = Vec::from_iter(wanted.iter().map(|guard| {
         let mutex = mutex(&keeper, guard.name());
         spawn(async move { mutex.lock().await })
     }));
     let waiting = "SELECT count(*) FROM lockkeeper.entry WHERE name LIKE 'wanted%'";
-    site.wait_for_rows(waiting, &["2000"]).await;
-    site.wait_for_rows(&site.listeners(), &["1"]).await;
+    namespace.wait_for_rows(waiting, &["2000"]).await;
+    namespace.wait_for_rows(&namespace.listeners(), &["1"]).await;
     next_heartbeat(&keeper.mutex("beating").lock().await.unwrap()).await;
     // A connection that a slow server has made the keeper replace takes a moment to end.
-    let connections = async || site.sql(&site.backends("pid", "true")).await.len();
+    let connections = async || namespace.sql(&namespace.backends("pid", "true")).await.len();
     wait_until("four connections", LONG_TIMEOUT / 2, async || connections().await <= 4).await;
     assert!(!waiters.iter().any(tokio::task::JoinHandle::is_finished));
 

@@ -4,11 +4,11 @@ use lockkeeper::{Credentials, Effect, Error, Keeper, Refusal};
 use lockkeeper_testkit::{Authority, Ensemble, Store};
 use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Error as DriverError, Permission};
 
-use super::{connect, eager_site};
-use crate::fixture::{Site, hourly, runs};
+use super::{connect, eager_namespace};
+use crate::fixture::{RelayedNamespace, hourly, runs};
 
-fn url_with(site: &Site, login: &str) -> String {
-    site.url().replace("://", &format!("://{login}"))
+fn url_with(namespace: &RelayedNamespace, login: &str) -> String {
+    namespace.url().replace("://", &format!("://{login}"))
 }
 
 #[track_caller]
@@ -29,21 +29,24 @@ fn assert_forbidden(error: &Error) {
 
 #[test(stores)]
 async fn a_new_root_belongs_to_the_user_who_created_it() {
-    let (site, client) = eager_site().await;
-    let keeper = connect(&url_with(&site, "shop:sesame@")).await;
+    let (namespace, client) = eager_namespace().await;
+    let keeper = connect(&url_with(&namespace, "shop:sesame@")).await;
     let _guard = keeper.mutex("a").lock().await.unwrap();
-    assert_eq!(client.list_children(&site.path("a")).await, Err(DriverError::NoAuth));
+    assert_eq!(
+        client.list_children(&namespace.path("a")).await,
+        Err(DriverError::NoAuth)
+    );
     for login in ["", "shop:sesame2@"] {
-        assert_forbidden(&Keeper::connect(&url_with(&site, login)).await.unwrap_err());
+        assert_forbidden(&Keeper::connect(&url_with(&namespace, login)).await.unwrap_err());
     }
     let builder = Keeper::builder().credentials(async |_| Ok(Credentials::password("sesame")));
-    let other = builder.connect(&url_with(&site, "shop@")).await.unwrap();
+    let other = builder.connect(&url_with(&namespace, "shop@")).await.unwrap();
     assert!(matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. })));
 }
 
 #[test(stores)]
 async fn new_nodes_get_the_acl_of_the_root() {
-    let (site, client) = eager_site().await;
+    let (namespace, client) = eager_namespace().await;
     for login in ["shop:sesame", "office:sesame"] {
         client.auth("digest", login.as_bytes()).await.unwrap();
     }
@@ -52,16 +55,16 @@ async fn new_nodes_get_the_acl_of_the_root() {
         Acl::new(Permission::READ, AuthId::anyone()),
     ];
     client
-        .mkdir(&site.root, &CreateMode::Persistent.with_acls(Acls::new(&acl)))
+        .mkdir(&namespace.root, &CreateMode::Persistent.with_acls(Acls::new(&acl)))
         .await
         .unwrap();
     let (shop, office) = (
-        connect(&url_with(&site, "shop:sesame@")).await,
-        connect(&url_with(&site, "office:sesame@")).await,
+        connect(&url_with(&namespace, "shop:sesame@")).await,
+        connect(&url_with(&namespace, "office:sesame@")).await,
     );
     assert!(runs(&hourly(&shop, "a")).await.unwrap());
 
-    let reader = Keeper::connect(&site.url()).await.unwrap();
+    let reader = Keeper::connect(&namespace.url()).await.unwrap();
     assert!(reader.inspect("a").await.unwrap().mark.is_some());
     assert_eq!(reader.scan("a").unwrap().next().await.unwrap().unwrap().name, "a");
     assert_forbidden(&reader.clear_mark("a").await.unwrap_err());
@@ -75,13 +78,13 @@ async fn new_nodes_get_the_acl_of_the_root() {
 
 #[test(stores)]
 async fn an_operator_inspects_and_unlocks_beyond_the_quota() {
-    let (site, client) = eager_site().await;
-    let keeper = connect(&site.url()).await;
+    let (namespace, client) = eager_namespace().await;
+    let keeper = connect(&namespace.url()).await;
     let _guard = keeper.mutex("a").lock().await.unwrap();
     assert!(runs(&hourly(&keeper, "b")).await.unwrap());
     // These are the nodes that `setquota -N 1` creates.
     let (quota, options) = (
-        format!("/zookeeper/quota{}", site.root),
+        format!("/zookeeper/quota{}", namespace.root),
         CreateMode::Persistent.with_acls(Acls::anyone_all()),
     );
     client.mkdir(&quota, &options).await.unwrap();
@@ -93,7 +96,7 @@ async fn an_operator_inspects_and_unlocks_beyond_the_quota() {
         client.create(&path, text.as_bytes(), &options).await.unwrap();
     }
 
-    let operator = Keeper::connect(&site.url()).await.unwrap();
+    let operator = Keeper::connect(&namespace.url()).await.unwrap();
     let error = operator.mutex("c").try_lock().await.unwrap_err();
     assert!(error.to_string().contains("quota"), "{error}");
     for name in ["a", "b"] {
@@ -134,7 +137,7 @@ async fn tls_checks_both_certificates() {
             "{error:?}"
         );
     }
-    let plain = eager_site().await.0.ensemble().address(0).to_string();
+    let plain = eager_namespace().await.0.ensemble().address(0).to_string();
     for (url, advice) in [
         (ensemble.url(), "tls-ca"),
         (good.clone() + "&tls-server-name=a", "tls-server-name"),

@@ -6,7 +6,7 @@ use lockkeeper_testkit::{Store, lanes, wait_until};
 use zookeeper_client::{Acls, Client, CreateMode};
 
 use super::connect;
-use crate::fixture::{LONG_TIMEOUT, Site, spawn};
+use crate::fixture::{LONG_TIMEOUT, RelayedNamespace, spawn};
 
 const URL_VARIABLE: &str = "LOCKKEEPER_QUEUE_URL";
 
@@ -53,14 +53,14 @@ async fn enqueue_waiters() {
 /// Other tests share the memory of this process, so the waiters get one of their own.
 #[test(stores)]
 async fn waiters_keep_no_copy_of_the_queue() {
-    let site = Site::on(Store::ZooKeeper).await;
+    let namespace = RelayedNamespace::on(Store::ZooKeeper).await;
     // With an entry at the last sequence number, each waiter reads the whole queue instead of an excerpt.
-    let last = site.path(&format!("{}/z-lock-2147483647", long_name()));
+    let last = namespace.path(&format!("{}/z-lock-2147483647", long_name()));
     let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
-    site.zookeeper_client().await.mkdir(&last, &options).await.unwrap();
+    namespace.zookeeper_client().await.mkdir(&last, &options).await.unwrap();
 
     let mut worker = lanes::worker("faults::session::zookeeper::memory::enqueue_waiters");
-    let output = worker.env(URL_VARIABLE, site.url()).output().unwrap();
+    let output = worker.env(URL_VARIABLE, namespace.url()).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let kib: i32 = String::from_utf8_lossy(&output.stdout).trim().parse().unwrap();
     assert!(kib < MAX_KIB_PER_WAITER, "{kib} KiB for each waiter");

@@ -13,17 +13,17 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use zookeeper_client::Client;
 
-use crate::fixture::{LONG_TIMEOUT, Site};
+use crate::fixture::{LONG_TIMEOUT, RelayedNamespace};
 
-/// A site on a server that deletes empty containers at once, and a plain client for looking at it.
-async fn eager_site() -> (Site, Client) {
+/// A namespace on a server that deletes empty containers at once, and a plain client for looking at it.
+async fn eager_namespace() -> (RelayedNamespace, Client) {
     static SERVER: OnceCell<Ensemble> = OnceCell::const_new();
     let builder = Ensemble::builder(Store::ZooKeeper).option("-Dznode.container.checkIntervalMs", 20);
     let builder = builder.option("-Dzookeeper.enforceQuota", true);
-    let mut site = Site::of(SERVER.get_or_init(|| builder.start()).await);
-    site.root += "/locks";
-    let client = site.zookeeper_client().await;
-    (site, client)
+    let mut namespace = RelayedNamespace::of(SERVER.get_or_init(|| builder.start()).await);
+    namespace.root += "/locks";
+    let client = namespace.zookeeper_client().await;
+    (namespace, client)
 }
 
 /// A keeper that stores nothing by itself.

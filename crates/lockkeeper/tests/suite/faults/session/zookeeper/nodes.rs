@@ -4,50 +4,58 @@ use lockkeeper::Error;
 use lockkeeper_testkit::{Store, wait_until};
 use zookeeper_client::{Acls, Client, CreateMode};
 
-use super::{connect, eager_site, spawn_waiter};
-use crate::fixture::{LONG_TIMEOUT, Site};
+use super::{connect, eager_namespace, spawn_waiter};
+use crate::fixture::{LONG_TIMEOUT, RelayedNamespace};
 
-async fn wait_for_no_nodes(site: &Site, client: &Client) {
-    let is_empty = async || client.list_children(&site.root).await.unwrap().is_empty();
+async fn wait_for_no_nodes(namespace: &RelayedNamespace, client: &Client) {
+    let is_empty = async || client.list_children(&namespace.root).await.unwrap().is_empty();
     wait_until("the root is empty", LONG_TIMEOUT, is_empty).await;
 }
 
-async fn wait_for_watches(site: &Site, count: usize) {
-    let agrees = async || site.ensemble().ask(0, "wchp").await.matches(&site.root).count() == count;
+async fn wait_for_watches(namespace: &RelayedNamespace, count: usize) {
+    let agrees = async || {
+        namespace
+            .ensemble()
+            .ask(0, "wchp")
+            .await
+            .matches(&namespace.root)
+            .count()
+            == count
+    };
     wait_until("the server has the expected watches", LONG_TIMEOUT, agrees).await;
 }
 
 #[test(stores)]
 async fn tokens_rise_although_a_deleted_container_restarts_its_numbers() {
-    let (site, client) = eager_site().await;
-    let (keeper, mut last) = (connect(&site.url()).await, None);
+    let (namespace, client) = eager_namespace().await;
+    let (keeper, mut last) = (connect(&namespace.url()).await, None);
     for _ in 0..3 {
         let guard = keeper.mutex("a").try_lock().await.unwrap();
-        let children = client.list_children(&site.path("a")).await.unwrap();
+        let children = client.list_children(&namespace.path("a")).await.unwrap();
         assert!(
             matches!(&children[..], [only] if only.ends_with("-lock-0000000000")),
             "{children:?}"
         );
         assert!(last.replace(guard.token()) < Some(guard.token()));
         guard.unlock().await.unwrap();
-        wait_for_no_nodes(&site, &client).await;
+        wait_for_no_nodes(&namespace, &client).await;
     }
 }
 
 #[test(stores)]
 async fn the_next_number_under_a_new_container_does_not_grant_the_lock() {
-    let (site, client) = eager_site().await;
-    let (keeper, other) = (connect(&site.url()).await, connect(&site.url()).await);
+    let (namespace, client) = eager_namespace().await;
+    let (keeper, other) = (connect(&namespace.url()).await, connect(&namespace.url()).await);
     keeper.mutex("a").try_lock().await.unwrap().unlock().await.unwrap();
-    wait_for_no_nodes(&site, &client).await;
+    wait_for_no_nodes(&namespace, &client).await;
     let _guard = other.mutex("a").try_lock().await.unwrap();
     assert!(matches!(keeper.mutex("a").try_lock().await, Err(Error::Busy { .. })));
 }
 
 #[test(wire)]
 async fn odd_names_are_separate_locks() {
-    let site = Site::on(Store::ZooKeeper).await;
-    let (keeper, other) = (connect(&site.url()).await, connect(&site.url()).await);
+    let namespace = RelayedNamespace::on(Store::ZooKeeper).await;
+    let (keeper, other) = (connect(&namespace.url()).await, connect(&namespace.url()).await);
     let mut names = [
         "a",
         "a/locks",
@@ -75,41 +83,41 @@ async fn odd_names_are_separate_locks() {
 
 #[test(stores)]
 async fn waiters_and_observers_leave_no_watch_and_no_node() {
-    let (site, client) = eager_site().await;
-    let (keeper, other) = (connect(&site.url()).await, connect(&site.url()).await);
+    let (namespace, client) = eager_namespace().await;
+    let (keeper, other) = (connect(&namespace.url()).await, connect(&namespace.url()).await);
     let guard = keeper.mutex("a").lock().await.unwrap();
-    let third = connect(&site.url()).await;
+    let third = connect(&namespace.url()).await;
     let (cancelled, granted) = (spawn_waiter(&third, "a"), spawn_waiter(&other, "a"));
-    wait_for_watches(&site, 3).await;
+    wait_for_watches(&namespace, 3).await;
     cancelled.abort();
-    wait_for_watches(&site, 2).await;
+    wait_for_watches(&namespace, 2).await;
     guard.unlock().await.unwrap();
     granted.await.unwrap().unlock().await.unwrap();
-    wait_for_watches(&site, 0).await;
+    wait_for_watches(&namespace, 0).await;
 
     let mut observation = other.election("b").observe();
     let observer = tokio::spawn(async move { (observation.changed().await, observation.changed().await) });
-    wait_for_watches(&site, 1).await;
+    wait_for_watches(&namespace, 1).await;
     observer.abort();
-    wait_for_watches(&site, 0).await;
-    wait_for_no_nodes(&site, &client).await;
+    wait_for_watches(&namespace, 0).await;
+    wait_for_no_nodes(&namespace, &client).await;
 }
 
 #[test(stores)]
 async fn a_node_of_another_program_keeps_its_data_and_children() {
-    let (site, client) = eager_site().await;
+    let (namespace, client) = eager_namespace().await;
     let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
-    client.mkdir(&site.path("a/settings"), &options).await.unwrap();
-    client.set_data(&site.path("a"), b"data", None).await.unwrap();
-    let keeper = connect(&site.url()).await;
+    client.mkdir(&namespace.path("a/settings"), &options).await.unwrap();
+    client.set_data(&namespace.path("a"), b"data", None).await.unwrap();
+    let keeper = connect(&namespace.url()).await;
     keeper.mutex("a").try_lock().await.unwrap().unlock().await.unwrap();
-    let (data, stat) = client.get_data(&site.path("a")).await.unwrap();
+    let (data, stat) = client.get_data(&namespace.path("a")).await.unwrap();
     assert_eq!((&data[..], stat.version, stat.num_children), (&b"data"[..], 1, 1));
 }
 
 #[test(stores)]
 async fn nodes_past_the_last_sequence_number_are_ordered_by_creation() {
-    let (site, client) = eager_site().await;
+    let (namespace, client) = eager_namespace().await;
     let children = [
         "z-lock-2147483646",
         "y-lock-2147483647",
@@ -118,9 +126,12 @@ async fn nodes_past_the_last_sequence_number_are_ordered_by_creation() {
     ];
     let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
     for child in children {
-        client.mkdir(&site.path(&format!("a/{child}")), &options).await.unwrap();
+        client
+            .mkdir(&namespace.path(&format!("a/{child}")), &options)
+            .await
+            .unwrap();
     }
-    let found = connect(&site.url()).await.inspect("a").await.unwrap();
+    let found = connect(&namespace.url()).await.inspect("a").await.unwrap();
     assert_eq!(
         found.waiting.iter().map(|waiter| &*waiter.owner).collect::<Vec<_>>(),
         children[1..]

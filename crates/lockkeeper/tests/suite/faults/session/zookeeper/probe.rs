@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::connect;
-use crate::fixture::{LASTING, Site};
+use crate::fixture::{LASTING, RelayedNamespace};
 
 /// What a busy member does with a probe whose session has expired.
 #[derive(Clone, Copy, Debug)]
@@ -23,11 +23,11 @@ const SESSION_EXPIRED: [i32; 5] = [16, 0, 0, 0, -112];
 
 /// Connects to a member whose first probes expire. Also returns how many connections the keeper has made.
 async fn connect_after(expiries: &[Expiry]) -> (Result<Keeper, Error>, usize) {
-    let site = Site::on(Store::ZooKeeper).await;
+    let namespace = RelayedNamespace::on(Store::ZooKeeper).await;
     let (listener, connections) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Cell::new(0));
     let serve = async |mut client: TcpStream| {
         let Some(expiry) = expiries.get(connections.replace(connections.get() + 1)) else {
-            let mut server = TcpStream::connect(site.ensemble().address(0)).await.unwrap();
+            let mut server = TcpStream::connect(namespace.ensemble().address(0)).await.unwrap();
             return drop(copy_bidirectional(&mut client, &mut server).await);
         };
         // Closing with unread bytes would reset the connection.
@@ -41,7 +41,7 @@ async fn connect_after(expiries: &[Expiry]) -> (Result<Keeper, Error>, usize) {
         }
     };
     let clients = stream::repeat(()).then(async |()| listener.accept().await.unwrap().0);
-    let url = with_parameters(&site.url_of(&[listener.local_addr().unwrap()]), LASTING);
+    let url = with_parameters(&namespace.url_of(&[listener.local_addr().unwrap()]), LASTING);
     tokio::select! {
         () = clients.for_each_concurrent(None, serve) => unreachable!("the stream has no end"),
         connected = Keeper::connect(&url) => (connected, connections.get()),
@@ -68,12 +68,12 @@ async fn a_member_that_closes_twice_is_given_up() {
 
 #[test(stores)]
 async fn each_unusable_member_is_named_with_its_reason() {
-    let (site, dead) = (Site::on(Store::ZooKeeper).await, free_address());
-    let silent = site.ensemble().relay(0);
+    let (namespace, dead) = (RelayedNamespace::on(Store::ZooKeeper).await, free_address());
+    let silent = namespace.ensemble().relay(0);
     silent.hold();
-    let members = [dead, silent.address(), site.ensemble().address(0)];
-    connect(&site.ensemble().url_of(&members)).await;
-    let url = site.ensemble().url_of(&members[..2]);
+    let members = [dead, silent.address(), namespace.ensemble().address(0)];
+    connect(&namespace.ensemble().url_of(&members)).await;
+    let url = namespace.ensemble().url_of(&members[..2]);
     let text = Keeper::connect(&url).await.unwrap_err().to_string();
     assert!(text.contains(&format!("{dead}: Connection refused")), "{text}");
     assert!(text.contains(&format!("{}: timed out", silent.address())), "{text}");

@@ -7,15 +7,15 @@ use lockkeeper_testkit::{Ensemble, Store};
 use tokio::time::{sleep, timeout};
 
 use super::{connect, spawn_waiter};
-use crate::fixture::Site;
+use crate::fixture::RelayedNamespace;
 
 #[test(timed)]
 async fn a_session_survives_its_connection_and_is_replaced_once_it_expires() {
-    let site = Site::on(Store::ZooKeeper).await;
-    let relays = [site.ensemble().relay(0), site.ensemble().relay(0)];
+    let namespace = RelayedNamespace::on(Store::ZooKeeper).await;
+    let relays = [namespace.ensemble().relay(0), namespace.ensemble().relay(0)];
     relays[1].hold();
-    let members = site.ensemble().url_of(&[relays[0].address(), relays[1].address()]);
-    let url = format!("{members}{}", site.root);
+    let members = namespace.ensemble().url_of(&[relays[0].address(), relays[1].address()]);
+    let url = format!("{members}{}", namespace.root);
     let keeper = Keeper::connect(&url).await.unwrap();
     let guard = keeper
         .mutex("a")
@@ -23,7 +23,7 @@ async fn a_session_survives_its_connection_and_is_replaced_once_it_expires() {
         .lock()
         .await
         .unwrap();
-    let other = connect(&site.url()).await;
+    let other = connect(&namespace.url()).await;
     let waiter = spawn_waiter(&other, "a");
 
     relays[1].release();
@@ -40,14 +40,14 @@ async fn a_session_survives_its_connection_and_is_replaced_once_it_expires() {
 
 #[test(stores)]
 async fn a_short_session_timeout_is_raised_to_six_ticks() {
-    let site = Site::on(Store::ZooKeeper).await;
-    let keeper = Keeper::connect(&(site.url() + "?tick=500s")).await;
+    let namespace = RelayedNamespace::on(Store::ZooKeeper).await;
+    let keeper = Keeper::connect(&(namespace.url() + "?tick=500s")).await;
     let guard = keeper.unwrap().mutex("a").lock().await.unwrap();
     guard.extend(Duration::from_secs(7_200)).await.unwrap();
     let left = guard.remaining();
     assert_eq!(left.as_secs().div_ceil(500), 6, "{left:?}");
 
-    let error = Keeper::connect(&(site.url() + "?tick=1800s")).await.unwrap_err();
+    let error = Keeper::connect(&(namespace.url() + "?tick=1800s")).await.unwrap_err();
     assert!(error.to_string().contains("maxSessionTimeout"), "{error}");
 }
 

@@ -29,19 +29,19 @@ pub(crate) async fn soon<F: Future>(what: &str, future: F) -> F::Output {
 }
 
 /// One server and one Java process.
-pub(crate) struct Stage {
+pub(crate) struct RedisWithJava {
     pub(crate) server: RedisServer,
     pub(crate) java: Peer,
 }
 
-static SHARED: LazyLock<Stage> = LazyLock::new(Stage::new);
+static SHARED: LazyLock<RedisWithJava> = LazyLock::new(RedisWithJava::new);
 
-/// The stage that all tests share. Each test uses its own names and Java threads.
-pub(crate) fn stage() -> &'static Stage {
+/// The server and the Java process that all tests share. Each test uses its own names and Java threads.
+pub(crate) fn shared_redis() -> &'static RedisWithJava {
     &SHARED
 }
 
-impl Stage {
+impl RedisWithJava {
     pub(crate) fn new() -> Self {
         let server = RedisServer::start();
         let java = redisson::start(&server, Times::default());

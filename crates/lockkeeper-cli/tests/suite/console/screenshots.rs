@@ -1,10 +1,10 @@
 //! The locks of a small shop, in light mode, in dark mode and on a phone. To update the README's screenshots, run
-//! `LOCKKEEPER_SCREENSHOTS=1 ./test --lanes long -p lockkeeper-cli --all-features console::scene`.
+//! `LOCKKEEPER_SCREENSHOTS=1 ./test --lanes long -p lockkeeper-cli --all-features console::screenshots`.
 //!
-//! The scene needs several hosts and old holds, so it is written in the stored formats.
+//! The pictures need several hosts and old holds, so the locks are written in the stored formats.
 
+use super::fixture::{Console, execute};
 use super::page::{DESK, row, shows, visit};
-use super::stage::{Console, execute};
 use lockkeeper::Keeper;
 use lockkeeper_testkit::RedisServer;
 use lockkeeper_testkit::browser::{Browser, Window};
@@ -79,7 +79,7 @@ fn now_ms() -> u64 {
     now.as_millis().try_into().expect("a time")
 }
 
-/// Writes the scene, and returns the services that are still running.
+/// Writes the locks, and returns the services that are still running.
 async fn open_shop(server: &RedisServer) -> impl Sized + use<> {
     let start = async |name| Service::start(server, name).await;
     let mut web = Vec::new();

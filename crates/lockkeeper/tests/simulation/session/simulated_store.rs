@@ -1,4 +1,4 @@
-//! `Site`, the fixture for fault tests on stores with sessions: one model server behind a simulated network.
+//! `SimulatedSessionStore`, the fixture for fault tests on stores with sessions: one model server behind a simulated network.
 
 use std::ops::Deref;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use lockkeeper::{Error, Keeper, KeeperBuilder, MutexGuard};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{ROUND_TRIP, locking, until};
+use crate::fixture::{ROUND_TRIP, locking, wait_until};
 
 /// One server on a network. It is [steady](SessionModel::steady), and the thread is seeded, so times are exact.
-pub(super) struct Site {
+pub(super) struct SimulatedSessionStore {
     pub(super) network: Network,
     pub(super) model: SessionModel,
     _seeded: Seeded,
@@ -24,7 +24,7 @@ pub(super) struct Process {
     pub(super) link: Link,
 }
 
-impl Site {
+impl SimulatedSessionStore {
     pub(super) fn on(flavour: Flavour) -> Self {
         let (_seeded, network) = (seed(1), Network::new());
         let model = SessionModel::new(&network, flavour);
@@ -73,15 +73,15 @@ impl Site {
         name: &str,
     ) -> JoinHandle<Result<(MutexGuard, Instant), Error>> {
         let (before, waiter) = (self.roles(name).len(), locking(&keeper.mutex(name)));
-        until("a new waiter", || self.roles(name).len() > before).await;
+        wait_until("a new waiter", || self.roles(name).len() > before).await;
         sleep(ROUND_TRIP * 2).await;
         waiter
     }
 
     /// Waits until nothing is stored under the names that start with `prefix`.
-    pub(super) async fn is_without(&self, prefix: &str) {
+    pub(super) async fn wait_for_cleanup(&self, prefix: &str) {
         let is_clean = || !self.model.names().iter().any(|name| name.starts_with(prefix));
-        until("the clean-up", is_clean).await;
+        wait_until("the clean-up", is_clean).await;
     }
 }
 

@@ -21,13 +21,14 @@ pub(crate) enum Lease {
 /// Longer than any test.
 pub(crate) const LONG_LEASE: Lease = Lease::Renewed(120_000);
 
-pub(crate) struct Stage {
+/// Starts supervisors with one lease, in a temporary folder where their commands leave files for the test.
+pub(crate) struct Launcher {
     folder: TempDir,
     lease: Lease,
     margin: u64,
 }
 
-impl Stage {
+impl Launcher {
     pub(crate) fn new(lease: Lease, margin_ms: u64) -> Self {
         Self {
             folder: TempDir::new().expect("a folder"),

@@ -21,7 +21,7 @@ use crate::engine::{
     RenewalKind, Renewed, StepError, StepOrigin, Subscription, Target, TypedStep, mutex_in,
 };
 
-/// The server time at which each stage starts, in microseconds since 1970.
+/// The server time at which each engine starts, in microseconds since 1970.
 pub(crate) const EPOCH: u64 = 1_800_000_000_000_000;
 
 pub(crate) const LAYOUTS: [Layout; 2] = [Layout::Redisson, Layout::Plain];
@@ -34,12 +34,13 @@ pub(crate) enum Side {
     Redis,
 }
 
-enum StagedEngine {
+enum Implementation {
     Embedded(Box<EmbeddedEngine>),
-    Redis(Box<StagedRedis>),
+    Redis(Box<ClockedRedis>),
 }
 
-struct StagedRedis {
+/// The Redis engine on a real server whose clock is stopped.
+struct ClockedRedis {
     engine: Arc<RedisEngine>,
     keys: RedisKeys,
     /// Subscribed once the test listens to a channel. See `deliver_messages`.
@@ -48,7 +49,7 @@ struct StagedRedis {
     server: RedisServer,
 }
 
-impl StagedRedis {
+impl ClockedRedis {
     fn start(clock: Arc<HandClock>) -> Self {
         Need::StoppedClock.require();
         let server = RedisServer::builder().own_clock().start();
@@ -88,18 +89,19 @@ impl StagedRedis {
     }
 }
 
-pub(crate) struct Stage {
-    engine: StagedEngine,
+/// An engine whose clock moves only when the test moves it.
+pub(crate) struct ClockedEngine {
+    engine: Implementation,
     clock: Arc<HandClock>,
     pub(crate) owners: OwnerSource,
 }
 
-impl Stage {
+impl ClockedEngine {
     pub(crate) fn on(side: Side) -> Self {
         let (embedded, clock) = EmbeddedEngine::by_hand(EPOCH);
         let engine = match side {
-            Side::Embedded => StagedEngine::Embedded(Box::new(embedded)),
-            Side::Redis => StagedEngine::Redis(Box::new(StagedRedis::start(Arc::clone(&clock)))),
+            Side::Embedded => Implementation::Embedded(Box::new(embedded)),
+            Side::Redis => Implementation::Redis(Box::new(ClockedRedis::start(Arc::clone(&clock)))),
         };
         Self {
             engine,
@@ -110,8 +112,8 @@ impl Stage {
 
     pub(crate) fn embedded(&self) -> &EmbeddedEngine {
         match &self.engine {
-            StagedEngine::Embedded(engine) => engine,
-            StagedEngine::Redis(_) => panic!("this stage is on Redis"),
+            Implementation::Embedded(engine) => engine,
+            Implementation::Redis(_) => panic!("this engine is on Redis"),
         }
     }
 
@@ -122,7 +124,7 @@ impl Stage {
 
     pub(crate) fn pass(&self, milliseconds: u64) {
         self.clock.advance(Duration::from_millis(milliseconds));
-        if let StagedEngine::Redis(redis) = &self.engine {
+        if let Implementation::Redis(redis) = &self.engine {
             redis.server.stop_clock(self.now());
             // Redis keeps a key during the millisecond of its expiry, and the model does not.
             for (key, _) in self.ttls().iter().filter(|(_, left)| **left == Some(0)) {
@@ -134,8 +136,8 @@ impl Stage {
     /// Performs a step. Its messages have arrived when this returns.
     pub(crate) fn reply<S: TypedStep>(&self, step: S) -> Result<S::Reply, StepError> {
         let answer = match &self.engine {
-            StagedEngine::Embedded(engine) => engine.perform_now(step),
-            StagedEngine::Redis(redis) => {
+            Implementation::Embedded(engine) => engine.perform_now(step),
+            Implementation::Redis(redis) => {
                 let engine: &dyn Engine = &*redis.engine;
                 let answer = redis.finish(async { engine.ask(StepOrigin::Caller, step, WATCHDOG).await });
                 redis.deliver_messages();
@@ -147,8 +149,8 @@ impl Stage {
 
     pub(crate) fn listen(&self, channel: &str) -> Subscription {
         match &self.engine {
-            StagedEngine::Embedded(engine) => engine.listen(channel),
-            StagedEngine::Redis(redis) => {
+            Implementation::Embedded(engine) => engine.listen(channel),
+            Implementation::Redis(redis) => {
                 redis.marker.get_or_init(|| redis.subscribed("marker"));
                 redis.subscribed(channel)
             }
@@ -157,50 +159,52 @@ impl Stage {
 }
 
 /// Direct access to the keys, as another client would have. TTLs are milliseconds.
-impl Stage {
+impl ClockedEngine {
     pub(crate) fn put_foreign(&self, key: &str, value: Foreign, life: Option<u64>) {
         match &self.engine {
-            StagedEngine::Embedded(engine) => engine.put_foreign(key, value, life),
-            StagedEngine::Redis(redis) => redis.finish(redis.keys.write(key, &value, life)),
+            Implementation::Embedded(engine) => engine.put_foreign(key, value, life),
+            Implementation::Redis(redis) => redis.finish(redis.keys.write(key, &value, life)),
         }
     }
 
     pub(crate) fn remove_key(&self, key: &str) {
         match &self.engine {
-            StagedEngine::Embedded(engine) => engine.remove_key(key),
-            StagedEngine::Redis(redis) => redis.finish(redis.keys.remove(key)),
+            Implementation::Embedded(engine) => engine.remove_key(key),
+            Implementation::Redis(redis) => redis.finish(redis.keys.remove(key)),
         }
     }
 
     pub(crate) fn text(&self, key: &str) -> Option<String> {
         match &self.engine {
-            StagedEngine::Embedded(engine) => engine.text(key),
-            StagedEngine::Redis(redis) => redis.finish(redis.keys.text(key)),
+            Implementation::Embedded(engine) => engine.text(key),
+            Implementation::Redis(redis) => redis.finish(redis.keys.text(key)),
         }
     }
 
     pub(crate) fn ttls(&self) -> BTreeMap<String, Option<u64>> {
         match &self.engine {
-            StagedEngine::Embedded(engine) => engine.ttls(),
-            StagedEngine::Redis(redis) => redis.finish(redis.keys.ttls()),
+            Implementation::Embedded(engine) => engine.ttls(),
+            Implementation::Redis(redis) => redis.finish(redis.keys.ttls()),
         }
     }
 
     pub(crate) fn set_ttl(&self, key: &str, ttl: Option<u64>) {
         match (&self.engine, ttl) {
-            (StagedEngine::Embedded(engine), _) => engine.with_store(|store| {
+            (Implementation::Embedded(engine), _) => engine.with_store(|store| {
                 store.get(key).unwrap().expiry = ttl.map(|ttl| store.now.after(ttl));
             }),
-            (StagedEngine::Redis(redis), Some(ttl)) => redis.finish(redis.keys.run(cmd("PEXPIRE").arg((key, ttl)))),
-            (StagedEngine::Redis(redis), None) => redis.finish(redis.keys.run(cmd("PERSIST").arg(key))),
+            (Implementation::Redis(redis), Some(ttl)) => redis.finish(redis.keys.run(cmd("PEXPIRE").arg((key, ttl)))),
+            (Implementation::Redis(redis), None) => redis.finish(redis.keys.run(cmd("PERSIST").arg(key))),
         }
     }
 
-    /// All keys with their TTLs and values, to compare with a later dump of this stage.
+    /// All keys with their TTLs and values, to compare with a later dump of this engine.
     pub(crate) fn dump(&self) -> Vec<String> {
         let value = |key: &str| match &self.engine {
-            StagedEngine::Embedded(engine) => engine.with_store(|store| format!("{:?}", store.get(key).unwrap().value)),
-            StagedEngine::Redis(redis) => {
+            Implementation::Embedded(engine) => {
+                engine.with_store(|store| format!("{:?}", store.get(key).unwrap().value))
+            }
+            Implementation::Redis(redis) => {
                 let bytes: Vec<u8> = redis.finish(redis.keys.query(cmd("DUMP").arg(key))).unwrap();
                 bytes.escape_ascii().to_string()
             }
@@ -219,7 +223,7 @@ impl Stage {
 }
 
 /// The steps.
-impl Stage {
+impl ClockedEngine {
     pub(crate) fn owner(&self) -> Owner {
         self.owners.next()
     }

@@ -32,7 +32,7 @@ pub(crate) enum Side {
 
 /// One object that Lockkeeper shares with a peer.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Stage {
+pub(crate) struct SharedObject {
     library: Library,
     ensemble: &'static Ensemble,
     /// The kind of object, in the peers' protocol.
@@ -42,14 +42,14 @@ pub(crate) struct Stage {
     root: &'static str,
 }
 
-impl Stage {
+impl SharedObject {
     pub(crate) async fn new(library: Library, object: &'static str, name: &'static str) -> Self {
         let ensemble = match env::var("LOCKKEEPER_INTEROP_MEMBERS").as_deref() {
             Ok("1") | Err(_) => Ensemble::shared(library.store()).await,
             Ok("3") => Ensemble::shared_three(library.store()).await,
             Ok(other) => panic!("LOCKKEEPER_INTEROP_MEMBERS is {other}, and not 1 or 3"),
         };
-        let stage = Self {
+        let shared = Self {
             library,
             ensemble,
             object,
@@ -57,8 +57,8 @@ impl Stage {
             root: "/locks",
         };
         // Starts the peer outside the timeouts of the test.
-        stage.peer();
-        stage
+        shared.peer();
+        shared
     }
 
     /// The same name as another kind of object.
